@@ -1,5 +1,6 @@
 //! Requests to the coordinator that several commands share.
 
+pub(crate) mod data;
 pub(crate) mod deletion;
 pub(crate) mod edit;
 pub(crate) mod folder;

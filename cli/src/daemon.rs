@@ -14,7 +14,7 @@ use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use muster_disk::{Durability, write_atomic_private};
+use muster_disk::{Durability, FileSystem, remove_reserved, write_reserved};
 use muster_model::ErrorCode;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -123,17 +123,13 @@ impl Endpoint {
 
     /// Writes the endpoint file.
     pub(crate) fn publish(&self, data: &Path) -> io::Result<()> {
-        write_atomic_private(
-            &Self::path(data),
-            &serde_json::to_vec_pretty(self)?,
-            Durability::Buffered,
-        )
+        write_reserved(&Self::path(data), &serde_json::to_vec_pretty(self)?, Durability::Buffered)
     }
 
     /// Removes the endpoint file when the daemon stops.
     pub(crate) fn withdraw(data: &Path) {
         // A leftover file does no harm: clients ignore it unless the lock is held.
-        let _ = fs::remove_file(Self::path(data));
+        let _ = remove_reserved(&Self::path(data));
     }
 }
 
@@ -295,7 +291,11 @@ pub(crate) fn background(
         }
         _ => {
             let status = child.wait().map_err(failed)?;
-            let last = last_lines(&log_path, start_offset);
+            let mut last = last_lines(&log_path, start_offset);
+            if FileSystem::of(data).is_ok_and(|disk| disk.available == 0) {
+                last += "  its disk is full: start it with the options that it last had, or free \
+                         some space\n";
+            }
             Err(Failure::unreachable(
                 ErrorCode::DAEMON_START_FAILED,
                 format!(

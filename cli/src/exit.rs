@@ -8,8 +8,10 @@
 //! | 3 | refused: an invalid manifest, something that does not exist, a conflict |
 //! | 4 | the coordinator cannot be reached or started, or there is no leader |
 //! | 5 | a timeout of `wait` or `nodes drain` |
+//! | 6 | the cluster refuses this member for good, so a restart does not help |
 //! | 130 | interrupted |
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use muster_client::Error as ClientError;
@@ -25,6 +27,8 @@ pub(crate) const EXIT_REFUSED: u8 = 3;
 const EXIT_UNREACHABLE: u8 = 4;
 /// A wait timed out.
 pub(crate) const EXIT_TIMED_OUT: u8 = 5;
+/// The member's data directory has no place in the cluster. The systemd units name this code.
+pub(crate) const EXIT_EXCLUDED: u8 = 6;
 /// Interrupted by Ctrl-C.
 pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
@@ -66,13 +70,13 @@ impl Failure {
 
     /// Prints the error to stderr.
     pub(crate) fn report(&self) -> ExitCode {
-        match &self.code {
-            Some(code) => {
-                eprintln!("error[{code}]: {}", self.message);
-                eprintln!("  see `muster explain {code}`");
-            }
-            None => eprintln!("error: {}", self.message),
-        }
+        let message = &self.message;
+        let text = match &self.code {
+            Some(code) => format!("error[{code}]: {message}\n  see `muster explain {code}`"),
+            None => format!("error: {message}"),
+        };
+        // `eprintln!` would panic if stderr is a file on a full disk.
+        let _ = writeln!(std::io::stderr(), "{text}");
         ExitCode::from(self.exit)
     }
 }

@@ -49,6 +49,7 @@ pub fn main() -> ExitCode {
         Some("copier") => Ok(muster_copier::run(&words().concat())),
         Some("image-worker") => Ok(muster_images::worker::run(&words())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
+        Some(muster_agent::machine::CUDA_PROBE_COMMAND) => Ok(muster_agent::cuda_probe()),
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),
     };

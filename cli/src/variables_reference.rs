@@ -28,13 +28,20 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_UV", "The `uv` program that builds environments, or `off` to use pip"),
             (
                 "MUSTER_ISOLATE_GPUS",
-                "With `1` or `true`, the agent keeps a replica from opening the GPUs of other jobs",
+                "Whether the agent keeps a replica from opening the GPUs of other jobs: \
+                 `1` or `0`. The default is `1` where users are isolated",
             ),
             (
                 "MUSTER_FATAL_XIDS",
-                "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), \
+                "XIDs to add to or remove from those that [withdraw a GPU](node-health.md#faults), \
                  such as `109,-74`",
             ),
+            (
+                "MUSTER_HEALTH_CHECK",
+                "A program that the agent runs as the node's \
+                 [health check](node-health.md#your-own-check)",
+            ),
+            ("MUSTER_HEALTH_CHECK_SECONDS", "The seconds between its runs; 60 by default"),
             (
                 "MUSTER_STANDBY_AFTER",
                 "The seconds after which the agent prepares a job's [standby](warm-starts.md), or \
@@ -43,6 +50,16 @@ const SECTIONS: [Section; 4] = [
             (
                 "MUSTER_SYSFS",
                 "Where the agent reads the machine's [topology](gpus.md); `/sys` by default",
+            ),
+            (
+                "MUSTER_GPU_PROBE",
+                "In a job: with `0`, it starts without the [probe of its \
+                 GPUs](gpus.md#whether-a-job-can-use-its-gpus)",
+            ),
+            (
+                "MUSTER_PREFERRED_GPUS",
+                "In a job: the [GPUs](gpus.md#topology) that it gets if they are free, by index or \
+                 UUID",
             ),
             (
                 "MUSTER_CHECKPOINT_UPLOAD",
@@ -95,6 +112,10 @@ const SECTIONS: [Section; 4] = [
                 "The directory of the latest committed checkpoint, if the job has one",
             ),
             ("MUSTER_RESUME_STEP", "The step of that checkpoint"),
+            (
+                "MUSTER_RESTORE_EPOCH",
+                "The epoch of the cluster, if the job comes from a restored backup",
+            ),
             ("MUSTER_RESTART_ARGS", "At every start but the first: the job's `--restart-args`"),
             (
                 "MUSTER_RESUME_FROM",

@@ -77,7 +77,9 @@ pub fn decode_log_open(open: LogOpen) -> Call {
     let LogOpen { stream, job_uid, replica, generation, follow, tail, container, files } = open;
     let kind = match files {
         None => Kind::Log(LogCall { job_uid, replica, generation, follow, tail, container }),
-        Some(_) => Kind::Files(FilesCall { job_uid, replica, generation, files, claims_of: None }),
+        Some(_) => {
+            Kind::Files(FilesCall { job_uid, replica, generation, files, ..FilesCall::default() })
+        }
     };
     Call { id: stream, kind: Some(kind) }
 }
@@ -203,7 +205,7 @@ mod tests {
                 replica: "worker-0".into(),
                 generation: 2,
                 files,
-                claims_of: None,
+                ..FilesCall::default()
             }),
             Kind::Exec(ExecCall { replica }),
             Kind::Port(PortCall { replica, port: 80 }),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import threading
 from collections.abc import Iterator
@@ -66,9 +67,20 @@ class Saver:
         self._latest, self._kept = latest, kept
         current = CheckpointId(self._generation, 0)
         if self._ranks.local_rank == 0:
+            self._keep_checkpoints_newer_than_backup()
             for folder in self._folders.uncommitted_since(kept, before=current):
                 self._retain_uncommitted(folder)
         self._sync_folders(before=current)
+
+    def _keep_checkpoints_newer_than_backup(self) -> None:
+        epoch = os.environ.get("MUSTER_RESTORE_EPOCH")
+        if epoch and (newest := self._folders.set_aside_newer(self._kept, f"restore-{epoch}")):
+            self._ranks.warn(
+                "the coordinator was restored from a backup that lacks this job's later "
+                f"checkpoints; they were moved to {newest.parent}. To continue from the newest, "
+                f"start a job with `muster run --resume {newest}`",
+                in_every_process=True,
+            )
 
     def save(self, step: int) -> Iterator[NewCheckpoint]:
         self.wait()

@@ -7,7 +7,7 @@ from dataclasses import asdict
 import pytest
 
 from muster._connection import Error
-from muster._folders import Folders
+from muster._folders import CheckpointId, Folders
 from muster._ranks import Ranks
 from muster._saver import Saver
 from muster._shards import verify
@@ -110,3 +110,20 @@ def test_pinning_a_step_that_is_not_kept_names_the_kept_ones(saver):
         save(saver, step)
     with pytest.raises(Error, match="the kept steps are: 2, 3"):
         saver.pin_step(1, "best")
+
+
+def test_checkpoints_that_a_restored_coordinator_does_not_know_are_set_aside(
+    tmp_path, saver, shim, monkeypatch, capsys
+):
+    save(saver, 1)
+    save(saver, 2)
+    in_backup = CheckpointId(generation=1, step=1)
+
+    monkeypatch.setenv("MUSTER_RESTORE_EPOCH", "7")
+    saver.connect(shim, shim, generation=2)
+    saver.resume_from(in_backup, [in_backup])
+
+    newer = tmp_path / "restore-7/step-00000002-g1"
+    assert folders(tmp_path) == ["restore-7", "step-00000001-g1"]
+    assert (newer / "model").read_text() == "2"
+    assert f"--resume {newer}" in capsys.readouterr().err

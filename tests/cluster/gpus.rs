@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Gpus, Instance, Job, Role, image_archive, skip, until};
+use muster_tests::{Gpus, Instance, Job, Outcome, Role, image_archive, skip, until};
 use serde_json::{Value, json};
 
 const GPU: &str = "nvidia.com/gpu";
@@ -74,14 +74,21 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
         return skip!(Machine, "it takes root to make device files");
     }
 
+    check_isolation(&[], "not permitted");
+    check_isolation(&["--no-cgroups"], "denied");
+}
+
+/// Checks that the cards of other jobs answer with `error` on an agent with these flags.
+fn check_isolation(flags: &[&str], error: &str) {
     let gpus = Gpus::new(3);
     let mut instance = gpus.instance();
+    instance.flags.extend(flags.iter().map(ToString::to_string));
     instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
 
-    // The agent gets a private /dev, in which each GPU is a copy of /dev/null.
+    // The agent gets a private /dev, with device files that have no driver behind them.
     let script = format!(
         "mkdir dev; mount -t tmpfs none dev; cp -a /dev/null /dev/urandom dev; mkdir dev/shm
-         for minor in 0 1 2; do cp -a /dev/null dev/nvidia$minor; done; mount --bind dev /dev; exec {} up \"$@\"",
+         for minor in 0 1 2; do mknod -m 666 dev/nvidia$minor c 195 $minor; done; mount --bind dev /dev; exec {} up \"$@\"",
         muster_tests::muster_binary().display()
     );
 
@@ -103,9 +110,11 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     instance.wait_until_ready();
 
     let start = |name: &str, workers: u32| {
-        let script = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat \
-            $one && echo $one; done).; sleep 1000";
-        let job = Job::shell(name, workers, script).each_template(|template| {
+        let script = format!(
+            "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat $one 2>&1 \
+             | grep -q '{error}' || echo $one; done).; sleep 1000"
+        );
+        let job = Job::shell(name, workers, &script).each_template(|template| {
             template["spec"]["containers"][0]["resources"] =
                 json!({"limits": {"nvidia.com/gpu": 1}});
         });
@@ -173,23 +182,29 @@ fn equal_slices_are_gpus_and_each_process_can_use_its_own() {
         apply(&instance, &with_limits(job, &json!({GPU: 2})));
         let logs = instance.wait_for_logs("pair", "gpus=", 2);
         assert!(expected.iter().all(|line| logs.contains(line)), "{logs}");
+
+        let plan = |flags: &[&str]| {
+            let command = ["--dry-run", "--image", "python", "--", "python", "-c", "pass"];
+            instance.muster(&[&["run"], flags, &command].concat()).ok().stderr
+        };
+        let default = plan(&[]);
+        assert!(default.contains("GPUs: 1 MIG slice") && !default.contains("warning"), "{default}");
+        assert!(plan(&["--gpus", "2"]).contains("warning: these GPUs are MIG slices"));
     }
 }
 
 #[test]
 #[ignore = "verify: compiles a stand-in for the GPU driver"]
-fn a_lost_card_takes_no_other_card_with_it() {
+fn a_lost_card_closes_its_node_and_stops_no_other_job() {
     let gpus = Gpus::new(4);
     let mut instance = start(gpus.instance());
     assert!(hold(&instance, "victim", 2).contains("gpus=0,1."));
     assert!(hold(&instance, "bystander", 2).contains("gpus=2,3."));
     gpus.set("lost.1", 15);
-    wait_for_capacity(&instance, GPU, 3);
+    wait_for_capacity(&instance, GPU, 0);
     instance.wait_for_phase("victim", "Queued");
     let top = instance.muster(&["top", "-o", "json"]).ok().json();
     assert_eq!(top["nodes"][0]["usage"]["gpus"].as_array().map(Vec::len), Some(3), "{top:#}");
-    // CUDA no longer counts card 1, so indices would name the wrong cards.
-    assert_eq!(visible(&instance, "single", &json!({GPU: 1})), "GPU-0");
     let described = instance.muster(&["describe", "bystander"]).ok().stdout;
     assert!(described.contains("(0 restarts)"), "{described}");
     instance.wait_for_phase("bystander", "Running");
@@ -197,8 +212,13 @@ fn a_lost_card_takes_no_other_card_with_it() {
     instance.muster(&["delete", "victim"]).ok();
     instance.muster(&["delete", "bystander"]).ok();
     instance.stop(Role::Up);
+    let mut instance = start(instance);
+    assert_eq!(node(&instance)["status"]["capacity"][GPU].as_str().unwrap_or("0"), "0");
+
+    instance.stop(Role::Up);
+    gpus.unset("lost.1");
     let instance = start(instance);
-    assert_eq!(visible(&instance, "rest", &json!({GPU: 3})), "GPU-0,GPU-2,GPU-3");
+    wait_for_capacity(&instance, GPU, 4);
 }
 
 #[test]
@@ -224,9 +244,13 @@ fn cards_that_need_a_reset_are_not_offered() {
     }
     gpus.set("nvml.6", 16);
     gpus.set("nvml.7", 999);
-    gpus.set("recovery.8", 2);
+    gpus.set("recovery.8", 4);
     wait_for_capacity(&instance, GPU, 3);
     assert_eq!(visible(&instance, "rest", &json!({GPU: 3})), "GPU-2,GPU-3,GPU-10");
+
+    // A request to reboot closes the node.
+    gpus.set("recovery.8", 2);
+    wait_for_capacity(&instance, GPU, 0);
 }
 
 #[test]
@@ -247,8 +271,49 @@ fn gpus_are_offered_once_the_driver_and_the_fabric_work() {
         assert_eq!(node["metadata"]["labels"]["nvidia.com/gpu.product"], "NVIDIA-H200");
         assert_eq!(visible(instance, "late", &json!({GPU: 2})), "0,1");
     }
-    without_driver.set("xid.0", 79);
+    without_driver.set("xid.0", 48);
     wait_for_capacity(&instances[0], GPU, 1);
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_run_avoids_a_busy_card_and_gets_the_one_that_its_shell_names() {
+    let gpus = Gpus::new(3);
+    gpus.set("full.0", 100);
+    let instance = start(gpus.instance());
+    wait_for_capacity(&instance, GPU, 3);
+    assert_eq!(visible(&instance, "idle", &json!({GPU: 1})), "1");
+
+    let mut run = instance.command(&["run", "--", "sh", "-c", PRINT_GPUS]);
+    let ran = Outcome::of(run.env("CUDA_VISIBLE_DEVICES", "2").output().expect("muster runs")).ok();
+    assert!(ran.stdout.contains("gpus=2."), "{ran:#?}");
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn efa_adapters_huge_pages_and_the_nvlink_clique_are_offered() {
+    let gpus = Gpus::new(1);
+    gpus.set("fabric.0", 3);
+    gpus.set("clique", 7);
+    let sysfs = gpus.path();
+    for (adapter, driver) in [("rdmap16s0", "efa"), ("rdmap17s0", "efa"), ("mlx5_0", "mlx5_core")] {
+        let device = sysfs.join(format!("class/infiniband/{adapter}/device"));
+        fs::create_dir_all(&device).expect("the file system is writable");
+        symlink(format!("../drivers/{driver}"), device.join("driver")).expect("the link is new");
+    }
+    let pages = sysfs.join("kernel/mm/hugepages/hugepages-2048kB");
+    fs::create_dir_all(&pages).expect("the file system is writable");
+    fs::write(pages.join("nr_hugepages"), "32\n").expect("the file system is writable");
+    let mut instance = gpus.instance();
+    instance.environment.push(("MUSTER_SYSFS".into(), sysfs.display().to_string()));
+
+    let instance = start(instance);
+    let node = wait_for_capacity(&instance, "vpc.amazonaws.com/efa", 2);
+    let clique = &node["metadata"]["labels"]["nvidia.com/gpu.clique"];
+    assert_eq!(clique, "abababab-abab-abab-abab-abababababab.7");
+    let limits =
+        json!({GPU: 1, "vpc.amazonaws.com/efa": 2, "hugepages-2Mi": "64Mi", "memory": "64Mi"});
+    assert_eq!(visible(&instance, "efa", &limits), "0");
 }
 
 /// Writes an empty libcuda of this version to a directory.
@@ -268,12 +333,17 @@ fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
 
     let gpus = Gpus::new(1);
     write_libcuda(&gpus.libraries(), "550.54.15");
+    fs::write(gpus.libraries().join("libdxcore.so"), "").expect("the file system is writable");
+    let nccl_file = gpus.path().join("nccl.conf");
+    fs::write(&nccl_file, "NCCL_IB_TC=41\n").expect("the file system is writable");
     let mut instance = gpus.instance();
+    instance.environment.push(("NCCL_CONF_FILE".into(), nccl_file.display().to_string()));
     instance.flags = ["--runtime", "auto", "--engine", "/none"].map(String::from).into();
     instance.environment.push(("NCCL_IB_GID_INDEX".into(), "3".into()));
 
     let instance = start(instance);
-    let script = "echo $NCCL_IB_GID_INDEX $LD_LIBRARY_PATH $(readlink /usr/lib/libcuda.so.1).";
+    let script = "echo $NCCL_IB_GID_INDEX $LD_LIBRARY_PATH $(readlink /usr/lib/libcuda.so.1).
+        cat $NCCL_CONF_FILE /usr/lib/libdxcore.so";
     let host = "/.muster/nvidia";
     let compat = "/usr/local/cuda/compat";
     for (name, version, expected) in [
@@ -291,7 +361,7 @@ fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
         let job = Job::shell(name, 0, script).image(&archive).env("LD_LIBRARY_PATH", "/opt/efa");
         apply(&instance, &with_limits(job, &json!({GPU: 1})));
         let logs = logs_after_success(&instance, name);
-        assert!(logs.contains(&expected), "{logs}");
+        assert!(logs.contains(&expected) && logs.contains("NCCL_IB_TC=41"), "{logs}");
     }
 }
 
@@ -374,7 +444,7 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     gpus.set("xid.0", 13);
     gpus.set("xid.2", 95);
     gpus.set("xid.7", 48);
-    gpus.set("nvml.1", 15);
+    gpus.set("nvml.1", 16);
     wait_for_capacity(&instance, GPU, 5);
     wait_for_capacity(&instance, SLICE, 0);
     assert_eq!(visible(&instance, "switched", &json!({GPU: 2})), "GPU-4,GPU-5");

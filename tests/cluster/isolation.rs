@@ -163,7 +163,7 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 /// Writes the program `muster`, which runs the binary with the accounts and three device files of
-/// GPUs that behave like `/dev/null`.
+/// GPUs.
 fn write_wrapper(folder: &Path) {
     let read = |path| fs::read_to_string(path).expect("it is readable");
     let mut users = read("/etc/passwd");
@@ -186,7 +186,7 @@ fn write_wrapper(folder: &Path) {
         "mount --bind passwd /etc/passwd; mount --bind group /etc/group
          mkdir -p dev; mount -t tmpfs -o mode=755 none dev; mkdir -m 1777 dev/shm
          cp -a /dev/null /dev/zero /dev/urandom /dev/fd /dev/stdout /dev/stderr dev
-         for minor in 0 1 2; do cp -a /dev/null dev/nvidia$minor; done; mount --move dev /dev
+         for minor in 0 1 2; do mknod -m 666 dev/nvidia$minor c 195 $minor; done; mount --move dev /dev
          cd /; exec {} agent \"$@\"",
         muster_binary().display()
     );

@@ -1,8 +1,9 @@
 //! Members that start at new addresses.
 
 use std::fs;
+use std::process::Command;
 
-use muster_tests::{Instance, Job, Members, Role, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, until};
 
 /// Starts a stopped member again on other ports.
 fn start_elsewhere(member: &mut Instance) {
@@ -50,4 +51,32 @@ fn a_moved_member_announces_itself_and_a_moved_cluster_is_recovered() {
     members.agent.start(Role::Agent);
     members.agent.wait_for_node();
     members.agent.wait_for_phase("before", "Succeeded");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_copy_of_a_running_member_exits_for_good_and_the_original_keeps_its_place() {
+    let mut members = Members::start(3);
+    let original = &mut members.instances[2];
+    original.stop(Role::Coordinator);
+    let copy = Instance::new();
+    let mut cp = Command::new("cp");
+    cp.args(["-a", "coordinator", "token"]).arg(copy.data()).current_dir(original.data());
+    Outcome::of(cp.output().unwrap()).ok();
+    original.start(Role::Coordinator);
+    original.wait_until_ready();
+    let address = original.own_server().replace("http://", "");
+
+    let refused =
+        copy.muster(&["coordinator", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]);
+    let reason = format!("a copy of member 3, which still runs at {address}");
+    assert!(refused.stderr.contains(&reason) && refused.stderr.contains("--join"), "{refused:?}");
+    assert!(members.list().unwrap().iter().any(|member| member["address"] == address));
+
+    let units = [
+        include_str!("../../deploy/systemd/muster-coordinator.service"),
+        include_str!("../../deploy/systemd/muster.service"),
+    ];
+    let setting = format!("\nRestartPreventExitStatus={}\n", refused.code);
+    assert!(units.iter().all(|unit| unit.contains(&setting)), "{refused:?}");
 }

@@ -51,6 +51,52 @@ fn a_notebook_whose_server_exits_shows_its_output() {
     assert!(status["message"].as_str().unwrap().contains("no jupyter here"), "{status:#}");
 }
 
+/// Runs its arguments as root of a container that may create no namespaces.
+const IN_CONTAINER: &str = "exec unshare --user --map-root-user sh -ec '
+    echo 0 >/proc/sys/user/max_user_namespaces
+    exec setpriv --bounding-set -sys_admin \"$@\"' sh";
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_notebook_in_a_rented_container_has_its_claim_as_its_home() {
+    if !rustix::process::geteuid().is_root() {
+        return muster_tests::skip!(Machine, "it takes root to imitate a container");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let wrapper = folder.path().join("muster");
+    let binary = muster_tests::muster_binary().display();
+    // A file that this process has open for writing could not be executed.
+    let mut write = std::process::Command::new("sh");
+    write.args(["-c", "echo \"$0\" >$1; chmod +x $1"]);
+    write.arg(format!("#!/bin/sh\n{IN_CONTAINER} {binary} \"$@\"")).arg(&wrapper);
+    assert!(write.status().unwrap().success());
+
+    let mut instance = Instance::new();
+    instance.binary = Some(wrapper);
+    instance.start(Role::Up);
+    instance.binary = None;
+    instance.wait_until_ready();
+
+    // The last word makes the script count as Muster's server.
+    let script = "echo home $HOME in $PWD; test -s $KUBECONFIG || echo $HOME lacks it; exit 3";
+    let mut manifest = notebook("rented", script);
+    let container = &mut manifest["spec"]["template"]["spec"]["containers"][0];
+    container["command"] = json!(["sh", "-c", script, "muster_notebook"]);
+    container["env"] = json!([{"name": "HOME", "value": "/home/jovyan"}]);
+    let file = instance.data().join("notebook.json");
+    std::fs::write(&file, manifest.to_string()).unwrap();
+    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+
+    let status = wait_for_phase(&instance, "rented", "Failing")["status"].take();
+    let message = status["message"].as_str().unwrap();
+    let home = instance.data().join("agent/claims/default/rented-workspace");
+    let expected = format!("home {0} in {0}", home.display());
+    assert!(message.contains(&expected) && !message.contains("lacks it"), "{message}");
+
+    let refused = instance.muster(&["run", "--volume", "results:/muster-results", "--", "true"]);
+    assert!(refused.stderr.contains("start the container that this node runs in"), "{refused:#?}");
+}
+
 #[test]
 #[ignore = "verify: needs kubectl"]
 fn a_notebook_keeps_its_home_and_says_why_it_is_not_ready() {

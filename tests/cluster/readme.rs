@@ -11,17 +11,19 @@ use crate::kubernetes::programs;
 use crate::pipeline_commands::example;
 
 /// Simulated machines, each with a home directory in which its shells start.
-struct Machines {
+pub(crate) struct Machines {
     net: Net,
     homes: TempDir,
     count: usize,
     path: String,
     daemons: Vec<Child>,
+    /// Extra variables for the shells that are started later.
+    pub(crate) environment: Vec<(String, String)>,
 }
 
 impl Machines {
     /// Records a skip and returns `None` if the machines cannot be created.
-    fn new(count: usize) -> Option<Self> {
+    pub(crate) fn new(count: usize) -> Option<Self> {
         let programs = programs()?;
         let net = Net::new(count)?;
         let homes = tempfile::Builder::new()
@@ -38,16 +40,16 @@ impl Machines {
         let binary = muster_binary().parent().expect("a folder").display();
         let path =
             format!("{binary}:{}:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin", programs.display());
-        Some(Self { net, homes, count, path, daemons: Vec::new() })
+        Some(Self { net, homes, count, path, daemons: Vec::new(), environment: Vec::new() })
     }
 
-    fn home(&self, machine: usize) -> PathBuf {
+    pub(crate) fn home(&self, machine: usize) -> PathBuf {
         self.homes.path().join(machine.to_string())
     }
 
     /// Builds a shell command for `script`, with its output appended to a file in the home
     /// directory.
-    fn shell(&self, machine: usize, script: &str) -> Command {
+    pub(crate) fn shell(&self, machine: usize, script: &str) -> Command {
         let home = self.home(machine);
         // A machine does not see the homes of the others.
         let hide = "for other in ../*; do [ $other -ef . ] || mount -t tmpfs none $other; done; \
@@ -62,6 +64,7 @@ impl Machines {
             .envs([("PATH", self.path.as_str()), ("MUSTER_RUNTIME", "process")])
             .env("HOME", &home)
             .env("MUSTER_ENVIRONMENTS", environments())
+            .envs(self.environment.clone())
             .current_dir(&home)
             .stdout(output.try_clone().expect("a file"))
             .stderr(output);
@@ -69,20 +72,35 @@ impl Machines {
     }
 
     /// Starts a daemon that runs until the machines are dropped.
-    fn start(&mut self, machine: usize, script: &str) {
+    pub(crate) fn start(&mut self, machine: usize, script: &str) {
         let daemon = self.shell(machine, script).spawn().expect("a shell");
         self.daemons.push(daemon);
     }
 
-    fn run(&self, machine: usize, script: &str) {
+    pub(crate) fn run(&self, machine: usize, script: &str) {
         let mut shell = self.shell(machine, script).spawn().expect("a shell");
         let status =
             until("the commands end", || shell.try_wait().expect("the child can be awaited"));
         assert!(status.success(), "{script}\n{}", self.output(machine));
     }
 
-    fn output(&self, machine: usize) -> String {
+    pub(crate) fn output(&self, machine: usize) -> String {
         fs::read_to_string(self.home(machine).join("output")).unwrap_or_default()
+    }
+
+    /// Kills all processes of a machine.
+    pub(crate) fn power_off(&self, machine: usize) {
+        let namespace = self.net.namespace(machine);
+        until("nothing runs on it any more", || {
+            let pids = Command::new("ip").args(["netns", "pids", &namespace]).output().ok()?;
+            let pids = String::from_utf8_lossy(&pids.stdout).into_owned();
+            let _ = Command::new("kill")
+                .arg("-9")
+                .args(pids.split_whitespace())
+                .stderr(Stdio::null())
+                .status();
+            pids.trim().is_empty().then_some(())
+        });
     }
 }
 
@@ -92,17 +110,7 @@ impl Drop for Machines {
             if std::thread::panicking() {
                 eprintln!("--- machine {machine}\n{}", self.output(machine));
             }
-            let namespace = self.net.namespace(machine);
-            until("nothing runs on it any more", || {
-                let pids = Command::new("ip").args(["netns", "pids", &namespace]).output().ok()?;
-                let pids = String::from_utf8_lossy(&pids.stdout).into_owned();
-                let _ = Command::new("kill")
-                    .arg("-9")
-                    .args(pids.split_whitespace())
-                    .stderr(Stdio::null())
-                    .status();
-                pids.trim().is_empty().then_some(())
-            });
+            self.power_off(machine);
         }
         for daemon in &mut self.daemons {
             daemon.wait().expect("it has ended");

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Job, Machines, Net, image_archive, skip, until};
+use muster_tests::{Gpus, Job, Machines, Net, image_archive, skip, until};
 use serde_json::json;
 
 /// Writes a blob into the storage layout of `docker-registry`, and returns its digest.
@@ -103,6 +103,46 @@ fn a_gang_asks_its_registry_for_one_copy() {
         (1, 2),
         "{outcome:#?} {registry_log}"
     );
+    registry.kill().expect("the child can be killed");
+    registry.wait().expect("the child can be awaited");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_node_with_gpus_runs_the_image_of_nvidia_itself() {
+    let address = format!("{}:5000", Net::address(0));
+    let mirror = format!("nvcr.io={address}");
+    let flags = format!(
+        "--runtime auto --engine /none --insecure-registry {address} --registry-mirror {mirror}"
+    );
+    let flags: Vec<&str> = flags.split(' ').collect();
+    let Some(mut machines) = Machines::start_with(1, &[], 1, &flags) else { return };
+    let log = machines.shared().join("registry.log");
+    let mut registry = match registry(&machines, &address, &log) {
+        Ok(registry) => registry,
+        Err(reason) => return skip!(Package, "there is no registry: {reason}"),
+    };
+    let repositories = machines.shared().join("registry/docker/registry/v2/repositories");
+    fs::create_dir(repositories.join("nvidia")).expect("the file system is writable");
+    fs::rename(repositories.join("team/trainer"), repositories.join("nvidia/pytorch"))
+        .expect("the file system is writable");
+    until("the registry listens", || fs::read_to_string(&log).ok()?.find("listening on"));
+
+    let gpus = Gpus::new(1);
+    let libraries = gpus.libraries().display().to_string();
+    let cache = machines.data(1).join("environments").display().to_string();
+    machines.kill(1);
+    // Without an index, building an environment in place of the image fails.
+    let variables =
+        [("LD_LIBRARY_PATH", &*libraries), ("MUSTER_ENVIRONMENTS", &cache), ("PIP_NO_INDEX", "1")];
+    machines.launch_with(1, &variables);
+
+    let job = Job::shell("ngc", 0, "test ! -e /usr/bin").image("nvcr.io/nvidia/pytorch");
+    let job = job.each_template(|template| {
+        template["spec"]["containers"][0]["resources"] = json!({"limits": {"nvidia.com/gpu": 1}});
+    });
+    machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();
+    machines.wait_for_phase("ngc", "Succeeded");
     registry.kill().expect("the child can be killed");
     registry.wait().expect("the child can be awaited");
 }

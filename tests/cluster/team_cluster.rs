@@ -1,11 +1,16 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
+mod artifacts;
 mod clocks;
 mod closed_network;
+mod gpu_sites;
 mod launchers;
+mod node_health;
 mod recovery;
 mod restarts;
 mod resuming;
+mod scratch_space;
+mod storage;
 mod warm_restarts;
 
 use std::process::Command;

@@ -60,7 +60,7 @@ impl TlsInstance {
     }
 }
 
-fn write_private(path: &Path, text: &str) -> PathBuf {
+pub(crate) fn write_private(path: &Path, text: &str) -> PathBuf {
     fs::write(path, text).expect("the file system is writable");
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))
         .expect("the permissions can be set");

@@ -9,6 +9,7 @@ use muster_agent_core::{
 use muster_model::{JobId, Millis, NodeName, Resources, TrainingReport};
 use muster_state::{RegisterNode, ReplicaReport, Reported};
 
+use crate::gpu_faults::BrokenGpus;
 use crate::machine::to_agent;
 use crate::plan::Plan;
 use crate::processes::{Processes, Timer};
@@ -58,6 +59,7 @@ pub(crate) struct Agent {
     pub(crate) index: usize,
     pub(crate) name: NodeName,
     pub(crate) capacity: Resources,
+    pub(crate) broken_gpus: BrokenGpus,
     pub(crate) processes: Processes,
     /// `None` while its process is down.
     replicas: Option<Replicas>,
@@ -105,6 +107,7 @@ impl Agent {
             index,
             name,
             capacity,
+            broken_gpus: BrokenGpus::default(),
             processes: Processes::new(plan.programs, programs),
             replicas: None,
             incarnation: 0,
@@ -269,7 +272,7 @@ impl Agent {
         let hello = RegisterNode {
             name: self.name.clone(),
             address: format!("10.0.0.{}", self.index),
-            capacity: self.capacity.clone(),
+            capacity: self.broken_gpus.offer(&self.capacity),
             labels: BTreeMap::from([(muster_model::annotations::SERVICES.into(), "true".into())]),
             version: "0".into(),
             agent: format!("agent {}", self.index),
@@ -285,6 +288,11 @@ impl Agent {
             members: self.agreed.1.clone(),
         };
         Some(AgentEffect::Tell(to, session, ToMember::Hello(Box::new(hello))))
+    }
+
+    /// Ends the session, so that the next one announces the machine's capacity.
+    pub(crate) fn announce_capacity(&mut self, now: SimTime) {
+        self.disconnect(None, now);
     }
 
     fn disconnect(&mut self, leader: Option<u64>, now: SimTime) {
@@ -453,14 +461,20 @@ impl Agent {
                 // Nothing here reports its progress.
                 Action::Update(..) => {}
                 Action::Report(id, fence, seen) => {
+                    let is_running = seen == Observation::Running;
                     let what = match seen {
                         Observation::Ready { store_port, free_port } => {
                             Reported::Ready { store_port, free_port }
                         }
                         Observation::Running => Reported::Running,
-                        Observation::Exited(exit) => Reported::Exited(exit),
+                        Observation::Exited(exit) => {
+                            self.broken_gpus.report_exit((id, fence), exit)
+                        }
                     };
                     reports.push(ReplicaReport { id, fence, change: what });
+                    if is_running {
+                        reports.extend(self.broken_gpus.drain_request((id, fence)));
+                    }
                 }
             }
         }

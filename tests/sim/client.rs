@@ -267,7 +267,7 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             Body::Apply(vec![Apply::Update(Box::new(update))])
         }
         Operation::AddMember(address) => {
-            Body::AddMember(AddMember { address, version: "0.3".into() })
+            Body::AddMember(AddMember { address, version: env!("CARGO_PKG_VERSION").into() })
         }
         Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
         Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),

@@ -22,6 +22,7 @@ impl World {
         self.inject_member_faults();
         self.inject_network_faults();
         self.inject_agent_faults()?;
+        self.inject_gpu_faults()?;
         let Rates { membership, .. } = self.plan.rates;
         if self.fault_rng.hits(membership) {
             let staying = self.staying();
@@ -237,6 +238,7 @@ impl World {
         self.note(TraceEvent::Fault("faults end".into()));
         self.is_calm = true;
         self.network.calm();
+        self.repair_gpus();
         let now = self.now;
         let members: Vec<u64> = self.known_members();
         for id in members {

@@ -171,6 +171,11 @@ impl Host for Machine {
         if is_full { Err(NoRoom { directory: "disk".into(), free_bytes: 0 }) } else { Ok(()) }
     }
 
+    fn preallocated_bytes(&self) -> u64 {
+        // Some outages find the log without room, and some with room for deletions only.
+        [0, 1 << 20, 16 << 20][(self.disk.full_until.as_millis() % 3) as usize]
+    }
+
     fn snapshot_is_due(&self) -> bool {
         self.applied - self.snapshot_at >= self.snapshot_every
     }

@@ -9,7 +9,8 @@ use muster_state::{AnnounceMember, Body, Change, Changes};
 use crate::coordinator::{CONSENSUS_TICK, Coordinator, Input};
 use crate::history::Applied;
 use crate::invariants::{
-    exactly_once, held_room, one_history, one_leader, quotas, reports_are_true, state,
+    exactly_once, hardware_faults, held_room, one_history, one_leader, quotas, reports_are_true,
+    state,
 };
 use crate::machine::{Output, Query, QueryResult, Reply};
 use crate::network::Address;
@@ -408,6 +409,7 @@ impl World {
         if self.history.append(applied, self.now) {
             state::hold(&self.history)?;
             if self.plan.competes {
+                hardware_faults::are_not_blamed_on_jobs(&self.history, applied.changes)?;
                 quotas::hold(&self.history.state)?;
                 held_room::holds(&self.history, applied.changes)?;
             }
@@ -456,7 +458,7 @@ fn announce(id: u64) -> ServiceAction {
     let body = Body::AnnounceMember(AnnounceMember {
         id: MemberId(id),
         address: address(id),
-        version: "0.3".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
     });
     ServiceAction::input(Input::Command(None, body, Reply::Announced))
 }

@@ -28,6 +28,8 @@ pub(crate) struct Rates {
     pub(crate) destroy: u64,
     /// A running program is killed from outside.
     pub(crate) kill_program: u64,
+    /// The GPU of a running program breaks.
+    pub(crate) gpu_fault: u64,
     /// The leadership is handed over on request.
     pub(crate) transfer: u64,
     /// A member is added or removed.
@@ -126,6 +128,8 @@ impl Plan {
             reboot: rate(60),
             destroy: rate(25),
             kill_program: rate(150),
+            // Half of the runs with GPUs.
+            gpu_fault: if seed % 6 == 4 { 300 } else { 0 },
             transfer: rate(150),
             membership: rate(150),
             // After a false report, members ignore true ones for a while.

@@ -73,12 +73,14 @@ fn assert_enough_activity(reports: &[Report]) {
         ("replicas killed at their deadline", sum(|r| r.counts.overdue)),
         ("gangs given up on a node", sum(|r| r.counts.given_up)),
         ("gangs preempted", sum(|r| r.counts.preemptions)),
+        ("GPUs broken", sum(|r| r.counts.gpu_faults)),
         ("simulated seconds", sum(|r| r.ended.0 / 1_000_000)),
     ];
     println!("and {rest:?}");
 
     if runs >= 20 {
         assert!(sum(|r| r.counts.preemptions) > 0, "no preemption in {runs} runs");
+        assert!(sum(|r| r.counts.gpu_faults) > 0, "no GPU broke in {runs} runs");
         for (what, least, found) in work {
             assert!(found >= least * runs, "only {found} {what} in {runs} runs");
         }

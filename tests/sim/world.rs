@@ -80,6 +80,7 @@ pub(crate) struct Counts {
     /// Gangs that were given up on a node without an operator.
     pub(crate) given_up: u64,
     pub(crate) preemptions: u64,
+    pub(crate) gpu_faults: u64,
 }
 
 /// The state of one simulation.
@@ -104,6 +105,7 @@ pub(crate) struct World {
     pub(crate) fault_rng: Rng,
     pub(crate) pace_rng: Rng,
     pub(crate) death_rng: Rng,
+    pub(crate) gpu_rng: Rng,
     /// When the last leader died, until another one leads.
     pub(crate) leader_died: Option<SimTime>,
     /// Which member each address belongs to, or belonged to last.
@@ -141,6 +143,7 @@ impl World {
             fault_rng: Rng::new(seed, "faults"),
             pace_rng: Rng::new(seed, "pace"),
             death_rng: Rng::new(seed, "deaths"),
+            gpu_rng: Rng::new(seed, "GPUs"),
             leader_died: None,
             named: BTreeMap::new(),
             addresses: 1,

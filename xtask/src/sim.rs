@@ -33,7 +33,7 @@ const RARE_SCENARIOS: [&str; 6] = [
 ];
 
 /// Every seeded bug in the pure crates: its name in `muster_model::seeded_bug`, and a description.
-const MUTATIONS: [(&str, &str); 26] = [
+const MUTATIONS: [(&str, &str); 27] = [
     ("answer_before_commit", "the leader replies before the entry is committed"),
     ("persist_without_sync", "a member does not wait for its disk"),
     ("keep_lost_flight", "a leader that lost an entry keeps it in its state"),
@@ -61,6 +61,7 @@ const MUTATIONS: [(&str, &str); 26] = [
         "a survivor that may have entered a failed generation still counts as paused",
     ),
     ("step_before_adoption", "a rank steps before all survivors have adopted its generation"),
+    ("blame_jobs_for_faults", "a rank on a broken GPU counts as a failure of its job"),
     ("fail_victims", "a preemption fails its victims"),
     ("forget_nomination", "the room that a preemption frees is not held for the preemptor"),
     ("forget_running_jobs", "the scheduler does not see what running jobs hold"),

@@ -20,7 +20,8 @@ use crate::error::Error;
 use crate::leader_channel::{Connection, LeaderChannel, NextTarget};
 use crate::retry::{RetryCallback, RetryPolicy, RetryState};
 use crate::stream::{
-    BackupStream, ExecStream, FilesStream, LogStream, PipelineRunStream, ServerStream, WatchStream,
+    BackupStream, ExecStream, FilesStream, ListStream, LogStream, PipelineRunStream, ServerStream,
+    WatchStream,
 };
 
 /// Timeout for one attempt of a call.
@@ -220,6 +221,18 @@ impl Client {
         }
     }
 
+    /// Starts streaming a list, for callers that need not hold all of it.
+    ///
+    /// # Errors
+    /// If the call fails, as it does with a coordinator of version 0.1.
+    pub async fn list_chunks(&self, request: api::ListRequest) -> Result<ListStream, Error> {
+        with_retries!(self, |address, service: muster| async {
+            let mut service = service;
+            let chunks = service.list_all(request.clone()).await?;
+            Ok(ServerStream::new(chunks, &address, &self.channel))
+        })
+    }
+
     /// Deletes a job.
     ///
     /// # Errors
@@ -256,7 +269,19 @@ impl Client {
     pub async fn cordon_node(&self, name: &str, cordon: bool) -> Result<api::NodeReply, Error> {
         let name = name.to_owned();
         let request_id = new_request_id();
-        let request = api::CordonNodeRequest { name, cordon, request_id };
+        let request = api::CordonNodeRequest { name, cordon, request_id, clear_faults: false };
+        change!(self, CordonNode, Node, request)
+    }
+
+    /// Makes a node forget its past faults, and uncordons it. Faults that persist are found again.
+    ///
+    /// # Errors
+    /// If the call fails, the node does not exist, or its agent does not answer.
+    pub async fn clear_node_faults(&self, name: &str) -> Result<api::NodeReply, Error> {
+        let name = name.to_owned();
+        let request_id = new_request_id();
+        let request =
+            api::CordonNodeRequest { name, cordon: false, request_id, clear_faults: true };
         change!(self, CordonNode, Node, request)
     }
 
@@ -340,6 +365,41 @@ impl Client {
         })
     }
 
+    /// Lists the data on the nodes' disks.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn data(&self, request: api::ListDataRequest) -> Result<api::ListDataReply, Error> {
+        with_retries!(self, |address, service: muster| async {
+            let mut service = service;
+            let mut chunks = service.list_data(request.clone()).await?.into_inner();
+            let mut reply = api::ListDataReply::default();
+            while let Some(chunk) = chunks.message().await? {
+                reply.nodes.extend(chunk.nodes);
+                reply.items.extend(chunk.items);
+            }
+            Ok(reply)
+        })
+    }
+
+    /// Starts to move data to another node, and returns that node's name.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn move_data(&self, request: api::MoveDataRequest) -> Result<String, Error> {
+        call!(self, muster, move_data, request).map(|reply| reply.target)
+    }
+
+    /// Deletes the copies of some data on these nodes.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn delete_data(&self, data: api::DataName, nodes: Vec<String>) -> Result<(), Error> {
+        let request =
+            api::DeleteDataRequest { data: Some(data), nodes, request_id: new_request_id() };
+        call!(self, muster, delete_data, request).map(|_| ())
+    }
+
     /// Returns a job's checkpoints, generations and goodput.
     ///
     /// # Errors
@@ -393,6 +453,19 @@ impl Client {
     /// If the call fails or is refused.
     pub async fn stacks(&self, job: api::TrainingRequest) -> Result<api::StacksReply, Error> {
         call!(self, muster, get_stacks, job)
+    }
+
+    /// Returns which nodes have the artifacts of a pipeline run.
+    ///
+    /// # Errors
+    /// If the call fails or the run does not exist.
+    pub async fn locate_artifacts(
+        &self,
+        namespace: &str,
+        run: &str,
+    ) -> Result<api::LocateArtifactsReply, Error> {
+        let request = api::LocateArtifactsRequest { namespace: namespace.into(), run: run.into() };
+        call!(self, muster, locate_artifacts, request)
     }
 
     /// Returns the metrics that a trial has reported.

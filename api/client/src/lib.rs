@@ -20,5 +20,6 @@ pub use muster_trust::Credentials;
 pub use phases::JobPhases;
 pub use retry::{RetryCallback, RetryPolicy};
 pub use stream::{
-    BackupStream, ExecStream, FilesStream, LogStream, PipelineRunStream, ServerStream, WatchStream,
+    BackupStream, ExecStream, FilesStream, ListStream, LogStream, PipelineRunStream, ServerStream,
+    WatchStream,
 };

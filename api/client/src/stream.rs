@@ -19,6 +19,8 @@ pub type WatchStream = ServerStream<api::WatchEvent>;
 
 /// The progress of a pipeline run.
 pub type PipelineRunStream = ServerStream<api::PipelineRunProgress>;
+/// The chunks of a list. If the stream breaks, the list must start over.
+pub type ListStream = ServerStream<api::ListReply>;
 /// Logs of replicas.
 pub type LogStream = ServerStream<api::LogChunk>;
 /// The output of a program in a replica. The program keeps running if the stream breaks.

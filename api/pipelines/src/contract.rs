@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::artifact::{Artifact, Inputs, Outputs};
 use crate::error::TaskError;
+use crate::folder::is_uid;
 use crate::run::Run;
 use crate::spec::{Component, ParameterSpec};
 use crate::values;
@@ -17,6 +18,8 @@ use crate::values;
 pub const OUTPUT_FILE: &str = "executor_output.json";
 /// The key under which the listing of a step's folder is reported. No parameter can have this name.
 const LISTING_KEY: &str = "/";
+/// The key under which the sizes of the entries in that listing are reported, in the same order.
+const SIZES_KEY: &str = "//";
 /// The URI prefixes of buckets, each with the folder in which the SDK expects their files.
 pub const BUCKETS: [(&str, &str); 3] =
     [("gs://", "/gcs"), ("s3://", "/s3"), ("minio://", "/minio")];
@@ -156,6 +159,7 @@ impl Contract<'_> {
             uri: format!("{}/{name}", self.folder),
             metadata: spec.metadata.clone(),
             no_file: false,
+            size: None,
         }]
     }
 
@@ -249,7 +253,11 @@ impl Contract<'_> {
                 let entry =
                     artifact.uri.strip_prefix(&self.folder).and_then(|rest| rest.split('/').nth(1));
                 if let (Some(entry), Some(listing)) = (entry, files.get(LISTING_KEY)) {
-                    artifact.no_file = listing.split('/').all(|listed| listed != entry);
+                    let index = listing.split('/').position(|listed| listed == entry);
+                    artifact.no_file = index.is_none();
+                    if artifact.uri == format!("{}/{entry}", self.folder) {
+                        artifact.size = index.and_then(|index| entry_size(files, index));
+                    }
                 }
             }
 
@@ -258,6 +266,10 @@ impl Contract<'_> {
 
         Ok(outputs)
     }
+}
+
+fn entry_size(files: &BTreeMap<String, String>, index: usize) -> Option<u64> {
+    files.get(SIZES_KEY)?.split('/').nth(index)?.parse().ok()
 }
 
 /// Returns the path at which a program sees an artifact.
@@ -276,10 +288,12 @@ pub fn local_path(uri: &str) -> String {
 /// Returns the output folder of the step that produced an artifact, if the artifact is in one.
 pub fn step_folder(uri: &str) -> Option<&str> {
     let mut folders = uri.rmatch_indices('/').map(|(end, _)| &uri[..end]);
-    folders.find(|folder| {
-        let name = folder.rsplit('/').next().unwrap_or_default();
-        name.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-    })
+    folders.find(|folder| is_uid(folder.rsplit('/').next().unwrap_or_default()))
+}
+
+/// Returns the folder of a step, given the files that are read after it has ended.
+pub fn listed_folder(files: &BTreeMap<String, String>) -> Option<&str> {
+    files.get(LISTING_KEY).map(String::as_str)
 }
 
 /// Returns whether a URI points into a bucket.

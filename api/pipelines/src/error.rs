@@ -32,6 +32,11 @@ pub(crate) enum TaskError {
     LoopInputNotAList(Value),
     #[error("an item of the loop: {0}")]
     LoopItemType(#[source] TypeError),
+    #[error(
+        "the inputs of the loop's {iterations} iterations exceed {limit_mib} MiB together; pass \
+         large values as artifacts, or use fewer iterations"
+    )]
+    LoopTooLarge { iterations: usize, limit_mib: usize },
 
     #[error("its component is not defined")]
     MissingComponent,

@@ -4,6 +4,7 @@
 mod inputs;
 mod iterations;
 mod scope;
+mod sizes;
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};

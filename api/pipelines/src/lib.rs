@@ -11,6 +11,7 @@ mod cache;
 mod contract;
 mod error;
 mod expression;
+mod folder;
 mod graph;
 mod lineage;
 mod macros;
@@ -26,10 +27,11 @@ mod values;
 
 pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
 pub use contract::{
-    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, step_folder,
-    written_entries,
+    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, listed_folder, local_path,
+    step_folder, written_entries,
 };
 pub use error::DEADLINE_EXCEEDED;
+pub use folder::{CLAIM_ROOT, StepFolder};
 pub use lineage::{ArtifactHistory, ArtifactLink, Direction, Lineage, TaskArtifacts};
 pub use macros::Macros;
 pub use pipeline::{Parameters, Pipeline};

@@ -1,6 +1,7 @@
 //! Tests of whole runs with simulated steps.
 
 mod failures;
+mod large_loops;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

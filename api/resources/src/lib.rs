@@ -24,6 +24,7 @@ mod resources;
 mod schema;
 pub mod serving;
 mod status;
+pub mod template_copies;
 #[cfg(test)]
 mod testing;
 

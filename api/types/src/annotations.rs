@@ -35,6 +35,9 @@ pub const GPU_FRACTION: &str = "gpu-fraction";
 /// be on its node: a JSON object with the name of the input for each path.
 pub const STEP_INPUTS: &str = "pipelines.muster.dev/inputs";
 
+/// The annotation in which the coordinator names the node that has most of a step's inputs.
+pub const STEP_NODE: &str = "pipelines.muster.dev/preferred-node";
+
 /// An annotation that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("annotation {key}: {value:?} cannot be used; {problem}")]

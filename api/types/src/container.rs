@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{GPU_SHARING, PodOptions, SERVICES};
+use crate::annotations::{GPU_SHARING, PodOptions, SERVICES, STEP_NODE};
 use crate::content::SourceRef;
 use crate::model_source::ModelSource;
 use crate::node_rules::{NodeRules, NodeTerm};
@@ -327,6 +327,8 @@ impl PodSpec {
             selector,
             affinity: self.node_affinity.clone(),
             tolerations: self.tolerations.clone(),
+            avoided_nodes: Vec::new(),
+            preferred_node: self.annotations.get(STEP_NODE).cloned(),
         }
     }
 

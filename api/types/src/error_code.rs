@@ -79,6 +79,8 @@ error_codes! {
     MEMBERS_TOO_OLD = 2013,
     /// A checkpoint cannot be saved or removed.
     CHECKPOINT_REFUSED = 2014,
+    /// Data on a node cannot be moved or deleted.
+    DATA_REFUSED = 2015,
     /// The agent cannot start.
     AGENT_START_FAILED = 3001,
     /// The environment cannot be built.

@@ -19,6 +19,11 @@ pub enum ExitStatus {
         #[serde(rename = "why")]
         reason: String,
     },
+    /// It was killed because it exceeded a limit on its ephemeral storage.
+    Evicted {
+        /// The limit and the usage.
+        reason: String,
+    },
     /// It could not be prepared or started.
     StartFailed {
         /// Why, and what to do.
@@ -101,7 +106,7 @@ impl ExitStatus {
             Self::Code(code) => u16::from(*code),
             Self::Signal(signal) => 128 + u16::from(*signal),
             Self::InitFailed { status, .. } => status.code(),
-            Self::OutOfMemory | Self::Unhealthy { .. } | Self::Lost => 137,
+            Self::OutOfMemory | Self::Unhealthy { .. } | Self::Evicted { .. } | Self::Lost => 137,
             Self::StartFailed { .. } | Self::NeverStarted => 128,
         }
     }
@@ -122,6 +127,7 @@ impl ExitStatus {
             Self::Code(_)
             | Self::OutOfMemory
             | Self::Unhealthy { .. }
+            | Self::Evicted { .. }
             | Self::StartFailed { permanent: true, .. } => Cause::Program,
             // Temporary problems: a full disk, an unreachable package index.
             Self::StartFailed { permanent: false, .. } | Self::NeverStarted | Self::Lost => {
@@ -143,7 +149,9 @@ impl ExitStatus {
             Self::StartFailed { .. } => "StartError",
             Self::Lost | Self::NeverStarted => "ContainerStatusUnknown",
             Self::InitFailed { status, .. } => status.reason(),
-            Self::Code(_) | Self::Signal(_) | Self::Unhealthy { .. } => "Error",
+            Self::Code(_) | Self::Signal(_) | Self::Unhealthy { .. } | Self::Evicted { .. } => {
+                "Error"
+            }
         }
     }
 }
@@ -155,6 +163,7 @@ impl fmt::Display for ExitStatus {
             Self::Signal(signal) => write!(f, "signal {signal}{}", signal_name(*signal)),
             Self::OutOfMemory => f.write_str("out of memory: it exceeded its memory limit"),
             Self::Unhealthy { reason } => write!(f, "was killed: {reason}"),
+            Self::Evicted { reason } => write!(f, "was evicted: {reason}"),
             Self::StartFailed { reason, .. } => write!(f, "could not be started: {reason}"),
             Self::InitFailed { container, status } => {
                 write!(f, "could not be started: init container {container} has failed ({status})")

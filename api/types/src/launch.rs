@@ -1,10 +1,13 @@
 //! What the coordinator sends to an agent about a replica: the parts that are known when it is
 //! prepared, and those that are known when its generation starts.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::account::JobAccount;
 use crate::content::Content;
+use crate::data::ClaimCopy;
 use crate::gang::{RoleIndex, RoleNaming, RoleSpec};
 use crate::ids::{Fence, Generation, NodeId, ReplicaId, Uid};
 use crate::metrics::MetricsSpec;
@@ -91,6 +94,9 @@ pub struct LaunchSpec {
     /// Whether the cluster has no other node.
     #[serde(default)]
     pub only_node: bool,
+    /// The replica's claims by name. Empty while the coordinator keeps no records of claims.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, ClaimCopy>,
     /// The directory from which the manifest was submitted. It is the default `workingDir` of
     /// containers, and relative ones start from it, as in Slurm.
     pub submit_dir: Option<String>,

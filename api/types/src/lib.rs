@@ -15,6 +15,7 @@ mod container;
 mod content;
 pub mod copies;
 mod curve;
+pub mod data;
 mod dependency;
 mod duration;
 mod early_signal;
@@ -31,6 +32,7 @@ mod lighthouse;
 mod metrics;
 mod model_source;
 mod names;
+mod node_fault;
 mod node_rules;
 mod origin;
 mod outputs;
@@ -105,6 +107,7 @@ pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,
     is_dns1123_subdomain,
 };
+pub use node_fault::{NodeFault, NodeFaultKind};
 pub use node_rules::{
     Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule,
 };

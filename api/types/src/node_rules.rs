@@ -65,6 +65,12 @@ pub struct NodeRules {
     pub affinity: Option<Vec<NodeTerm>>,
     /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
+    /// Nodes that are used only if no other fits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoided_nodes: Vec<NodeName>,
+    /// The node that is used if the whole gang fits there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred_node: Option<String>,
 }
 
 /// The properties of a node that constraints refer to.

@@ -58,6 +58,12 @@ pub enum Reason {
     },
     /// A running job may be resuming from the checkpoint.
     CheckpointInUse { checkpoint: CheckpointId },
+    /// Data on a node cannot be moved or deleted.
+    DataRefused {
+        /// The data and its node.
+        data: String,
+        reason: crate::data::DataRefusal,
+    },
     /// A checkpoint cannot be pinned.
     CannotPin { reason: crate::pins::NoPin },
     /// Labels or taints already have other values.
@@ -153,6 +159,7 @@ impl Reason {
             Self::CannotCheckpoint { .. }
             | Self::CannotPin { .. }
             | Self::CheckpointInUse { .. } => ErrorCode::CHECKPOINT_REFUSED,
+            Self::DataRefused { .. } => ErrorCode::DATA_REFUSED,
             Self::NodeValueConflict { .. } => ErrorCode::NEEDS_OVERWRITE,
             Self::TaintNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::NodeNameTaken { .. } => ErrorCode::NODE_NAME_TAKEN,
@@ -214,6 +221,7 @@ impl fmt::Display for Reason {
             Self::NodeInUse { node } => {
                 write!(f, "node {node} is reachable; stop its agent before you remove it")
             }
+            Self::DataRefused { data, reason } => write!(f, "{data}: {reason}"),
             Self::NodeNotCordoned { node } => write!(
                 f,
                 "node {node} is schedulable, so an evicted gang could return to it at once; cordon \

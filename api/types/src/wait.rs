@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::content::MissingRef;
+use crate::data::ClaimWait;
 use crate::dependency::UnmetDependency;
 use crate::ids::JobId;
 use crate::names::NodeName;
@@ -91,6 +92,8 @@ pub enum Wait {
         #[serde(rename = "lacks")]
         missing_refs: Vec<MissingRef>,
     },
+    /// One of the gang's claims cannot be used now.
+    Claim(Box<ClaimWait>),
     /// The job has these scheduling gates.
     Gated { gates: Vec<String> },
     /// Another job has not ended as this one requires.
@@ -166,6 +169,7 @@ impl Wait {
             Self::Preempting => "WaitingForPreemptedWorkloads",
             Self::Queue(wait) => wait.name(),
             Self::MissingRefs { .. } => "Lacks",
+            Self::Claim(_) => "ClaimUnavailable",
             Self::Gated { .. } => "SchedulingGated",
             Self::Dependency(_) => "Dependency",
             Self::NoGpuShare { .. } => "NoGpuShare",
@@ -270,6 +274,7 @@ impl fmt::Display for Wait {
                 }
                 f.write_str(": the job starts as soon as this is fixed")
             }
+            Self::Claim(wait) => write!(f, "{wait}"),
             Self::Gated { gates } => write!(
                 f,
                 "waiting until its schedulingGates are removed from the manifest: {}",

@@ -92,6 +92,16 @@ pub(crate) fn find(
     }
 }
 
+impl ResolvedEnvironment {
+    /// Whether it consists of programs that are already installed.
+    pub(crate) fn is_host(&self) -> bool {
+        self.environment
+            .annotations
+            .iter()
+            .any(|(key, value)| *key == ENVIRONMENT && value == "host")
+    }
+}
+
 /// Returns the environment of the nodes as it is. `python` is the interpreter that the program may
 /// use.
 fn as_installed(python: Option<&str>) -> ResolvedEnvironment {

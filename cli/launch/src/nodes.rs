@@ -19,6 +19,8 @@ pub struct LabelledNode {
     pub size: Node,
     /// Empty if they are not known.
     pub labels: BTreeMap<String, String>,
+    /// The node's name, and what is wrong with its GPUs.
+    pub gpu_fault: Option<String>,
 }
 
 impl LabelledNode {
@@ -36,5 +38,7 @@ pub fn this_machine() -> Vec<LabelledNode> {
         gpus: machine.capacity.get(&ResourceName::nvidia_gpu()),
         cores: machine.capacity.get(&ResourceName::cpu()) / 1000,
     });
-    node.into_iter().map(|size| LabelledNode { size, labels: BTreeMap::new() }).collect()
+    node.into_iter()
+        .map(|size| LabelledNode { size, labels: BTreeMap::new(), gpu_fault: None })
+        .collect()
 }

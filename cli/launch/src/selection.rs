@@ -77,13 +77,40 @@ impl Selection {
 
     /// Returns the sizes of the selected nodes, in the same order.
     pub(crate) fn sizes(&self, nodes: &[LabelledNode]) -> Vec<Node> {
-        let is_selected = |node: &&LabelledNode| {
-            let model = node.labels.get(GPU_MODEL_LABEL);
-            self.labels.iter().all(|(key, value)| node.labels.get(key) == Some(value))
-                && (self.gpu_models.is_empty()
-                    || model.is_some_and(|model| self.gpu_models.contains(model)))
-        };
-        nodes.iter().filter(is_selected).map(|node| node.size).collect()
+        nodes.iter().filter(|node| self.selects(node)).map(|node| node.size).collect()
+    }
+
+    /// Returns a refusal if faults leave too few nodes with a GPU. The training would otherwise run
+    /// on the cores without a word.
+    pub(crate) fn gpu_fault(&self, flags: &Program, nodes: &[LabelledNode]) -> Option<String> {
+        let minimum = flags.nodes.as_deref().and_then(|text| text.split([':', '-']).next());
+        let needed: usize = minimum.and_then(|text| text.parse().ok()).unwrap_or(1);
+        let with_gpus = self.sizes(nodes).iter().filter(|node| node.gpus > 0).count();
+        if flags.gpus.as_deref() == Some("0") || with_gpus >= needed {
+            return None;
+        }
+
+        let mut without_gpus =
+            nodes.iter().filter(|node| self.selects(node) && node.size.gpus == 0);
+        let fault = without_gpus.find_map(|node| node.gpu_fault.as_deref())?;
+        Some(format!(
+            "the GPUs cannot be used on {}. To train on the cores, use --gpus 0",
+            fault.trim_end_matches('.')
+        ))
+    }
+
+    /// Whether the GPUs of the first selected node, which has the most, are MIG slices.
+    pub(crate) fn has_slices(&self, nodes: &[LabelledNode]) -> bool {
+        let first = nodes.iter().find(|node| self.selects(node));
+        let model = first.and_then(|node| node.labels.get(GPU_MODEL_LABEL));
+        model.is_some_and(|model| names_model("MIG", model))
+    }
+
+    fn selects(&self, node: &LabelledNode) -> bool {
+        let model = node.labels.get(GPU_MODEL_LABEL);
+        self.labels.iter().all(|(key, value)| node.labels.get(key) == Some(value))
+            && (self.gpu_models.is_empty()
+                || model.is_some_and(|model| self.gpu_models.contains(model)))
     }
 
     /// Adds the requirements to the spec of a pod.
@@ -118,6 +145,7 @@ mod tests {
     fn select(labels: &[&str], models: &[&str]) -> Result<Vec<u64>, String> {
         let node = |gpus, model: &str, zone: &str| LabelledNode {
             size: Node { gpus, cores: 8 },
+            gpu_fault: None,
             labels: [(GPU_MODEL_LABEL.into(), model.into()), ("zone".into(), zone.into())].into(),
         };
         let nodes = [

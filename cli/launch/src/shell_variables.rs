@@ -49,6 +49,8 @@ pub(crate) struct Rules<'a> {
     pub(crate) directory: &'a Path,
     /// Whether this machine is the only node.
     pub(crate) is_local: bool,
+    /// Whether the program runs in the caller's own environment, and not in one that is built.
+    pub(crate) is_own_environment: bool,
 }
 
 impl Rules<'_> {
@@ -87,7 +89,9 @@ impl Rules<'_> {
     fn treat(self, name: &str, value: &str) -> Treatment {
         let is_wanted = match self.export {
             Export::None => false,
-            Export::Training => matches_any(FAMILIES, name),
+            Export::Training => {
+                matches_any(FAMILIES, name) || self.is_own_environment && name == "LD_LIBRARY_PATH"
+            }
             Export::All => !matches_any(SESSION, name),
         };
         let is_outside = |path: &str| {
@@ -135,8 +139,12 @@ mod tests {
 
     #[test]
     fn settings_are_passed_on_but_not_secrets_or_facts_about_this_machine() {
-        let remote =
-            Rules { export: Export::Training, directory: Path::new("/p"), is_local: false };
+        let remote = Rules {
+            export: Export::Training,
+            directory: Path::new("/p"),
+            is_local: false,
+            is_own_environment: true,
+        };
         let local = Rules { is_local: true, ..remote };
         let all = Rules { export: Export::All, ..remote };
         for (name, value, expected) in [
@@ -151,6 +159,7 @@ mod tests {
             ("CUDA_VISIBLE_DEVICES", "1", [GpuChoice; 3]),
             ("HF_HOME", "/cache", [MachineSpecific, Passed, MachineSpecific]),
             ("NCCL_SOCKET_IFNAME", "eth0", [MachineSpecific, Passed, MachineSpecific]),
+            ("LD_LIBRARY_PATH", "/opt/cudnn", [MachineSpecific, Passed, MachineSpecific]),
             ("SEED", "1", [Ignored, Ignored, Passed]),
             ("AWS_SECRET_ACCESS_KEY", "x", [Ignored, Ignored, Secret]),
             ("PATH", "/bin", [Ignored; 3]),
@@ -162,5 +171,7 @@ mod tests {
             );
             assert_eq!(Rules { export: Export::None, ..remote }.treat(name, value), Ignored);
         }
+        let built = Rules { is_own_environment: false, ..local };
+        assert_eq!(built.treat("LD_LIBRARY_PATH", "/opt/cudnn"), Ignored);
     }
 }

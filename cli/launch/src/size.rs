@@ -76,6 +76,27 @@ impl Size {
     }
 }
 
+/// The GPUs of this machine that the shell's `CUDA_VISIBLE_DEVICES` names.
+#[derive(Debug)]
+pub(crate) struct ChosenGpus {
+    pub(crate) list: String,
+    count: usize,
+}
+
+impl ChosenGpus {
+    /// Returns `None` unless the variable names some of the GPUs of `node`.
+    pub(crate) fn of_shell(node: Node) -> Option<Self> {
+        let list = std::env::var("CUDA_VISIBLE_DEVICES").ok()?;
+        let is_gpu = |name: &str| {
+            name.trim().parse::<u32>().is_ok()
+                || name.starts_with("GPU-")
+                || name.starts_with("MIG-")
+        };
+        let count = list.split(',').count();
+        (list.split(',').all(is_gpu) && count as u64 <= node.gpus).then_some(Self { list, count })
+    }
+}
+
 /// Where the number of GPUs comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DefaultGpus<'a> {
@@ -86,6 +107,9 @@ pub(crate) enum DefaultGpus<'a> {
     OnePerTrial,
     /// The nodes are unknown, but the queue hands out GPUs. This has the number of processes.
     OnePerProcess(u32),
+    /// As many as the `CUDA_VISIBLE_DEVICES` of the shell names.
+    OfShell(usize),
+    OneSlice,
     WholeNodes,
     /// No node is ready, or the user may not list nodes.
     UnknownNodes,
@@ -115,11 +139,21 @@ impl<'a> DefaultGpus<'a> {
         }
     }
 
+    /// Takes less than whole nodes if their GPUs are MIG slices, or the shell has chosen some.
+    pub(crate) fn narrow(self, are_slices: bool, chosen: Option<&ChosenGpus>) -> Self {
+        match (self, chosen) {
+            (Self::WholeNodes, Some(chosen)) => Self::OfShell(chosen.count),
+            (Self::WholeNodes, None) if are_slices => Self::OneSlice,
+            _ => self,
+        }
+    }
+
     /// Returns the flags with the default as `--gpus`.
     pub(crate) fn apply(self, flags: &Program) -> Program {
         let gpus = match self {
             Self::OfQueue(gpus) => Some(gpus.to_owned()),
-            Self::OnePerIndex | Self::OnePerTrial => Some("1".to_owned()),
+            Self::OnePerIndex | Self::OnePerTrial | Self::OneSlice => Some("1".to_owned()),
+            Self::OfShell(count) => Some(count.to_string()),
             Self::OnePerProcess(count) => Some(count.to_string()),
             Self::None | Self::WholeNodes | Self::UnknownNodes => flags.gpus.clone(),
         };
@@ -133,6 +167,8 @@ impl<'a> DefaultGpus<'a> {
             Self::OnePerIndex => "1 for each index".to_owned(),
             Self::OnePerTrial => "1 for each trial".to_owned(),
             Self::OnePerProcess(_) => "1 for each process".to_owned(),
+            Self::OfShell(count) => format!("{count}, as in CUDA_VISIBLE_DEVICES"),
+            Self::OneSlice => "1 MIG slice, because NCCL does not support slices".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
             Self::UnknownNodes => {
                 "none, because no node is ready or you may not list nodes".to_owned()

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use muster_agent::machine::PREFERRED_GPUS_VARIABLE;
 use muster_model::{JobOrigin, NameError, is_dns1035_label};
 
 use crate::attachments::Attachments;
@@ -14,7 +15,7 @@ use crate::program::Program;
 use crate::scheduling::{KnownNames, Scheduling};
 use crate::selection::Selection;
 use crate::shell_variables::{self, Rules};
-use crate::size::{DefaultGpus, Size};
+use crate::size::{ChosenGpus, DefaultGpus, Size};
 use crate::{frozen, git, hints, options, processes, variables};
 
 /// What the user asks for.
@@ -61,7 +62,17 @@ pub fn build(
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
     let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
     let sizes = selection.sizes(cluster_nodes);
-    let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes);
+    let is_local = is_shared
+        && !cluster_nodes.is_empty()
+        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
+    let chosen = if is_local { ChosenGpus::of_shell(cluster_nodes[0].size) } else { None };
+    let are_slices = selection.has_slices(cluster_nodes);
+    let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes)
+        .narrow(are_slices, chosen.as_ref());
+    if let Some(fault) = selection.gpu_fault(&default_gpus.apply(flags), cluster_nodes) {
+        problems.push(fault);
+        return Err(Error::InvalidOptions(problems));
+    }
     let size = Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
@@ -80,14 +91,18 @@ pub fn build(
     if let Some(message) = default_gpus.describe(size.gpus) {
         notify(&message);
     }
+    if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
+        notify(
+            "warning: these GPUs are MIG slices, between which NCCL works only experimentally; use \
+             gloo, or whole cards with --gpu-model",
+        );
+    }
     processes::announce(flags, &size, &program.command, &directory, notify);
     hints::about_rank_variables(flags, &given, notify);
 
-    let is_local = is_shared
-        && !cluster_nodes.is_empty()
-        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
-    let rules = Rules { export: flags.export, directory: &directory, is_local };
-    let env = all_variables(given, &attachments, rules, notify);
+    let is_own_environment = is_shared && resolved.is_host();
+    let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };
+    let env = all_variables(given, &attachments, chosen, rules, notify);
 
     let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
@@ -240,6 +255,7 @@ fn prepare_environment(
 fn all_variables(
     given: Vec<(String, String)>,
     attachments: &Attachments,
+    chosen: Option<ChosenGpus>,
     rules: Rules<'_>,
     notify: &dyn Fn(&str),
 ) -> Vec<(String, String)> {
@@ -254,7 +270,13 @@ fn all_variables(
     let is_given = |name: &str| {
         attachments.secret_variables.contains(name) || given.iter().any(|(other, _)| other == name)
     };
-    let mut env = rules.select(is_given, notify);
+    let is_used = |name: &str| is_given(name) || chosen.is_some() && name == "CUDA_VISIBLE_DEVICES";
+    let mut env = rules.select(is_used, notify);
+    if let Some(chosen) = chosen
+        && !is_given(PREFERRED_GPUS_VARIABLE)
+    {
+        env.push((PREFERRED_GPUS_VARIABLE.to_owned(), chosen.list));
+    }
     env.extend(
         git::commit_variables(rules.directory).into_iter().filter(|(name, _)| !is_given(name)),
     );

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_launch::nodes::{LabelledNode, Node};
-use muster_model::Quantity;
+use muster_model::{NodeFaultKind, Quantity};
+use serde_json::Value;
 
 use super::objects::parse_all;
 use crate::exit::Failure;
@@ -48,6 +49,21 @@ pub(crate) async fn versions(client: &Client) -> Result<Vec<(String, String)>, F
     Ok(versions)
 }
 
+/// A condition of a node that reports faults.
+pub(crate) struct FaultCondition {
+    pub(crate) kind: NodeFaultKind,
+    pub(crate) message: String,
+}
+
+pub(crate) fn faults_of(node: &Value) -> Vec<FaultCondition> {
+    let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let fault = |condition: &Value| {
+        let kind = NodeFaultKind::of_condition(condition["type"].as_str()?)?;
+        Some(FaultCondition { kind, message: condition["message"].as_str()?.to_owned() })
+    };
+    conditions.filter_map(fault).collect()
+}
+
 /// Waits for a node that is ready.
 async fn wait_for_node(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
     let request = api::WatchRequest { kind: "nodes".into(), ..api::WatchRequest::default() };
@@ -80,7 +96,12 @@ fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
             };
             let labels = serde_json::from_value(node["metadata"]["labels"].clone());
             let size = Node { gpus: amount("nvidia.com/gpu"), cores: amount("cpu") };
-            LabelledNode { size, labels: labels.unwrap_or_default() }
+            let name = node["metadata"]["name"].as_str().unwrap_or_default();
+            let faults = faults_of(node).into_iter().filter(|fault| fault.kind.affects_gpus());
+            let faults: Vec<String> = faults.map(|fault| fault.message).collect();
+            let gpu_fault =
+                (!faults.is_empty()).then(|| format!("node {name}: {}", faults.join(" ")));
+            LabelledNode { size, labels: labels.unwrap_or_default(), gpu_fault }
         })
         .collect();
     nodes.sort_by_key(|node| std::cmp::Reverse(node.size));

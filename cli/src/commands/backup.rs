@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_coordinator::{RecoverError, Restored};
+use muster_coordinator::{RecoverError, RestoreOptions, Restored};
 use muster_model::ErrorCode;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
 use crate::connect::{connect, data_dir};
@@ -27,9 +27,15 @@ pub(crate) struct Backup {
 /// `muster restore`
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup file.
+    /// The backup file, or a --backup-dir for its newest backup. Either may be in a bucket:
+    /// s3://BUCKET/PATH, with the AWS_* variables.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Restore although members of the cluster are running.
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) epoch: Epoch,
     #[command(flatten)]
     pub(crate) output: Output,
 }
@@ -38,8 +44,22 @@ pub(crate) struct Restore {
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     #[command(flatten)]
+    pub(crate) epoch: Epoch,
+    #[command(flatten)]
     pub(crate) output: Output,
 }
+
+/// The order among the restores of a cluster.
+#[derive(Debug, Args)]
+pub(crate) struct Epoch {
+    /// Continue with a later epoch than this one, whatever the clock says. An agent that is refused
+    /// logs its epoch.
+    #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(..MAX_EPOCH))]
+    after_epoch: Option<u64>,
+}
+
+/// Job ids continue from the epoch, and must be exact as numbers in JSON.
+const MAX_EPOCH: u64 = 1_000_000_000_000_000;
 
 /// Writes the coordinator's state to a file, atomically.
 pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, Failure> {
@@ -92,15 +112,18 @@ async fn download(client: &muster_client::Client, path: &Path) -> Result<u64, Fa
     ))
 }
 
-/// How many unfinished jobs, experiments or runs are listed by name.
+/// How many jobs, services, experiments or runs are listed by name.
 const MAX_NAMES_SHOWN: usize = 10;
 
 /// Creates a data directory from a backup.
-pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
+pub(super) async fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
-    let restored = muster_coordinator::restore(&args.file, &data)
-        .map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
-    print_restored(restored, &data, args.output.output)
+    let after_epoch = args.epoch.after_epoch.unwrap_or(0);
+    let options = RestoreOptions { after_epoch, force: args.force };
+    let restored = muster_coordinator::restore(&args.file, &data, options).await;
+    let restored =
+        restored.map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
+    print_restored(&restored, &data, args.output.output)
 }
 
 /// Makes a stopped member the only member of its cluster.
@@ -120,45 +143,39 @@ pub(super) async fn recover(global: &Global, args: &Recover) -> Result<ExitCode,
         }
     };
 
-    let restored = muster_coordinator::recover(&data).await;
+    let restored = muster_coordinator::recover(&data, args.epoch.after_epoch.unwrap_or(0)).await;
     let restored = restored.map_err(|error| refused(error.to_string()))?;
-    print_restored(restored, &data, args.output.output)
+    print_restored(&restored, &data, args.output.output)
 }
 
-fn print_restored(restored: Restored, data: &Path, format: Format) -> Result<ExitCode, Failure> {
-    let Restored {
-        cluster,
-        index,
-        taken_ms,
-        counts: (jobs, nodes),
-        unfinished,
-        unfinished_experiments,
-        unfinished_runs,
-        member,
-        tokens,
-    } = restored;
-
+fn print_restored(restored: &Restored, data: &Path, format: Format) -> Result<ExitCode, Failure> {
     if matches!(format, Format::Json | Format::Yaml) {
-        let value = json!({
-            "cluster": cluster, "appliedIndex": index, "takenMs": taken_ms, "jobs": jobs,
-            "nodes": nodes, "member": member, "validTokens": tokens,
-            "unfinishedJobs": unfinished,
-            "unfinishedExperiments": unfinished_experiments,
-            "unfinishedRuns": unfinished_runs, "dataDir": data.display().to_string(),
-        });
-        print_value(&value, format)?;
+        print_value(&to_json(restored, data), format)?;
         return Ok(ExitCode::SUCCESS);
     }
 
+    let Restored { jobs, nodes, .. } = restored;
     line(format!("restored {jobs} jobs and {nodes} nodes into {}", data.display()));
-    print_unfinished("jobs", &unfinished, "those that have ended since then run again");
-    print_unfinished("experiments", &unfinished_experiments, "later trials run again");
-    print_unfinished("pipeline runs", &unfinished_runs, "later steps run again");
-    if !tokens.is_empty() {
+    if let Some(source) = &restored.source {
+        print_message(format!("the backup is {}", source.display()));
+    }
+
+    let unfinished = [
+        ("jobs", &restored.unfinished, "those that have ended since then run again"),
+        ("experiments", &restored.unfinished_experiments, "later trials run again"),
+        ("pipeline runs", &restored.unfinished_runs, "later steps run again"),
+    ];
+    for (plural, names, consequence) in unfinished {
+        let subject = format!("{plural} that had not ended in the restored state");
+        print_names(&subject, names, consequence);
+    }
+    print_missing(restored, data);
+
+    if !restored.tokens.is_empty() {
         print_message(format!(
             "tokens that are valid, even if they were removed later: {}; check them with `muster \
              token list`, and repeat later revocations",
-            tokens.join(", ")
+            restored.tokens.join(", ")
         ));
     }
     print_message(
@@ -171,7 +188,61 @@ fn print_restored(restored: Restored, data: &Path, format: Format) -> Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_unfinished(plural: &str, names: &[String], consequence: &str) {
+fn to_json(restored: &Restored, data: &Path) -> Value {
+    let missing = &restored.missing_folders;
+    json!({
+        "cluster": restored.cluster,
+        "epoch": restored.epoch,
+        "source": restored.source.as_ref().map(|source| source.display().to_string()),
+        "appliedIndex": restored.index,
+        "takenMs": restored.taken_ms,
+        "jobs": restored.jobs,
+        "nodes": restored.nodes,
+        "member": restored.member,
+        "validTokens": restored.tokens,
+        "unfinishedJobs": restored.unfinished,
+        "unfinishedExperiments": restored.unfinished_experiments,
+        "unfinishedRuns": restored.unfinished_runs,
+        "missing": {
+            "modelsOfServices": missing.services,
+            "foldersOfExperiments": missing.experiments,
+            "foldersOfJobs": missing.jobs,
+            "data": restored.lost_data,
+            "credentials": !restored.has_credentials,
+        },
+        "nodesWithData": restored.nodes_with_data,
+        "dataDir": data.display().to_string(),
+    })
+}
+
+fn print_missing(restored: &Restored, data: &Path) {
+    let missing = &restored.missing_folders;
+    let lists = [
+        ("services whose model is missing", &missing.services, "run `muster serve` again"),
+        ("experiments whose folder is missing", &missing.experiments, "submit them again"),
+        ("jobs whose folder is missing", &missing.jobs, "submit them again"),
+    ];
+    for (subject, names, fix) in lists {
+        let consequence = format!("it is taken back from a node that has it; if none has, {fix}");
+        print_names(subject, names, &consequence);
+    }
+
+    let check = "`muster disk --cluster` shows what the nodes have, once they are back";
+    print_names("data that was already lost", &restored.lost_data, check);
+    let subject = "nodes with claims, homes, outputs or artifacts, which are in no backup";
+    print_names(subject, &restored.nodes_with_data, check);
+
+    if !restored.has_credentials {
+        print_message(format!(
+            "the certificate authority is missing, so no check was made that the old members are \
+             down; if the cluster uses TLS, copy a member's trust directory into {} before the \
+             first start, or all agents and users have to join again",
+            data.display()
+        ));
+    }
+}
+
+fn print_names(subject: &str, names: &[String], consequence: &str) {
     if names.is_empty() {
         return;
     }
@@ -180,8 +251,5 @@ fn print_unfinished(plural: &str, names: &[String], consequence: &str) {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    print_message(format!(
-        "{plural} that had not ended in the restored state: {}{more}; {consequence}",
-        shown.join(", ")
-    ));
+    print_message(format!("{subject}: {}{more}; {consequence}", shown.join(", ")));
 }

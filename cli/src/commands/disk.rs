@@ -1,55 +1,69 @@
-//! `muster disk`: the caches on this machine, their sizes and their budgets.
+//! `muster disk`: the data on the nodes of a cluster, and the caches on this machine.
+
+pub(crate) mod args;
+mod caches;
+mod change;
+mod report;
 
 use std::process::ExitCode;
 
-use muster_disk::{BudgetUsage, human_size};
-use serde_json::{Value, json};
+use muster_client::api;
 
+use self::args::{Disk, DiskCommand};
 use crate::args::{Format, Global};
-use crate::connect::data_dir;
+use crate::connect::{connect, data_dir};
 use crate::exit::Failure;
-use crate::output::{TextTable, line, print_rows, print_value};
-use crate::startup::node_options::{node_caches, unreadable_data_dir};
+use crate::login::Login;
+use crate::output::print_message;
+use crate::startup::node_options::AGENT_DIRECTORY;
 
-pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
-    let data = data_dir(global)?;
-    let mut budgets = node_caches(&data)?.usage();
-    budgets.extend(
-        muster_coordinator::disk_usage(&data)
-            .map_err(|error| unreadable_data_dir(&data, &error))?,
-    );
-    match format {
-        Format::Json | Format::Yaml => print_value(&budgets.iter().map(to_json).collect(), format)?,
-        Format::Name => {
-            budgets.iter().flat_map(|budget| &budget.caches).for_each(|cache| line(cache.name))
+pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failure> {
+    match &args.command {
+        Some(DiskCommand::Move(args)) => return change::relocate(global, args).await,
+        Some(DiskCommand::Delete(args)) => return change::delete(global, args).await,
+        None => {}
+    }
+
+    let format = args.output.output;
+    let asks_for_cluster = args.cluster || args.team.is_some() || !args.nodes.is_empty();
+    if !asks_for_cluster && !is_workstation(global)? {
+        caches::print(global, format)?;
+        if matches!(format, Format::Table | Format::Wide) {
+            print_message("`muster disk --cluster` shows claims, homes and logs by node and team");
         }
-        Format::Table | Format::Wide => {
-            let header = vec!["CACHE", "SIZE", "BUDGET", "PATH"];
-            print_rows(&TextTable { header, rows: budgets.iter().flat_map(to_rows).collect() });
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let request = api::ListDataRequest {
+        namespace: args.team.clone().unwrap_or_default(),
+        nodes: args.nodes.clone(),
+        refresh: true,
+    };
+    let reply = match async { Ok(connect(global)?.data(request).await?) }.await {
+        Ok(reply) => reply,
+        // The command works without a cluster, and with one of an older version.
+        Err::<_, Failure>(error) if !asks_for_cluster => {
+            print_message(format!("only this machine is shown: {error}"));
+            caches::print(global, format)?;
+            return Ok(ExitCode::SUCCESS);
         }
+        Err(error) => return Err(error),
+    };
+    report::print(&reply, format)?;
+    for node in args.nodes.iter().filter(|node| reply.items.iter().all(|item| item.node != **node))
+    {
+        print_message(format!("no node named {node} has data that is shown to you"));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// One row for each cache, followed by a total if several caches share the budget.
-fn to_rows(budget: &BudgetUsage) -> Vec<Vec<String>> {
-    let limit = budget.limit.map_or_else(|| "none".to_owned(), human_size);
-    let is_shared = budget.caches.len() > 1;
-    let rows = budget.caches.iter().map(|cache| {
-        let limit = if is_shared { "shared".to_owned() } else { limit.clone() };
-        vec![cache.name.to_owned(), human_size(cache.size), limit, cache.path.display().to_string()]
-    });
-    let total = vec!["(total)".to_owned(), human_size(budget.size()), limit.clone(), String::new()];
-    rows.chain(is_shared.then_some(total)).collect()
-}
-
-fn to_json(budget: &BudgetUsage) -> Value {
-    let caches = budget.caches.iter().map(|cache| {
-        json!({
-            "name": cache.name,
-            "size": cache.size,
-            "path": cache.path.to_string_lossy(),
-        })
-    });
-    json!({"budget": budget.limit, "size": budget.size(), "caches": caches.collect::<Value>()})
+/// Whether this machine uses a cluster, and has no agent or coordinator of its own.
+fn is_workstation(global: &Global) -> Result<bool, Failure> {
+    let data = data_dir(global)?;
+    // A directory that cannot be read may be that of a daemon.
+    let may_exist = |name: &str| data.join(name).try_exists().unwrap_or(true);
+    if may_exist(AGENT_DIRECTORY) || may_exist("coordinator") {
+        return Ok(false);
+    }
+    Ok(global.server.is_some() || global.data_dir.is_none() && Login::load()?.is_some())
 }

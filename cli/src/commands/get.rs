@@ -8,6 +8,7 @@ use clap::Args;
 use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
+use muster_kinds::Resource;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
@@ -15,7 +16,8 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::{
-    Spinner, TableOptions, print_list, print_message, print_one, print_table, table_of,
+    PodListPrinter, Spinner, TableOptions, print_list, print_message, print_one, print_table,
+    table_of,
 };
 use crate::runs;
 use crate::target::{Selection, get_request};
@@ -72,6 +74,13 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         return watch(&client, global, args, selection).await;
     }
 
+    if let [selection] = &selections[..]
+        && selection.names.is_empty()
+        && Resource::named(&selection.kind).first().is_some_and(|found| found.info().kind == "Pod")
+    {
+        return print_pods(&client, list_request(global, args, &selection.kind), args).await;
+    }
+
     let mut found = Vec::new();
     let mut missing = None;
     let mut omitted = 0;
@@ -120,6 +129,31 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
 }
 
+async fn print_pods(
+    client: &Client,
+    request: api::ListRequest,
+    args: &Get,
+) -> Result<ExitCode, Failure> {
+    let format = args.output.output;
+    let options = TableOptions { format, namespaces: args.all_namespaces, is_mixed: false };
+    let mut printer = PodListPrinter::new(options);
+
+    match Spinner::show_during("listing", client.list_chunks(request.clone())).await {
+        Ok(mut chunks) => {
+            while let Some(chunk) = chunks.next().await? {
+                printer.add(&chunk.items)?;
+            }
+        }
+        Err(error) if error.is_unimplemented() => {
+            printer.add(&client.list(request).await?.items)?
+        }
+        Err(error) => return Err(error.into()),
+    }
+
+    printer.finish()?;
+    Ok(ExitCode::SUCCESS)
+}
+
 fn print_omitted(count: u64) {
     if count > 0 {
         print_message(format!("not shown: {count} more that ended earlier; --all lists them"));
@@ -145,6 +179,8 @@ fn namespace(global: &Global, args: &Get) -> String {
     if args.all_namespaces { String::new() } else { global.namespace.clone() }
 }
 
+/// A watch prints its first table in parts of this size.
+const MAX_INITIAL_BYTES: usize = 16 << 20;
 /// The pause before a broken watch is reopened.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -233,6 +269,7 @@ struct WatchPrinter {
     options: TableOptions,
     /// The initial objects, buffered until the watch is synced so that they print as one table.
     initial: Option<Vec<api::Object>>,
+    initial_bytes: usize,
     widths: Vec<u16>,
     /// The printed rows by object, without their age columns. A reopened watch sends every object
     /// again.
@@ -245,6 +282,7 @@ impl WatchPrinter {
         Self {
             options: TableOptions { format, namespaces: args.all_namespaces, is_mixed: false },
             initial: matches!(format, Format::Table | Format::Wide).then(Vec::new),
+            initial_bytes: 0,
             widths: Vec::new(),
             rows: BTreeMap::new(),
         }
@@ -258,8 +296,14 @@ impl WatchPrinter {
     fn event(&mut self, kind: Type, object: api::Object) -> Result<(), Failure> {
         match &mut self.initial {
             Some(initial) => {
+                self.initial_bytes += object.json.len();
                 initial.push(object);
-                Ok(())
+                if self.initial_bytes < MAX_INITIAL_BYTES {
+                    return Ok(());
+                }
+                let objects = std::mem::take(initial);
+                self.initial_bytes = 0;
+                self.print(&objects, false)
             }
             None => self.print(&[object], kind == Type::Deleted),
         }

@@ -247,8 +247,9 @@ pub(crate) enum Command {
     Recover(Recover),
     /// List, build and prune the cached environments that images map to.
     Env(Env),
-    /// Show the caches on this machine, their sizes and their budgets.
-    Disk(Output),
+    /// Show, move and delete the data on the nodes, by node and team. On a machine with an agent or
+    /// a coordinator, show its caches, their sizes and their budgets.
+    Disk(disk::args::Disk),
     /// Check this machine's GPUs, networks and limits, and say what to fix.
     Doctor(Output),
     /// Show the coordinator's status.
@@ -277,7 +278,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Coordinator(args) => coordinator::run(&global, &args),
         Command::Agent(args) => agent::run(&global, args),
         Command::Env(args) => env::run(&global, args.command),
-        Command::Disk(output) => disk::run(&global, output.output),
+        Command::Disk(args) => client(disk::run(&global, &args)),
         Command::Doctor(output) => doctor::run(&global, output.output),
         Command::Examples(args) => examples::run(&args),
         Command::Version(output) => version::run(output.output),
@@ -328,7 +329,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         },
         Command::Retention(args) => client(retention::run(&global, &args)),
         Command::Backup(args) => client(backup::backup(&global, &args)),
-        Command::Restore(args) => backup::restore(&global, &args),
+        Command::Restore(args) => client(backup::restore(&global, &args)),
         Command::Recover(args) => client(backup::recover(&global, &args)),
         Command::Notebook(args) => client(notebook::run(&global, &args)),
         Command::Team(args) => client(team::run(&global, &args)),

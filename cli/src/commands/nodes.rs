@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod change;
 mod check;
 mod drain;
+mod only_copies;
 
 use std::process::ExitCode;
 
@@ -13,7 +14,7 @@ use self::args::{Nodes, NodesCommand};
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, line, print_list};
+use crate::output::{TableOptions, print_list};
 
 pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failure> {
     // Check the command line before connecting.
@@ -25,14 +26,13 @@ pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failu
     let client = connect(global)?;
     match &args.command {
         Some(NodesCommand::Cordon(nodes)) => change::cordon(&client, nodes, true).await,
-        Some(NodesCommand::Uncordon(nodes)) => change::cordon(&client, nodes, false).await,
+        Some(NodesCommand::Uncordon(args)) if args.clear_faults => {
+            change::clear_faults(&client, &args.nodes).await
+        }
+        Some(NodesCommand::Uncordon(args)) => change::cordon(&client, &args.nodes, false).await,
         Some(NodesCommand::Check(args)) => check::run(&client, args).await,
         Some(NodesCommand::Drain(args)) => drain::run(&client, args).await,
-        Some(NodesCommand::Remove { name }) => {
-            client.remove_node(name).await?;
-            line(format!("node/{name} removed"));
-            Ok(ExitCode::SUCCESS)
-        }
+        Some(NodesCommand::Remove(args)) => only_copies::remove(&client, args).await,
         _ => {
             let request = api::ListRequest { kind: "nodes".into(), ..api::ListRequest::default() };
             let reply = client.list(request).await?;

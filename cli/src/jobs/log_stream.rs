@@ -122,6 +122,10 @@ pub(crate) async fn previous_generation(
     target: &Target,
 ) -> Result<Option<u32>, Failure> {
     let request = get_request(&target.kind, namespace, &target.name);
-    let generation = client.get(request).await?.summary.unwrap_or_default().generation;
-    Ok(generation.checked_sub(1).filter(|before| *before > 0))
+    let summary = client.get(request).await?.summary.unwrap_or_default();
+    // A job that has gone back to the queue has not begun its second generation yet.
+    if summary.generation == 1 && summary.phase == muster_model::JobPhase::Queued.as_str() {
+        return Ok(Some(1));
+    }
+    Ok(summary.generation.checked_sub(1).filter(|before| *before > 0))
 }

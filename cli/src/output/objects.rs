@@ -60,17 +60,20 @@ pub(crate) fn print_one(item: &api::Object, format: Format) -> Result<(), Failur
 
 /// Prints a value as YAML, or as JSON for any other format.
 pub(crate) fn print_value(value: &Value, format: Format) -> Result<(), Failure> {
-    let text = match format {
+    streams::line(format_value(value, format)?.trim_end());
+    Ok(())
+}
+
+pub(super) fn format_value(value: &Value, format: Format) -> Result<String, Failure> {
+    match format {
         Format::Yaml => serde_saphyr::to_string(value).map_err(|error| {
             Failure::refused(
                 ErrorCode::UNEXPECTED_MESSAGE,
                 format!("cannot be written as YAML: {error}"),
             )
-        })?,
-        _ => format!("{value:#}"),
-    };
-    streams::line(text.trim_end());
-    Ok(())
+        }),
+        _ => Ok(format!("{value:#}")),
+    }
 }
 
 fn name(item: &api::Object) -> String {

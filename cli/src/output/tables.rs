@@ -252,6 +252,9 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     if node["spec"]["unschedulable"] == true {
         status.push_str(",SchedulingDisabled");
     }
+    for condition in node["status"]["conditions"].as_array().into_iter().flatten().skip(1) {
+        status = format!("{status},{}", text(&condition["type"]));
+    }
     if node["metadata"]["labels"][CONTAINERS] == "false" {
         status.push_str(",NoContainers");
     }

@@ -45,7 +45,8 @@ pub(crate) struct Listeners {
     /// first, and never those of unfinished runs. [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub(crate) artifact_limit: Option<u64>,
-    /// Write backups of the coordinator's state to this directory, which should be on another disk.
+    /// Write backups of the coordinator's state to this directory, which should be on another disk,
+    /// or to s3://BUCKET/PREFIX, with the AWS_* variables.
     #[arg(long, value_name = "DIR")]
     pub(crate) backup_dir: Option<PathBuf>,
     /// The time between two backups: seconds, or with units, such as 15m.

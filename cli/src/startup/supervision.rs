@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use muster_coordinator::MEMBERSHIP_TASK;
 use muster_model::ErrorCode;
 use muster_service::{LogFormat, Signals, Stopped, Supervisor, Telemetry, init_telemetry};
 use tracing::{error, info};
 
 use crate::args::Global;
-use crate::exit::Failure;
+use crate::exit::{EXIT_EXCLUDED, Failure};
 
 /// Starts logging. Logging stops when the result is dropped.
 pub(crate) fn start_logging(global: &Global) -> Telemetry {
@@ -74,6 +75,9 @@ pub(crate) async fn supervise_until(
 
     match stopped {
         Stopped::Requested => Ok(ExitCode::SUCCESS),
+        Stopped::TaskEnded { task, reason } if task == MEMBERSHIP_TASK.name => {
+            Err(Failure::refused(ErrorCode::MEMBER_REFUSED, reason).with_exit(EXIT_EXCLUDED))
+        }
         Stopped::TaskEnded { .. } => {
             error!("{stopped}");
             Err(Failure::unreachable(

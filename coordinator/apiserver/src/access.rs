@@ -17,7 +17,7 @@ mod request;
 mod stream_caller;
 
 pub use activity::Activity;
-pub use auth::{AuthCache, AuthSnapshot};
+pub use auth::{AuthCache, AuthSnapshot, RevocationPoint};
 pub use caller::{Caller, caller, require_own_account};
 pub use guard::{Guard, OPERATOR_USER};
 pub use layer::AccessLayer;

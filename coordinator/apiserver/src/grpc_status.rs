@@ -76,6 +76,7 @@ fn grpc_code(reason: &Reason) -> Code {
         | Reason::Finished { .. }
         | Reason::NodeInUse { .. }
         | Reason::NodeNotCordoned { .. }
+        | Reason::DataRefused { .. }
         | Reason::RestartForbidden { .. }
         | Reason::CannotCheckpoint { .. }
         | Reason::CannotPin { .. }

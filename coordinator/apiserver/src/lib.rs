@@ -17,11 +17,13 @@ mod write;
 
 pub use access::{
     AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, Guard,
-    NOTEBOOK_USER_HEADER, OPERATOR_USER, StreamCaller, UntrustedOrigin, caller, check_headers,
-    check_host, check_program, notebook_peer, notebook_user, own_socket, require_own_account,
+    NOTEBOOK_USER_HEADER, OPERATOR_USER, RevocationPoint, StreamCaller, UntrustedOrigin, caller,
+    check_headers, check_host, check_program, notebook_peer, notebook_user, own_socket,
+    require_own_account,
 };
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};
+pub use objects::disk_pressure::DISK_PRESSURE;
 pub use objects::{
     LeaderView, PodTemplates, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,

@@ -8,6 +8,7 @@ use muster_state::{Job, State};
 use parking_lot::Mutex;
 
 use crate::access::{AccessRequest, Caller};
+use crate::objects::disk_pressure;
 
 /// Positions beyond this one are described approximately and without the jobs ahead. Otherwise each
 /// start of a job would change the pods of all jobs behind it, and wake their watchers.
@@ -115,11 +116,28 @@ impl Reader<'_> {
 
 /// Describes why a job is waiting.
 pub fn wait_text(state: &State, wait: &Wait, reader: Reader<'_>) -> String {
+    if let Some(full_disk) = disk_pressure::explain_wait(state, wait) {
+        return format!("{wait}; {full_disk}");
+    }
     match wait.other_job().and_then(|id| state.job(id)) {
-        None => wait.to_string(),
+        None => format!("{wait}{}", gpu_faults(state, wait)),
         Some(job) if reader.may_list(job) => format!("{wait} ({})", job.key),
         Some(_) => format!("{wait} (a job of another team)"),
     }
+}
+
+/// Names the faults that may be the reason why no node has enough GPUs.
+fn gpu_faults(state: &State, wait: &Wait) -> String {
+    if !matches!(wait, Wait::NeverFits { shortage, .. } if shortage.resource.is_nvidia_device()) {
+        return String::new();
+    }
+    let mut faults = state.tables().nodes.iter().filter_map(|(_, node)| {
+        let active = node.faults.iter().find(|active| active.fault.kind.affects_gpus())?;
+        Some((&node.name, &active.fault.message))
+    });
+    let Some((node, message)) = faults.next() else { return String::new() };
+    let others = if faults.next().is_some() { " or another that `muster nodes` marks" } else { "" };
+    format!(", or repair node {node} ({message}){others}")
 }
 
 /// Describes a job's place in line, the jobs ahead of it and its estimated start, as far as they

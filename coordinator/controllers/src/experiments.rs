@@ -17,6 +17,9 @@ use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{
     EXPERIMENTS, ExperimentSpec, ExperimentStatus, ResumePolicy, TRIALS, TrialPhase, description,
 };
+use muster_kinds::template_copies::{
+    MAX_ACTIVE_BYTES, MAX_COMMAND_BYTES, MAX_TOTAL_BYTES, describe_limit, max_copies,
+};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{Millis, ObjectKey};
 use muster_state::{Owned, State, Step};
@@ -218,6 +221,21 @@ impl Experiment<'_> {
         };
 
         let mut wait_reason = self.refusal_message()?;
+        let bytes = if count > 0 { self.template_bytes() } else { 0 };
+        let total_room = max_copies(MAX_TOTAL_BYTES, bytes).saturating_sub(tally.total());
+        if total_room == 0 && tally.active() == 0 {
+            let reason = describe_limit(MAX_TOTAL_BYTES, bytes, "trials");
+            let message = format!("Experiment has ended because {reason}");
+            return self.finish(status, "ExperimentMaxTrialsReached", &message);
+        }
+
+        let active_room = max_copies(MAX_ACTIVE_BYTES, bytes).saturating_sub(tally.active());
+        if active_room == 0 && wait_reason.is_none() {
+            wait_reason = Some(describe_limit(MAX_ACTIVE_BYTES, bytes, "parallel trials"));
+        }
+
+        let count =
+            count.min(total_room).min(active_room).min(max_copies(MAX_COMMAND_BYTES, bytes));
         if count > 0 {
             match self.new_trials(status, count) {
                 Ok(started) => {

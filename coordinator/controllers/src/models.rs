@@ -127,7 +127,7 @@ pub fn resolve_model(
                     path: path.to_owned(),
                     of_job: false,
                 }),
-                StorageUri::Path(path) => Place::from(ModelLocation::Path(path.to_owned())),
+                StorageUri::Path(path) => outputs::at_path(scope, path),
                 StorageUri::Checkpoint { job, pin, path } => {
                     outputs::checkpoint(scope, job, pin, path)?
                 }

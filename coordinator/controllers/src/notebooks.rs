@@ -110,29 +110,38 @@ fn node_of<'v>(view: &View<'v>, job: JobId) -> Option<&'v Node> {
     view.state.node(view.state.replica(ReplicaId { job, rank: Rank(0) })?.node)
 }
 
-/// Whether the pod has to be held to the node that has its claims.
+/// Whether the pod has to be held to the node that has its claims, because they have no records
+/// that the scheduler would follow.
 ///
-/// A replica that has found that node by itself is left as it is, because a changed template would
-/// restart it.
+/// A replica that runs on that node is left as it is, because a changed template would restart it.
 fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
     let spec = &pod.template["spec"];
-    let mut volumes = spec["volumes"].as_array().into_iter().flatten();
+    let volumes = spec["volumes"].as_array().into_iter().flatten();
+    let claims: Vec<&str> = volumes
+        .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+        .collect();
     let node = view.state.node_id(home).and_then(|id| view.state.node(id));
     let label = |node: &Node| match node.set_labels.get(SHARED_CLAIMS) {
         Some(set) => set.clone(),
         None => node.labels.get(SHARED_CLAIMS).cloned(),
     };
-    if !volumes.any(|volume| volume["persistentVolumeClaim"].is_object())
+    if claims.is_empty()
         || node.and_then(label).is_some_and(|value| value == "true")
         || !spec["nodeSelector"][HOSTNAME_LABEL].is_null()
     {
         return false;
     }
-    !view.state.service_replicas(&view.object.uid).any(|replica| {
-        let is_free = !replica.job.gang.roles[0].pod.node_selector.contains_key(HOSTNAME_LABEL);
+
+    let at_home = view.state.service_replicas(&view.object.uid).find(|replica| {
         let is_home = node_of(view, replica.job.id).is_some_and(|node| node.name.as_str() == home);
-        is_free && is_home && replica.health != ServiceHealth::Stopping
-    })
+        is_home && replica.health != ServiceHealth::Stopping
+    });
+    match at_home {
+        Some(replica) => replica.job.gang.roles[0].pod.node_selector.contains_key(HOSTNAME_LABEL),
+        None => !claims
+            .into_iter()
+            .any(|name| view.state.copies_of_claim(&view.key.namespace, name).next().is_some()),
+    }
 }
 
 /// Creates the claim of the home directory if it is missing. It has no owner, because it outlives

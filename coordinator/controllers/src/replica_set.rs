@@ -6,6 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_kinds::template_copies::{
+    MAX_ACTIVE_BYTES, MAX_COMMAND_BYTES, describe_limit, max_copies,
+};
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::service::{Endpoint, ServiceSpec, Upstream};
 use muster_model::{JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp};
@@ -139,7 +142,8 @@ fn reconcile_set(
         is_updated: replica.spec.template == digest,
     };
     let members: Vec<ReplicaFacts> = replicas.iter().map(member).collect();
-    let plan = plan(&members, set.replicas as usize, set.replacement);
+    let mut plan = plan(&members, set.replicas as usize, set.replacement);
+    let size_shortage = limit_by_size(&mut plan, set, &members);
     outcome.step.delete.extend(plan.delete.iter().copied().map(Owned::Job));
 
     let mut status = SetStatus::default();
@@ -191,7 +195,28 @@ fn reconcile_set(
         let starting = created.first().map(|job| format!("Replica {} is starting.", job.key.name));
         status.waiting = status.waiting.take().or(starting);
     }
+    if size_shortage.is_some() {
+        status.waiting.clone_from(&size_shortage);
+        status.shortage = size_shortage;
+    }
     status
+}
+
+/// Limits the replicas to create by the size of their template. Returns why no more are created, if
+/// that is the case.
+fn limit_by_size(
+    plan: &mut Plan,
+    set: &ReplicaSet<'_>,
+    members: &[ReplicaFacts],
+) -> Option<String> {
+    if plan.create == 0 {
+        return None;
+    }
+    let bytes = set.template.to_string().len();
+    let updated = members.iter().filter(|member| member.is_updated).count();
+    let room = max_copies(MAX_ACTIVE_BYTES, bytes).saturating_sub(updated);
+    plan.create = plan.create.min(room).min(max_copies(MAX_COMMAND_BYTES, bytes));
+    (room == 0).then(|| format!("{}.", describe_limit(MAX_ACTIVE_BYTES, bytes, "replicas")))
 }
 
 fn waits_for_node(name: &JobName) -> String {
@@ -354,6 +379,29 @@ mod tests {
     ) -> (usize, Vec<u64>) {
         let plan = plan(&members(replicas), wanted, replacement);
         (plan.create, plan.delete.into_iter().map(|job| job.0).collect())
+    }
+
+    #[test]
+    fn a_large_template_limits_the_replicas_of_a_step_and_of_a_set() {
+        let template = json!("x".repeat(300_000));
+        let set = ReplicaSet {
+            name: "large",
+            replicas: 10_000,
+            template: &template,
+            endpoints: &[],
+            upstreams: &[],
+            models: &[],
+            owner_references: &Value::Null,
+            replacement: Replacement::StartFirst,
+        };
+        let limited = |existing| {
+            let member =
+                ReplicaFacts { job: JobId(1), health: ServiceHealth::Ready, is_updated: true };
+            let mut plan = Plan { create: 10_000 - existing, ..Plan::default() };
+            let shortage = limit_by_size(&mut plan, &set, &vec![member; existing]);
+            (plan.create, shortage.is_some())
+        };
+        assert_eq!([0, 110, 111].map(limited), [(3, false), (1, false), (0, true)]);
     }
 
     #[test]

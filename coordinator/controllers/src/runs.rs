@@ -9,10 +9,12 @@ mod error;
 mod existing;
 mod job;
 mod parsed;
+mod placement;
 mod progress;
 mod python;
 mod ranks;
 mod records;
+mod room;
 mod settings;
 mod shell;
 mod storage;
@@ -33,7 +35,9 @@ use crate::admission::admit;
 use crate::controller::{Controller, Outcome, View};
 use crate::question::Question;
 use parsed::ParsedRun;
+use placement::Placement;
 pub use progress::{EarlierAttempt, RunProgress, run_progress, run_spec};
+use room::Room;
 pub(crate) use storage::{ARTIFACT_CLAIM, CLAIM_ROOT, SECRET as STORAGE_SECRET};
 
 /// The API version of runs, recurring runs and step results.
@@ -46,6 +50,8 @@ const MAX_STATUS_METRICS: usize = 20;
 const MAX_WARNINGS: usize = 10;
 /// How often a run past its deadline checks whether its stopped steps have exited.
 const STOP_POLL_INTERVAL: Millis = Millis(200);
+/// How often a run checks whether the first step that uses its workspace has a node.
+const PLACEMENT_POLL_INTERVAL: Millis = Millis(500);
 
 /// The controller of pipeline runs.
 #[derive(Debug, Clone, Default)]
@@ -65,8 +71,7 @@ impl Runs {
     /// isolated.
     pub const CLAIM_ROOT: &str = storage::CLAIM_ROOT;
 
-    /// Creates the controller. `root` is the default pipeline root: a bucket, or a folder that all
-    /// nodes share.
+    /// Creates the controller. `root` is the default pipeline root: a bucket or a folder.
     pub fn new(root: String) -> Self {
         Self { root, ..Self::default() }
     }
@@ -174,7 +179,8 @@ impl Controller for Runs {
         let deadline = if status.overdue { None } else { deadline };
         let run = describe_run(view.key, view.object, &parsed, &status);
         let max_cache_age = spec.max_cache_age_seconds.map(|age| Millis(age.saturating_mul(1000)));
-        match plan(view, pipeline, &run, max_cache_age, &mut status) {
+        let is_root_private = self.is_root_private && run.root == self.root;
+        match plan(view, pipeline, &run, max_cache_age, is_root_private, &mut status) {
             Ok(plan) => {
                 let wake = plan.wake.into_iter().chain(deadline).min();
                 Outcome { step: apply_plan(view, status, plan), wake, ..Outcome::default() }
@@ -219,6 +225,7 @@ fn plan(
     pipeline: &Pipeline,
     run: &Run,
     max_cache_age: Option<Millis>,
+    is_root_private: bool,
     status: &mut RunStatus,
 ) -> Result<Plan, Vec<Question>> {
     let previously_cached: BTreeSet<String> = status.cached.keys().cloned().collect();
@@ -229,10 +236,16 @@ fn plan(
         let mut starts = Vec::new();
         let mut reused = Vec::new();
         let mut unstartable = Vec::new();
+        let mut placement = Placement::new(view, run, is_root_private);
+        let mut poll = None;
 
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
+        let mut room = if due.is_empty() { Room::default() } else { Room::of(view) };
         for step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
+            if room.is_full() {
+                break;
+            }
             // A retry has made the result that this step had taken from the cache obsolete.
             status.cached.remove(&step.path);
             if let Some(result) = records::cached_result(view, run, &step, max_cache_age)
@@ -241,8 +254,22 @@ fn plan(
                 reused.push((step.path, result));
                 continue;
             }
-            match (job::build(view, run, &step), claims::to_create(view, &step)) {
-                (Ok(job), Ok(claim)) => starts.push(StepStart { step, job, claim }),
+            if let Some(reason) = room.exhaustion() {
+                unstartable.push((step.path, reason));
+                continue;
+            }
+            if placement.must_wait(&step) {
+                poll = Some(view.now.plus(PLACEMENT_POLL_INTERVAL));
+                continue;
+            }
+
+            let job = job::build(view, run, &step)
+                .and_then(|mut job| placement.apply(&step, &mut job.gang).map(|()| job));
+            match (job, claims::to_create(view, &step)) {
+                (Ok(job), Ok(claim)) => {
+                    room.add(&job);
+                    starts.push(StepStart { step, job, claim });
+                }
                 (Err(error), _) | (_, Err(error)) => {
                     unstartable.push((step.path, error.to_string()))
                 }
@@ -256,7 +283,7 @@ fn plan(
                 return Err(found.questions);
             }
             if found.gone.is_empty() {
-                let wake = later.iter().map(|step| Timestamp(step.not_before)).min();
+                let wake = later.iter().map(|step| Timestamp(step.not_before)).chain(poll).min();
                 return Ok(Plan { progress, starts, wake });
             }
             // Later steps may have been cached on the basis of a result that is gone, so their

@@ -43,6 +43,11 @@ pub trait Host {
     /// The disk is nearly full.
     fn check_free_space(&mut self) -> Result<(), NoRoom>;
 
+    /// Returns the size of the largest entry that the log can take although the disk is full.
+    fn preallocated_bytes(&self) -> u64 {
+        0
+    }
+
     /// Whether the log has grown enough for a new snapshot.
     fn snapshot_is_due(&self) -> bool;
 

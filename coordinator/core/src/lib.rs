@@ -25,6 +25,7 @@
 
 mod batch;
 mod failover;
+mod full_disk;
 mod host;
 mod leader;
 pub mod lighthouse;

@@ -12,10 +12,11 @@ use muster_state::{Body, Changes, CodecError, Index, Policy, State, effects};
 use thiserror::Error;
 
 use crate::batch::{Batch, QueuedCommand};
+use crate::full_disk;
 use crate::host::{Host, HostEvent};
 use crate::membership;
 use crate::reads::Reads;
-use crate::refused::Refused;
+use crate::refused::{NoRoom, Refused};
 use crate::time::{ClockReading, Time, are_far_apart};
 
 /// An error that stops the member. The process must exit, because memory and disk may disagree.
@@ -57,6 +58,9 @@ pub struct RoleView {
 
 /// How long due timers wait before a full disk is checked again.
 const DISK_FULL_RETRY_MILLIS: u64 = 500;
+/// How often a leader with a full disk hands over. If all disks are full, it must lead for long
+/// enough to commit deletions.
+const HAND_OVER_INTERVAL_MILLIS: u64 = 10_000;
 
 /// The result of one consensus round: entries to apply, and any leadership change.
 type Round = (Vec<Committed>, Option<Leadership>);
@@ -99,6 +103,8 @@ pub struct Member<R, W> {
     leads_from: Option<u64>,
     /// While the disk is full, due timers wait until this time.
     disk_full_until: Option<Timestamp>,
+    /// When this member last handed over because its disk was full.
+    handed_over_at: Option<Timestamp>,
     /// Whether the member is transferring leadership and accepts no more commands.
     retiring: bool,
 }
@@ -120,6 +126,7 @@ impl<R, W> Member<R, W> {
             role: RoleView::default(),
             leads_from: None,
             disk_full_until: None,
+            handed_over_at: None,
             retiring: false,
         }
     }
@@ -458,12 +465,13 @@ impl<R, W> Member<R, W> {
 
         let space = host.check_free_space();
         self.disk_full_until = space.is_err().then(|| Timestamp(now.0 + DISK_FULL_RETRY_MILLIS));
-        if let Err(full) = space {
-            self.reject_queued(&Refused::DiskFull(full), host);
+        if let Err(full) = &space {
+            self.reject_for_full_disk(full, host);
             // Another member may have disk space. Return false, or a due timer would loop here
             // forever; messages of the transfer still trigger another round.
-            self.ensure_leader_transfer();
-            return Ok(false);
+            if self.hand_over_if_due(now) || self.queue.is_empty() && !tick_is_due {
+                return Ok(false);
+            }
         }
 
         let index = Index(self.node.last().0 + 1);
@@ -476,6 +484,14 @@ impl<R, W> Member<R, W> {
         }
 
         let data = Bytes::from(batch.changes.encode());
+        if let Err(full) = space
+            && data.len() as u64 > host.preallocated_bytes()
+        {
+            self.state = before;
+            batch.fail(&Refused::DiskFull(full), host);
+            return Ok(false);
+        }
+
         match self.node.propose(data, Bytes::new()) {
             Ok(position) if position.index.0 == index.0 => {
                 host.observe(HostEvent::Proposed { commands: batch.len() });
@@ -501,6 +517,28 @@ impl<R, W> Member<R, W> {
                 Ok(false)
             }
         }
+    }
+
+    /// Refuses the queued commands that may not use the log's preallocated space.
+    fn reject_for_full_disk<H: Host<Reply = R, Read = W>>(&mut self, full: &NoRoom, host: &mut H) {
+        let preallocated_bytes = host.preallocated_bytes();
+        for command in std::mem::take(&mut self.queue) {
+            if full_disk::admits(&command.body, preallocated_bytes) {
+                self.queue.push_back(command);
+            } else if let Some(reply) = command.reply {
+                host.answer(reply, Err(Refused::DiskFull(full.clone())));
+            }
+        }
+    }
+
+    /// Transfers leadership because the disk is full. Returns whether a transfer has started.
+    fn hand_over_if_due(&mut self, now: Timestamp) -> bool {
+        let is_recent = |at: Timestamp| now.0.abs_diff(at.0) < HAND_OVER_INTERVAL_MILLIS;
+        if self.handed_over_at.is_some_and(is_recent) || !self.ensure_leader_transfer() {
+            return false;
+        }
+        self.handed_over_at = Some(now);
+        true
     }
 
     fn reject_queued<H: Host<Reply = R, Read = W>>(&mut self, error: &Refused, host: &mut H) {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::queues::update_config;
+use muster_model::data::DataKind;
 use muster_model::queues::{SchedulerConfig, StopPolicy};
 use muster_model::{
     Action, Demand, GangPhase, JobId, Millis, NodeId, Pending, Timestamp, seeded_bug,
@@ -134,7 +135,8 @@ impl Planner {
         jobs.extend(new.replicas.changed_since(&old.replicas).map(|id| id.job));
 
         let changed_nodes: Vec<NodeId> = new.nodes.changed_since(&old.nodes).copied().collect();
-        if !changed_nodes.is_empty() || self.connected != *connected {
+        let has_new_storage = new.storages.changed_since(&old.storages).next().is_some();
+        if !changed_nodes.is_empty() || has_new_storage || self.connected != *connected {
             jobs.extend(self.dependents.get(&ViewInput::Nodes).into_iter().flatten());
         }
         // An evicted gang stops keeping its slots when one of its nodes is lost.
@@ -145,6 +147,12 @@ impl Planner {
         if self.connected != *connected {
             self.stale.nodes.extend(self.connected.symmetric_difference(connected));
             self.connected.clone_from(connected);
+        }
+
+        for key in new.data.changed_since(&old.data).filter(|key| key.kind == DataKind::Claim) {
+            let claim =
+                ViewInput::Claim { namespace: key.namespace.clone(), name: key.name.clone() };
+            jobs.extend(self.dependents.get(&claim).into_iter().flatten());
         }
 
         let mut affects_all = previous.meta().level != state.meta().level;

@@ -10,7 +10,7 @@ pub type Outcome = Result<Accepted, Refused>;
 
 /// A member's disk has too little free space for further changes.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{directory} has {} KiB left; free some space there.", .free_bytes >> 10)]
+#[error("{directory} has {} KiB left; delete jobs, or free some space there.", .free_bytes >> 10)]
 pub struct NoRoom {
     /// The member's data directory.
     pub directory: String,
@@ -38,7 +38,7 @@ pub enum Refused {
     Overloaded,
     /// The disk is full.
     #[error(
-        "the coordinator's disk is full, so it accepts no changes; what it knows is safe and what \
+        "the coordinator's disk is full, so it accepts nothing new; what it knows is safe and what \
          runs goes on. {0}"
     )]
     DiskFull(NoRoom),

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_controllers::run_progress;
 use muster_model::{Namespace, ObjectKey};
-use muster_pipelines::{ArtifactLink, Attempt, Direction, Lineage, StepId, TaskArtifacts};
+use muster_pipelines::{
+    ArtifactLink, Attempt, Direction, Lineage, StepFolder, StepId, TaskArtifacts,
+};
+use muster_sessions::FolderSurvey;
 use muster_state::State;
 use serde_json::{Value, json};
 
@@ -41,6 +44,8 @@ const TYPE_NAMES: [(&str, &str); 7] = [
 struct ArtifactIndex {
     artifacts: BTreeMap<String, Value>,
     links: Vec<Value>,
+    /// The URI of each artifact that has files, by its id.
+    files: BTreeMap<String, String>,
 }
 
 /// Indexes the artifacts of `run_ids`, or of all runs in the namespace if it is empty.
@@ -93,6 +98,10 @@ impl ArtifactIndex {
             "created_at": run.created,
         }));
 
+        if !artifact.no_file {
+            self.files.insert(id.clone(), artifact.uri.clone());
+        }
+
         let ObjectKey { namespace, .. } = &run.key;
         self.artifacts.entry(id.clone()).or_insert_with(|| {
             let title = artifact.r#type["schemaTitle"].as_str().unwrap_or_default();
@@ -110,16 +119,46 @@ impl ArtifactIndex {
     }
 }
 
+/// Says in the description of each artifact whose files are missing why they are.
+async fn mark_missing(
+    request: &Request<'_>,
+    files: &BTreeMap<String, String>,
+    rows: &mut [Value],
+) -> Result<()> {
+    let folder_of = |row: &Value| StepFolder::of_artifact(files.get(row["artifact_id"].as_str()?)?);
+    let state = request.state().await?;
+    let namespace = request.namespace()?;
+    let folders = rows.iter().filter_map(folder_of);
+    let mut survey = FolderSurvey::new(&request.context.calls, &state, namespace.as_str(), folders);
+    survey.search().await;
+
+    for row in rows {
+        let Some(folder) = folder_of(row) else { continue };
+        let missing = survey.place(folder).missing;
+        if !missing.is_empty() {
+            row["description"] = format!("missing: {missing}").into();
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn list(request: &Request<'_>) -> Result {
     let index = build_index(request, &request.namespace()?, &BTreeSet::new()).await?;
-    page(&ARTIFACTS, index.artifacts.into_values().collect(), &request.query, |row| row)
+    let rows = index.artifacts.into_values().collect();
+    let mut page = page(&ARTIFACTS, rows, &request.query, |row| row)?;
+    if let Some(rows) = page.get_mut(ARTIFACTS.key).and_then(Value::as_array_mut) {
+        mark_missing(request, &index.files, rows).await?;
+    }
+    Ok(page)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    let index = build_index(request, &request.namespace()?, &BTreeSet::new()).await?;
-    index.artifacts.get(id).cloned().ok_or_else(|| {
+    let mut index = build_index(request, &request.namespace()?, &BTreeSet::new()).await?;
+    let mut artifact = index.artifacts.remove(id).ok_or_else(|| {
         ApiStatus::new(StatusReason::NotFound, format!("there is no artifact with the id {id}"))
-    })
+    })?;
+    mark_missing(request, &index.files, std::slice::from_mut(&mut artifact)).await?;
+    Ok(artifact)
 }
 
 pub(super) async fn links(request: &Request<'_>) -> Result {

@@ -10,7 +10,7 @@ use muster_coordinator_core::NoRoom;
 use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
     Applied, Batch, ClusterId, Entry, Error as StoreError, LogRange, LogStore, Opened as Records,
-    Position, Record, RecordError, RecordStore, RecordWrite, SnapshotMeta,
+    Position, RebuildTarget, RecordError, RecordStore, RecordWrite, SnapshotMeta,
 };
 use thiserror::Error;
 use tracing::{error, info, warn};
@@ -29,7 +29,7 @@ const SNAPSHOT_ENTRIES: u64 = 10_000;
 /// long drops them all, if they have at least `IDLE_SNAPSHOT_BYTES`.
 const IDLE_SNAPSHOT_DELAY: Duration = Duration::from_secs(3);
 const IDLE_SNAPSHOT_BYTES: u64 = 4 << 20;
-/// With less free space than this, changes are refused before the disk fills up completely.
+/// With less free space than this, the disk counts as full.
 const RESERVE_BYTES: u64 = 4 << 20;
 /// Entries kept before a snapshot, so that a briefly absent follower needs no snapshot.
 const TAIL_ENTRIES: u64 = 2_000;
@@ -156,21 +156,21 @@ impl Disk {
         self.snapshot_at = at.index.0;
         self.bytes_since_snapshot = 0;
 
-        let records = state.export().map(|(version, write)| snapshot::record(version, &write));
-        let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
         let rebuild_target = match self.records.take().and_then(Recorder::finish) {
-            Some(records) => records.discard(),
+            Some(records) => Some(records.discard()),
             None => {
                 let log_range = LogRange { snapshot: at.index, last: at.index };
-                match RecordStore::open(&self.dir.join("records"), self.cluster, log_range)? {
+                let opened = RecordStore::open(&self.dir.join("records"), self.cluster, log_range);
+                unless_disk_full(&self.dir, opened)?.map(|opened| match opened {
                     Records::Ready(records, _) => records.discard(),
                     Records::Vacant(rebuild_target, _) => rebuild_target,
-                }
+                })
             }
         };
 
-        let records = rebuild_target.rebuild(records.collect::<Vec<Record>>(), &applied)?;
-        self.records = Some(start_recorder(&self.dir, records, RequestBatches::default())?);
+        if let Some(rebuild_target) = rebuild_target {
+            self.records = rebuild_records(&self.dir, rebuild_target, &state)?;
+        }
         Ok(state)
     }
 
@@ -221,12 +221,13 @@ impl Disk {
     /// Checks that the disk has space for further changes.
     pub(crate) fn check_free_space(&mut self) -> Result<(), NoRoom> {
         let free = free_bytes(&self.dir);
-        if free >= RESERVE_BYTES {
+        if free >= RESERVE_BYTES && self.log.preallocate() {
             self.logged_disk_full = false;
             return Ok(());
         }
         if !self.logged_disk_full {
-            error!(path = %self.dir.display(), free, "the disk is full; changes are refused");
+            error!(path = %self.dir.display(), free, "the disk is full; changes are refused if \
+                they add work");
             self.logged_disk_full = true;
         }
         Err(NoRoom { directory: self.dir.display().to_string(), free_bytes: free })
@@ -322,6 +323,35 @@ impl Disk {
             warn!(%error, "the applied records were not flushed");
         }
     }
+}
+
+/// Ignores a failure of the applied records on a full disk. They are only a cache, and the member
+/// is needed to free space. sled reports such a failure in several ways.
+pub(crate) fn unless_disk_full<T>(
+    dir: &Path,
+    result: Result<T, RecordError>,
+) -> Result<Option<T>, DiskError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if matches!(error, RecordError::DiskFull(_)) || !has_room(dir) => {
+            warn!(%error, "continuing without the applied records until the next start");
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Replaces the applied records with those of `state`. Returns `None` if the disk is full.
+pub(crate) fn rebuild_records(
+    dir: &Path,
+    target: RebuildTarget,
+    state: &State,
+) -> Result<Option<Recorder>, DiskError> {
+    let records = state.export().map(|(version, write)| snapshot::record(version, &write));
+    let index = muster_store::Index(state.applied().0);
+    let applied = Applied { index, digest: Bytes::from(state.digest().to_string()) };
+    let store = unless_disk_full(dir, target.rebuild(records, &applied))?;
+    store.map(|store| start_recorder(dir, store, RequestBatches::default())).transpose()
 }
 
 /// Starts the thread that writes the applied records.

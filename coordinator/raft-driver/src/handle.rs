@@ -78,7 +78,7 @@ pub enum DriverError {
     Overloaded,
     /// The disk is full.
     #[error(
-        "the coordinator's disk is full, so it accepts no changes; its state is safe and running \
+        "the coordinator's disk is full, so it accepts nothing new; its state is safe and running \
          jobs go on. {0}"
     )]
     DiskFull(NoRoom),

@@ -107,6 +107,10 @@ impl Host for Machine {
         self.disk.check_free_space()
     }
 
+    fn preallocated_bytes(&self) -> u64 {
+        self.disk.log.preallocated_bytes()
+    }
+
     fn snapshot_is_due(&self) -> bool {
         self.disk.snapshot_is_due()
     }

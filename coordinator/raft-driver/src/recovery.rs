@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Instant;
 
-use bytes::Bytes;
 use muster_consensus as raft;
 use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
@@ -23,7 +22,8 @@ use tracing::info;
 use uuid::Uuid;
 
 use crate::convert::{from_entry, from_position, to_hard_state, to_position};
-use crate::disk::{Disk, DiskError, start_recorder};
+use crate::disk::{Disk, DiskError, rebuild_records, start_recorder, unless_disk_full};
+use crate::recorder::Recorder;
 use crate::request_batches::{BATCH_TABLE, BatchReader, RequestBatches};
 use crate::snapshot;
 
@@ -70,32 +70,33 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
     }
 
     let log_range = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
-    let (records, batches, state) =
-        match RecordStore::open(&dir.join("records"), cluster, log_range)? {
-            Records::Ready(records, applied) => match load(&records, &applied) {
-                Ok((state, batches)) => (records, batches, state),
-                Err(reason) => rebuild(&log, &recovered, records.discard(), &reason.to_string())?,
-            },
-            // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
-            // single member's log is the only copy.
-            Records::Vacant(_, Rebuild::Ahead { applied, last }) => {
-                return Err(DiskError::LogLost {
-                    dir: dir.join("log"),
-                    applied: applied.0,
-                    last: last.0,
-                });
-            }
-            Records::Vacant(rebuild_target, reason) => {
-                rebuild(&log, &recovered, rebuild_target, &reason.to_string())?
-            }
-        };
+    let opened = RecordStore::open(&dir.join("records"), cluster, log_range);
+    let (records, state) = match unless_disk_full(dir, opened)? {
+        Some(Records::Ready(records, applied)) => match load(&records, &applied) {
+            Ok((state, batches)) => (Some(start_recorder(dir, records, batches)?), state),
+            Err(reason) => rebuild(dir, &log, &recovered, records.discard(), &reason.to_string())?,
+        },
+        // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
+        // single member's log is the only copy.
+        Some(Records::Vacant(_, Rebuild::Ahead { applied, last })) => {
+            return Err(DiskError::LogLost {
+                dir: dir.join("log"),
+                applied: applied.0,
+                last: last.0,
+            });
+        }
+        Some(Records::Vacant(rebuild_target, reason)) => {
+            rebuild(dir, &log, &recovered, rebuild_target, &reason.to_string())?
+        }
+        None => (None, read_snapshot(&log, &recovered)?),
+    };
 
     let boot = boot(recovered, &state)?;
     let applied = position_of(&boot, state.applied());
     let disk = Disk {
         dir: dir.to_path_buf(),
         log,
-        records: Some(start_recorder(dir, records, batches)?),
+        records,
         cluster,
         applied,
         newest: boot.snapshot.clone(),
@@ -275,19 +276,22 @@ fn read_records(
 /// Rebuilds the records from the newest snapshot. Later log entries are applied when consensus
 /// delivers them.
 fn rebuild(
+    dir: &Path,
     log: &LogStore,
     recovered: &Recovered,
     rebuild_target: RebuildTarget,
     reason: &str,
-) -> Result<(RecordStore, RequestBatches, State), DiskError> {
+) -> Result<(Option<Recorder>, State), DiskError> {
+    let state = read_snapshot(log, recovered)?;
+    let snapshot = recovered.snapshot.at.index.0;
+    info!(%reason, snapshot, "making the applied records from snapshot and log");
+    Ok((rebuild_records(dir, rebuild_target, &state)?, state))
+}
+
+fn read_snapshot(log: &LogStore, recovered: &Recovered) -> Result<State, DiskError> {
     let at = recovered.snapshot.at;
-    let state = snapshot::from_snapshot(Index(at.index.0), &log.snapshots().read(at)?.read_all()?)
-        .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
-    info!(%reason, snapshot = at.index.0, "making the applied records from snapshot and log");
-    let records = state.export().map(|(version, write)| snapshot::record(version, &write));
-    let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
-    let store = rebuild_target.rebuild(records, &applied)?;
-    Ok((store, RequestBatches::default(), state))
+    snapshot::from_snapshot(Index(at.index.0), &log.snapshots().read(at)?.read_all()?)
+        .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })
 }
 
 /// Converts the recovered log into the initial state of consensus.

@@ -4,6 +4,7 @@
 
 mod claims;
 mod existing;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,8 +22,12 @@ use muster_model::{Timestamp, Uid};
 use muster_state::State;
 use tracing::{info, warn};
 
+use crate::backup::KnownRuns;
+
 pub(crate) use claims::sweep_claims;
 pub(crate) use existing::all_exist;
+pub(crate) use transfers::copy_from_node;
+pub(crate) use transfers::locate_inputs;
 
 /// How often the leader scans the artifact root.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
@@ -78,6 +83,7 @@ impl Artifacts {
         let mut scans = 0;
         let mut warned = false;
         let mut warned_of_status = false;
+        let mut known = KnownRuns::default();
         loop {
             ticks.tick().await;
             driver.leads().await?;
@@ -106,6 +112,12 @@ impl Artifacts {
             // Read the state after listing the folders, so that a run missing from it has really
             // been deleted.
             let Ok(state) = driver.snapshot().await else { continue };
+            known.observe(&state);
+            let is_accounted_for =
+                |run: &Uid| state.object_by_uid(run).is_some() || known.was_deleted(&state, run);
+            let outputs = outputs.into_iter().filter(|output| is_accounted_for(&output.run));
+            let outputs = outputs.collect();
+
             let limit = if scans % SCANS_PER_SIZE_CHECK == 0 { self.limit } else { None };
             scans += 1;
             let work = move || clean(&state, outputs, limit);

@@ -1,230 +1,162 @@
 //! Backups: the whole state in one file, from which a new single-member cluster can be created.
-//!
-//! ```text
-//!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)
-//!   the state, as in a snapshot
-//! ```
-//!
-//! The state carries its digest, so that a file that was truncated or modified is detected. Numbers
-//! are big-endian.
 
+mod agents;
+mod format;
+mod known_runs;
+mod old_members;
 mod recover;
 mod schedule;
+mod source;
+mod storage;
+mod summary;
 
 use std::path::{Path, PathBuf};
 
 use muster_consensus::{Index as LogIndex, Position, Term};
-use muster_controllers::ended_at;
-use muster_kinds::experiments::EXPERIMENTS;
-use muster_kinds::pipelines::RUNS;
+use muster_driver::{Clock, DiskError};
 use muster_model::Timestamp;
-use muster_state::{Body, Command, Index, Policy, State, Token, TokenPurpose, decide};
-use serde::{Deserialize, Serialize};
+use muster_state::{Body, Command, Index, Policy, Restore, State, decide};
 use thiserror::Error as ThisError;
 
-use muster_driver::{Clock, DiskError};
+use self::format::Header;
+use self::source::Backup;
 
+pub(crate) use agents::{check_epoch, skip_used_accounts};
+pub use format::Damage;
+pub(crate) use format::encode_chunks;
+pub(crate) use known_runs::KnownRuns;
 pub(crate) use recover::finish_interrupted as finish_interrupted_recovery;
 pub use recover::{Error as RecoverError, recover};
 pub(crate) use schedule::BackupMetrics;
 pub use schedule::BackupSchedule;
+pub(crate) use storage::Storage;
+pub use storage::UrlError;
+pub use summary::Restored;
 
-const MAGIC: &[u8; 8] = b"MUSTERBK";
-const FORMAT_VERSION: u32 = 1;
-/// The approximate size of the chunks in which a backup is streamed.
-const CHUNK_BYTES: usize = 256 << 10;
 /// More than the number of members that are expected to have joined since a backup.
 const MEMBER_GAP: u64 = 100;
 
 /// Why a backup cannot be restored.
 #[derive(Debug, ThisError)]
 pub enum Error {
-    /// The file cannot be read.
+    /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The path of the file.
+        /// The path or the URL of the file.
         path: PathBuf,
         /// The underlying I/O error.
         source: std::io::Error,
     },
+    /// The URL of a bucket is invalid.
+    #[error(transparent)]
+    Url(#[from] UrlError),
     /// The file is not a backup, or is incomplete or corrupt.
-    #[error("{path} {what}")]
+    #[error("{path} {what}; nothing was restored, so name another backup")]
     Damaged {
-        /// The path of the file.
+        /// The path or the URL of the file.
         path: PathBuf,
         /// The kind of corruption.
         what: Damage,
     },
-    /// The path is a directory.
+    /// The path is the data directory of a member.
     #[error(
-        "{0} is a directory; name a backup file, or rebuild the cluster from a member's data \
-         directory with `muster recover --data-dir {0}`"
+        "{0} is a member's data directory; name a backup file, or rebuild the cluster from it with \
+         `muster recover --data-dir {0}`"
     )]
-    Directory(PathBuf),
+    DataDirectory(PathBuf),
+    /// The folder has no scheduled backups.
+    #[error("{0} holds no scheduled backups; name the --backup-dir of a member, or a .backup file")]
+    NoBackups(PathBuf),
+    /// The folder has the backups of several clusters.
+    #[error("{path} holds the backups of several clusters; name one of {}", .newest.join(", "))]
+    SeveralClusters {
+        /// The path or the URL of the folder.
+        path: PathBuf,
+        /// The newest backup of each cluster.
+        newest: Vec<String>,
+    },
     /// The directory is in use.
     #[error("{0} already belongs to a member; restore into an empty --data-dir")]
     InUse(PathBuf),
+    /// Members of the cluster are running.
+    #[error(
+        "the cluster still has {0}, and a restore would discard its changes since the backup. \
+         Replace a lost member with `muster members remove`, or a lost majority with `muster \
+         recover`. To restore anyway, stop all members first, or add --force"
+    )]
+    MembersRunning(String),
     /// The directory cannot be written.
     #[error("{0}")]
     Store(String),
 }
 
-/// The ways in which a backup file can be invalid.
-#[derive(Debug, ThisError)]
-pub enum Damage {
-    #[error("is not a Muster backup")]
-    NotABackup,
-    #[error("is truncated: it is not a complete backup")]
-    Truncated,
-    #[error("has format {0}, and this version of Muster reads {FORMAT_VERSION}")]
-    Format(u32),
-    #[error("is damaged: {0}")]
-    Header(#[from] serde_json::Error),
-    #[error("{0}")]
-    State(muster_driver::SnapshotError),
+/// The options of [`restore`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestoreOptions {
+    /// An epoch that the new one must exceed, whatever the clock says.
+    pub after_epoch: u64,
+    /// Whether to restore although members of the cluster respond.
+    pub force: bool,
 }
 
-/// The header that precedes the state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Header {
-    cluster: String,
-    index: u64,
-    term: u64,
-    taken_ms: u64,
-    version: String,
-}
-
-impl Header {
-    fn new(state: &State, cluster: &str, term: u64) -> Self {
-        Self {
-            cluster: cluster.to_owned(),
-            index: state.applied().0,
-            term,
-            taken_ms: Clock.now().0,
-            version: env!("CARGO_PKG_VERSION").into(),
-        }
-    }
-}
-
-/// A summary of a restored backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
-    /// The cluster's uid.
-    pub cluster: String,
-    /// The index of the last log entry that the backup includes.
-    pub index: u64,
-    /// The time of the backup, in milliseconds since the Unix epoch.
-    pub taken_ms: u64,
-    /// The number of jobs and the number of nodes.
-    pub counts: (usize, usize),
-    /// The jobs that had not finished, as `KIND NAMESPACE/NAME`. They run again, even if they have
-    /// finished since the backup.
-    pub unfinished: Vec<String>,
-    /// The experiments that had not finished, as `NAMESPACE/NAME`. They repeat the trials that
-    /// began after the backup.
-    pub unfinished_experiments: Vec<String>,
-    /// The same for pipeline runs and their steps.
-    pub unfinished_runs: Vec<String>,
-    /// The id of the cluster's only member.
-    pub member: u64,
-    /// The tokens that are valid, even if they have been removed or used up since the backup.
-    pub tokens: Vec<String>,
-}
-
-/// Encodes a backup of `state` as a sequence of chunks.
-pub(crate) fn encode_chunks(
-    state: &State,
-    cluster: &str,
-    term: u64,
-) -> impl Iterator<Item = Vec<u8>> {
-    let header = Header::new(state, cluster, term);
-    let header = serde_json::to_vec(&header).expect("a header is plain data");
-    let mut first = MAGIC.to_vec();
-    first.extend(FORMAT_VERSION.to_be_bytes());
-    first.extend(u32::try_from(header.len()).expect("a header is short").to_be_bytes());
-    first.extend(header);
-    let mut rows = std::iter::once(first).chain(muster_driver::snapshot_chunks(state));
-    std::iter::from_fn(move || {
-        let mut chunk = Vec::new();
-        while chunk.len() < CHUNK_BYTES {
-            let Some(row) = rows.next() else { break };
-            chunk.extend(row);
-        }
-        (!chunk.is_empty()).then_some(chunk)
-    })
-}
-
-/// Creates the data directory of a single-member cluster from a backup. Other members must join it
-/// as new members. Agents of the old cluster recognize the restored one.
+/// Creates the data directory of a single-member cluster from a backup, or from the newest one in a
+/// folder or a bucket. Other members must join it as new members. Agents of the old cluster
+/// recognize the restored one.
 ///
 /// # Errors
-/// See [`Error`]. After an error the directory is either unchanged or not a valid member directory.
-pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
-    if file.is_dir() {
-        return Err(Error::Directory(file.to_path_buf()));
-    }
-    let damaged = |what| Error::Damaged { path: file.to_path_buf(), what };
-    let bytes =
-        std::fs::read(file).map_err(|source| Error::File { path: file.to_path_buf(), source })?;
-    let (header, rows) = split_header(&bytes).map_err(damaged)?;
-    let state = muster_driver::from_snapshot(Index(header.index), rows)
-        .map_err(|error| damaged(Damage::State(error)))?;
+/// See [`Error`]. After an error the directory holds no new state.
+pub async fn restore(
+    place: &Path,
+    data: &Path,
+    options: RestoreOptions,
+) -> Result<Restored, Error> {
+    let Backup { path, header, mut state, highest_epoch } = source::read(place).await?;
+    let data_error = |source| Error::File { path: data.to_owned(), source };
 
     let dir = data.join("coordinator");
-    if muster_driver::is_member(&dir) {
+    recover::finish_interrupted(data).map_err(data_error)?;
+    if muster_driver::is_member(&dir) || dir.join("log").exists() {
         return Err(Error::InUse(dir));
     }
-    create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
-    create_member(&dir, header, state).map_err(|error| Error::Store(error.to_string()))
+    if !options.force {
+        let running = old_members::running(data, &header.cluster, &state).await;
+        let running = running.map_err(data_error)?;
+        if !running.is_empty() {
+            return Err(Error::MembersRunning(running.join(" and ")));
+        }
+    }
+
+    create_private_dir(data).map_err(data_error)?;
+    let after_epoch = options.after_epoch.max(highest_epoch);
+    let member = create_member(&dir, &header, &mut state, after_epoch).map_err(|error| {
+        // An incomplete log would block the next attempt.
+        let _ = std::fs::remove_dir_all(dir.join("log"));
+        Error::Store(error.to_string())
+    })?;
+    Ok(Restored { source: Some(path), ..Restored::new(header, &state, member, data) })
 }
 
-/// Creates the files of a member that continues from `state` alone.
-fn create_member(dir: &Path, header: Header, mut state: State) -> Result<Restored, DiskError> {
-    let counts = (state.job_count(), state.tables().nodes.len());
-    let statuses = state.tables().statuses.iter();
-    let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
-    let unfinished = unfinished.filter_map(|(id, _)| Some(state.job(*id)?.key.to_string()));
-    let unfinished = unfinished.collect();
-
-    let [unfinished_experiments, unfinished_runs] =
-        [EXPERIMENTS, RUNS].map(|resource| unfinished_objects(&state, resource));
-    let body = Body::Restore(Timestamp(header.taken_ms));
+/// Creates the files of a member that continues from `state` alone, and returns its id.
+fn create_member(
+    dir: &Path,
+    header: &Header,
+    state: &mut State,
+    after_epoch: u64,
+) -> Result<u64, DiskError> {
+    let body = Body::Restore(Restore { taken: Timestamp(header.taken_ms), after_epoch });
     let command = Command { request: None, at: Clock.now(), body };
-    let changes = decide(&state, &Policy::default(), &command).changes;
+    let changes = decide(state, &Policy::default(), &command).changes;
     let at = Position::new(LogIndex(header.index + 1), Term(header.term));
     state.apply(Index(at.index.0), &changes);
 
-    let tokens = state.tables().tokens.iter().filter(|(_, token)| is_valid(token, Clock.now()));
-    let tokens = tokens.map(|(id, _)| id.to_string()).collect();
-
-    // With an id that no old member had, it takes none of their Raft messages for its own.
-    let member = (state.meta().last_member.0 / MEMBER_GAP + 1) * MEMBER_GAP + 1;
-    muster_driver::create_from_state(dir, &header.cluster, member, at, &state)?;
-    Ok(Restored {
-        cluster: header.cluster,
-        index: header.index,
-        taken_ms: header.taken_ms,
-        counts,
-        unfinished,
-        unfinished_experiments,
-        unfinished_runs,
-        member,
-        tokens,
-    })
+    let member = new_member_id(state);
+    muster_driver::create_from_state(dir, &header.cluster, member, at, state)?;
+    Ok(member)
 }
 
-fn is_valid(token: &Token, now: Timestamp) -> bool {
-    let is_used_up = match &token.purpose {
-        TokenPurpose::Join { uses, used_by, .. } => used_by.len() >= *uses as usize,
-        TokenPurpose::User { .. } => false,
-    };
-    !is_used_up && token.expires.is_none_or(|expires| expires > now)
-}
-
-fn unfinished_objects(state: &State, resource: &str) -> Vec<String> {
-    let objects = state.objects_of(resource);
-    let unfinished = objects.filter(|(key, object)| ended_at(state, key, object).is_none());
-    unfinished.map(|(key, _)| format!("{}/{}", key.namespace, key.name)).collect()
+/// Returns an id that no old member had, so that none of their Raft messages is taken for its own.
+fn new_member_id(state: &State) -> u64 {
+    (state.meta().last_member.0 / MEMBER_GAP + 1) * MEMBER_GAP + 1
 }
 
 fn create_private_dir(path: &Path) -> std::io::Result<()> {
@@ -232,60 +164,71 @@ fn create_private_dir(path: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn split_header(bytes: &[u8]) -> Result<(Header, &[u8]), Damage> {
-    let rest = bytes.strip_prefix(MAGIC).ok_or(Damage::NotABackup)?;
-    let (version, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
-    let version = u32::from_be_bytes(*version);
-    if version != FORMAT_VERSION {
-        return Err(Damage::Format(version));
-    }
-    let (length, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
-    let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| Damage::NotABackup)?;
-    let (header, rows) = rest.split_at_checked(length).ok_or(Damage::Truncated)?;
-    let header = serde_json::from_slice(header)?;
-    Ok((header, rows))
-}
-
 #[cfg(test)]
 mod tests {
     use muster_model::MemberId;
-    use muster_state::AnnounceMember;
+    use muster_state::{AnnounceMember, Revoke};
 
+    use super::storage::BackupName;
     use super::*;
 
-    fn state() -> State {
+    pub(super) fn state() -> State {
         let announce =
             AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0".into() };
-        let at = muster_model::Timestamp(1);
-        let command = Command { request: None, at, body: Body::AnnounceMember(announce) };
+        let revoke = Revoke { subject: "user/ada".into(), clock: Timestamp(1) };
+
         let mut state = State::new();
-        let decision = decide(&state, &Policy::default(), &command);
-        state.apply(Index(7), &decision.changes);
+        for (index, body) in [(6, Body::AnnounceMember(announce)), (7, Body::Revoke(revoke))] {
+            let command = Command { request: None, at: Timestamp(1), body };
+            let decision = decide(&state, &Policy::default(), &command);
+            state.apply(Index(index), &decision.changes);
+        }
         state
     }
 
-    #[test]
-    fn a_backup_is_restored_without_its_members_and_never_over_a_member() {
+    fn write_backup(folder: &Path, cluster: &str, epoch: u64) -> PathBuf {
+        let name = BackupName { cluster: cluster.to_owned(), epoch, index: 7, member: 1 };
+        let file = folder.join(name.to_string());
+        let bytes: Vec<u8> = encode_chunks(&state(), cluster, 3).flatten().collect();
+        std::fs::write(&file, bytes).unwrap();
+        file
+    }
+
+    #[tokio::test]
+    async fn a_damaged_backup_creates_nothing_and_no_backup_is_restored_over_a_member() {
         let folder = tempfile::tempdir().unwrap();
         let cluster = uuid::Uuid::new_v4().to_string();
-        let bytes: Vec<u8> = encode_chunks(&state(), &cluster, 3).flatten().collect();
-        let file = folder.path().join("backup");
+        let file = write_backup(folder.path(), &cluster, 0);
         let data = folder.path().join("data");
-        // A backup that is truncated, or modified after the header, is rejected and nothing
-        // is created.
-        for cut in [0, 5, 14, 40, bytes.len() - 1] {
-            std::fs::write(&file, &bytes[..cut]).unwrap();
-            let error = restore(&file, &data).unwrap_err();
-            assert!(matches!(error, Error::Damaged { .. }), "{error}");
-            assert!(!data.exists());
-        }
-        let mut changed = bytes.clone();
-        *changed.last_mut().unwrap() ^= 1;
-        std::fs::write(&file, &changed).unwrap();
-        assert!(restore(&file, &data).is_err());
-        std::fs::write(&file, &bytes).unwrap();
-        let restored = restore(&file, &data).unwrap();
+        let options = RestoreOptions::default();
+
+        let truncated = folder.path().join("truncated");
+        std::fs::write(&truncated, &std::fs::read(&file).unwrap()[..300]).unwrap();
+        assert!(matches!(restore(&truncated, &data, options).await, Err(Error::Damaged { .. })));
+        assert!(!data.exists());
+
+        let restored = restore(&file, &data, options).await.unwrap();
         assert_eq!((restored.cluster, restored.index), (cluster, 7));
-        assert!(matches!(restore(&file, &data), Err(Error::InUse(_))));
+        assert!(matches!(restore(&file, &data, options).await, Err(Error::InUse(_))));
+    }
+
+    #[tokio::test]
+    async fn a_folder_gives_its_newest_backup_and_an_epoch_after_all_of_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let restore_into = async |place: &Path, data: &str| {
+            restore(place, &folder.path().join(data), RestoreOptions::default()).await
+        };
+        assert!(matches!(restore_into(folder.path(), "a").await, Err(Error::NoBackups(_))));
+
+        let cluster = uuid::Uuid::new_v4().to_string();
+        let far_ahead = 2 * Clock.now().0;
+        let older = write_backup(folder.path(), &cluster, 0);
+        let newer = write_backup(folder.path(), &cluster, far_ahead);
+        assert_eq!(restore_into(folder.path(), "a").await.unwrap().source, Some(newer));
+        assert!(restore_into(&older, "b").await.unwrap().epoch > far_ahead);
+
+        write_backup(folder.path(), &uuid::Uuid::new_v4().to_string(), 0);
+        let refused = restore_into(folder.path(), "c").await;
+        assert!(matches!(refused, Err(Error::SeveralClusters { .. })));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_trust::JoinToken;
 use thiserror::Error;
 
-use crate::backup::BackupSchedule;
+use crate::backup::{BackupSchedule, Storage, UrlError};
 use crate::gateway::GatewayConfig;
 
 /// The default port of the gRPC API.
@@ -40,9 +40,9 @@ pub enum Error {
     /// Backups would be written without a pause.
     #[error("a --backup-interval of {0:?} is too short; use at least 1s")]
     BackupInterval(Duration),
-    /// The folder of the backups is a URL.
-    #[error("--backup-dir {0} is not a directory; mount the storage, or copy the backups to it")]
-    BackupUrl(PathBuf),
+    /// The URL of the backups' bucket is invalid.
+    #[error("--backup-dir: {0}")]
+    BackupUrl(#[from] UrlError),
 }
 
 /// The configuration of a coordinator member.
@@ -147,9 +147,7 @@ impl Config {
             if backups.interval < Duration::from_secs(1) {
                 return Err(Error::BackupInterval(backups.interval));
             }
-            if backups.folder.to_string_lossy().contains("://") {
-                return Err(Error::BackupUrl(backups.folder.clone()));
-            }
+            Storage::open(&backups.folder)?;
         }
         Ok(())
     }

@@ -1,18 +1,24 @@
 //! Replicates the folders that jobs need to every member, so that agents can fetch them from
 //! any leader.
 
+mod take_back;
+
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_blobs::{Peer, Source};
-use muster_controllers::Experiments;
+use muster_controllers::{Experiments, ended_at};
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
+use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::serving::SERVICES;
 use muster_sessions::PeerDialer;
-use muster_state::State;
+use muster_state::{Job, Object, Owned, State};
 use tracing::warn;
+
+pub(crate) use take_back::take_back;
 
 /// How often a member checks for missing folders.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,28 +26,73 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the folders of jobs that may still start ranks, of experiments that may still start
 /// trials, and of services.
 pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
-    let jobs = state.tables().jobs.iter();
-    let unfinished =
-        jobs.filter(|(id, _)| state.status(**id).is_some_and(|status| !status.phase.is_final()));
-    let pods = unfinished.flat_map(|(_, job)| &job.gang.roles).map(|role| &role.pod);
-    let of_jobs = pods.filter_map(|pod| pod.options().folder()?.parse().ok());
+    let of_jobs = unfinished_jobs(state).flat_map(of_job);
     let of_experiments = Experiments::folders(state).filter_map(|folder| folder.parse().ok());
-    of_jobs.chain(of_experiments).chain(of_services(state)).collect()
+    let of_services = state.objects_of(SERVICES).flat_map(|(_, service)| of_object(service));
+    of_jobs.chain(of_experiments).chain(of_services).collect()
 }
 
-/// Returns the folders that services name in their manifests and in their stored revisions, which
-/// may have no replica at present.
-fn of_services(state: &State) -> Vec<Digest> {
+/// Returns the folders in use that `store` lacks. Blocks.
+pub(crate) fn missing(state: &State, store: &Store) -> HashSet<Digest> {
+    let mut folders = in_use(state);
+    folders.retain(|folder| !store.missing(*folder).is_ok_and(|parts| parts.is_empty()));
+    folders
+}
+
+fn unfinished_jobs(state: &State) -> impl Iterator<Item = &Job> {
+    let jobs = state.tables().jobs.iter().map(|(_, job)| job);
+    jobs.filter(|job| state.status(job.id).is_some_and(|status| !status.phase.is_final()))
+}
+
+fn of_job(job: &Job) -> impl Iterator<Item = Digest> {
+    job.gang.roles.iter().filter_map(|role| role.pod.options().folder()?.parse().ok())
+}
+
+/// Returns the folders that an object names in its manifest and in its status. That of a service
+/// has its revisions, which may have no replica at present.
+fn of_object(object: &Object) -> Vec<Digest> {
     let key = format!("\"{}\":\"", muster_model::annotations::FOLDER);
     let mut folders = Vec::new();
-    for (_, service) in state.objects_of(muster_kinds::serving::SERVICES) {
-        for json in std::iter::once(&service.json).chain(&service.status) {
-            let values = json.split(key.as_str()).skip(1);
-            folders
-                .extend(values.filter_map(|rest| rest.split('"').next()?.parse::<Digest>().ok()));
-        }
+    for json in std::iter::once(&object.json).chain(&object.status) {
+        let values = json.split(key.as_str()).skip(1);
+        folders.extend(values.filter_map(|rest| rest.split('"').next()?.parse::<Digest>().ok()));
     }
     folders
+}
+
+/// What needs certain folders.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FolderUsers {
+    /// The services whose model was sent, as `NAMESPACE/NAME`.
+    pub services: Vec<String>,
+    /// The unfinished experiments, as `NAMESPACE/NAME`.
+    pub experiments: Vec<String>,
+    /// The unfinished jobs without an owner, as `KIND NAMESPACE/NAME`.
+    pub jobs: Vec<String>,
+}
+
+impl FolderUsers {
+    pub(crate) fn of(state: &State, folders: &HashSet<Digest>) -> Self {
+        let mut users = Self::default();
+        let needs = |object| of_object(object).iter().any(|folder| folders.contains(folder));
+        for (key, service) in state.objects_of(SERVICES) {
+            if needs(service) {
+                users.services.push(format!("{}/{}", key.namespace, key.name));
+            }
+        }
+        for (key, experiment) in state.objects_of(EXPERIMENTS) {
+            if needs(experiment) && ended_at(state, key, experiment).is_none() {
+                users.experiments.push(format!("{}/{}", key.namespace, key.name));
+            }
+        }
+        for job in unfinished_jobs(state) {
+            let has_owner = !state.owners_of(&Owned::Job(job.id)).is_empty();
+            if !has_owner && of_job(job).any(|folder| folders.contains(&folder)) {
+                users.jobs.push(job.key.to_string());
+            }
+        }
+        users
+    }
 }
 
 /// Fetches missing folders from the other members, until the driver stops.

@@ -11,6 +11,7 @@ mod commits;
 mod config;
 mod controllers;
 mod coordinator;
+mod data;
 mod folders;
 mod gateway;
 mod grpc;
@@ -19,6 +20,7 @@ mod idle;
 mod leader;
 mod lighthouses;
 mod metrics;
+mod node_faults;
 mod notebooks;
 mod peers;
 mod retention;
@@ -29,12 +31,15 @@ mod trust;
 mod tunnels;
 
 pub use backup::{
-    BackupSchedule, Damage, Error as RestoreError, RecoverError, Restored, recover, restore,
+    BackupSchedule, Damage, Error as RestoreError, RecoverError, RestoreOptions, Restored,
+    UrlError as BackupUrlError, recover, restore,
 };
 pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};
+pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
 pub use muster_gateway::AllowedHost;
+pub use peers::MEMBERSHIP_TASK;
 pub use token::token_path;
 pub use trust::{Error as TrustError, https_authority_path, operator_path};

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
-use muster_apiserver::PendingReasons;
+use muster_apiserver::{DISK_PRESSURE, PendingReasons};
 use muster_driver::Clock;
 use muster_gateway::Meters;
-use muster_model::JobPhase;
+use muster_model::{JobPhase, NodeFaultKind};
 use muster_state::State;
 use muster_trust::{ConnectionCounts, Identity};
 use parking_lot::{Mutex, MutexGuard};
@@ -26,13 +26,16 @@ pub(crate) use queues::QueueMetrics;
 
 use crate::backup::BackupMetrics;
 
-/// The taint of nodes whose disk is full, as in Kubernetes. Such nodes accept no new gangs.
-pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
-
 /// A job's phase as a label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PhaseLabel {
     phase: &'static str,
+}
+
+/// The condition of a node's fault as a label.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ConditionLabel {
+    condition: &'static str,
 }
 
 /// A listener's name as a label. The exported label name is `door`.
@@ -80,6 +83,7 @@ pub(crate) struct Metrics {
     expiry: Gauge,
     disk_free: Gauge,
     full_nodes: Gauge,
+    faulty_nodes: Family<ConditionLabel, Gauge>,
     sources: Arc<Mutex<Sources>>,
 }
 
@@ -106,6 +110,7 @@ impl Metrics {
             expiry: Gauge::default(),
             disk_free: Gauge::default(),
             full_nodes: Gauge::default(),
+            faulty_nodes: Family::default(),
             sources: Arc::default(),
         };
 
@@ -115,6 +120,7 @@ impl Metrics {
         registry.register("log_readers", "Logs being read", m.log_readers.clone());
         registry.register("jobs", "Jobs by phase", m.jobs.clone());
         registry.register("nodes_with_full_disk", "Nodes whose disk is full", m.full_nodes.clone());
+        registry.register("nodes_with_fault", "Nodes by fault", m.faulty_nodes.clone());
         registry.register("door_connections", "Open connections", m.connections.clone());
         registry.register("door_accepted", "Connections accepted", m.accepted.clone());
         registry.register("door_refused", "Connections refused", m.rejected.clone());
@@ -165,14 +171,23 @@ impl Metrics {
         self.sources().disk = dir;
     }
 
-    /// Updates the metrics derived from the state: nodes with a full disk, jobs by phase, total
-    /// goodput and queues. `pending` is `None` on a follower.
+    /// Updates the metrics derived from the state: nodes with a full disk or a fault, jobs by
+    /// phase, total goodput and queues. `pending` is `None` on a follower.
     fn update_from_state(&self, state: &State, pending: Option<&PendingReasons>) {
         self.queues.update(state, pending);
         let nodes = state.tables().nodes.iter();
         let full = nodes
             .filter(|(_, node)| node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE));
         self.full_nodes.set(i64::try_from(full.count()).unwrap_or(i64::MAX));
+
+        for kind in NodeFaultKind::ALL {
+            let nodes = state.tables().nodes.iter();
+            let faulty = nodes
+                .filter(|(_, node)| node.faults.iter().any(|active| active.fault.kind == kind));
+            let label = ConditionLabel { condition: kind.condition() };
+            let count = i64::try_from(faulty.count()).unwrap_or(i64::MAX);
+            self.faulty_nodes.get_or_create(&label).set(count);
+        }
 
         let mut counts: BTreeMap<&'static str, i64> =
             JobPhase::ALL.map(|phase| (phase.as_str(), 0)).into();

@@ -86,6 +86,12 @@ async fn expire(driver: &Driver, inspected: &State, job: JobId) {
 
 async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs {
     let Some(nodes) = all_nodes(state, job) else { return Outputs::Unknown };
+    // Outputs may have been moved to a node on which the job has never run.
+    let has_moved =
+        |node| state.job(job).is_some_and(|job| state.node_with_files(job, node) != node);
+    if state.replicas_of(job).any(|(_, replica)| has_moved(replica.node)) {
+        return Outputs::Present;
+    }
     for node in nodes {
         let asking = outputs_on(state, agents, job, node);
         match tokio::time::timeout(ANSWER_TIMEOUT, asking).await {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::BoxStream;
-use muster_apiserver::{AuthCache, Caller, caller, status_of, with_code};
+use muster_apiserver::{AuthCache, Caller, DISK_PRESSURE, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     ErrorCode, Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid,
@@ -25,7 +25,7 @@ use muster_sessions::{
     AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, convert,
 };
 use muster_state::{Accepted, Body, NodeMembers, NodeTopology, ReportReplicas, State, TaintNode};
-use muster_trust::{Peer, Subject};
+use muster_trust::{Issuance, Peer, Subject};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -33,10 +33,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
+use crate::backup::{check_epoch, skip_used_accounts};
 use crate::grpc::{Chunks, exec_in_peer, parent_folder};
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};
-use crate::metrics::DISK_PRESSURE;
+use crate::node_faults;
 
 /// The number of messages buffered for an agent before the writer waits.
 const CHANNEL_CAPACITY: usize = 32;
@@ -100,30 +101,17 @@ impl AgentService {
                 hello.cluster, self.context.cluster
             )));
         }
-        self.reject_later_epoch(hello).await?;
         let name = NodeName::new(hello.node_name.clone())
             .map_err(|error| Status::invalid_argument(format!("node name: {error}")))?;
+        check_epoch(&self.context.driver, hello).await?;
         self.reject_duplicate_name(hello, &name).await?;
+        skip_used_accounts(&self.context.driver, hello).await?;
         let body = Body::RegisterNode(convert::register(hello, name));
         match self.context.driver.submit(None, body).await {
             Ok(Accepted::Registered(node)) => Ok(node),
             Ok(_) => Err(Status::internal("unexpected result of registering a node")),
             Err(error) => Err(status_of(&error)),
         }
-    }
-
-    /// Rejects an agent that has worked for a restored cluster, if this is the one it replaced.
-    async fn reject_later_epoch(&self, hello: &wire::Hello) -> Result<(), Status> {
-        let Some(known @ 1..) = hello.epoch else { return Ok(()) };
-        let own = self.context.driver.read_linearizable(State::epoch).await;
-        if known <= own.map_err(|error| status_of(&error))? {
-            return Ok(());
-        }
-        Err(Status::failed_precondition(
-            "this coordinator has been replaced by a restored one, which the agent has joined; \
-             stop its members. To return to it instead, stop all members of both and run `muster \
-             recover` on one of its own",
-        ))
     }
 
     /// Rejects an agent if a different agent process has a live session under the same node name.
@@ -180,12 +168,12 @@ impl AgentService {
         self.instances.lock()
     }
 
-    /// Runs a session until it ends. `certificate` holds the subject and issue time of the agent's
+    /// Runs a session until it ends. `certificate` holds the subject and issuance of the agent's
     /// certificate.
     async fn run(
         self,
         node: NodeId,
-        certificate: Option<(String, i64)>,
+        certificate: Option<(String, Issuance)>,
         hello: wire::Hello,
         inbound: Streaming<wire::AgentMessage>,
         outbound: Outbound,
@@ -263,7 +251,7 @@ impl wire::agents_server::Agents for AgentService {
         request: Request<Streaming<wire::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let caller = caller(&request)?;
-        let since = request.extensions().get::<Peer>().map_or(0, |peer| peer.since);
+        let issued = request.extensions().get::<Peer>().map(|peer| peer.issued);
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await;
         let first =
@@ -272,7 +260,8 @@ impl wire::agents_server::Agents for AgentService {
             return Err(Status::invalid_argument("a session starts with Hello"));
         };
 
-        let certificate = verify_identity(&caller, &hello)?.map(|subject| (subject, since));
+        let certificate =
+            verify_identity(&caller, &hello)?.map(|subject| (subject, issued.unwrap_or_default()));
         let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let (admitted, answer) = oneshot::channel();
         let service = self.clone();
@@ -338,6 +327,14 @@ impl wire::agents_server::Agents for AgentService {
         parent_folder(driver, calls, request).await.map(Response::new)
     }
 
+    async fn locate_inputs(
+        &self,
+        request: Request<wire::LocateInputsRequest>,
+    ) -> Result<Response<wire::LocateInputsReply>, Status> {
+        let SessionContext { driver, calls, .. } = &self.context;
+        crate::artifacts::locate_inputs(driver, calls, request).await.map(Response::new)
+    }
+
     async fn lighthouse(
         &self,
         request: Request<Streaming<wire::LighthouseReport>>,
@@ -368,10 +365,10 @@ fn verify_identity(caller: &Caller, hello: &wire::Hello) -> Result<Option<String
 /// Waits until the certificate that the session was opened with is revoked.
 async fn wait_until_revoked(
     context: &SessionContext,
-    certificate: Option<(String, i64)>,
+    certificate: Option<(String, Issuance)>,
 ) -> Status {
-    let Some((subject, since)) = certificate else { return std::future::pending().await };
-    if context.authorities.revoked(&subject, since).await {
+    let Some((subject, issued)) = certificate else { return std::future::pending().await };
+    if context.authorities.revoked(&subject, issued).await {
         with_code(
             Code::Unauthenticated,
             ErrorCode::UNAUTHENTICATED,
@@ -546,6 +543,7 @@ async fn run_reader(
                 let heartbeat = convert::heartbeat(&beat);
                 context.leader.record_silence(node, heartbeat, &convert::silent_replicas(&beat));
                 context.leader.record_heartbeat(node, heartbeat, outbound.clone());
+                node_faults::store(&context.driver, node, &beat.faults).await;
                 if let Some(is_full) = beat.disk_full {
                     taint_full_disk(context, node, is_full).await;
                 }

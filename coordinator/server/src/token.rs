@@ -20,10 +20,9 @@ pub fn token_path(data: &Path) -> PathBuf {
 pub(crate) fn load_or_create(data: &Path) -> io::Result<String> {
     let path = token_path(data);
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-        Ok(mut file) => {
+        Ok(file) => {
             let token = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
-            file.write_all(token.as_bytes())?;
-            file.sync_all()?;
+            fill(file, &path, &token)?;
             Ok(token)
         }
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => read(&path),
@@ -38,10 +37,7 @@ pub(crate) fn load_or_create(data: &Path) -> io::Result<String> {
 pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
     let path = token_path(data);
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-        Ok(mut file) => {
-            file.write_all(token.as_bytes())?;
-            file.sync_all()
-        }
+        Ok(file) => fill(file, &path, token),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if read(&path)? == token {
                 return Ok(());
@@ -57,6 +53,13 @@ pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// Writes a token to its new file. The file is removed if that fails, as it does on a full disk,
+/// because an empty one would block the next start.
+fn fill(mut file: std::fs::File, path: &Path, token: &str) -> io::Result<()> {
+    let written = file.write_all(token.as_bytes()).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 
 /// Symbolic links are not followed, because one could point to a file that another user

@@ -9,6 +9,7 @@ mod downloads;
 mod exec;
 mod legacy;
 mod questions;
+mod step_folders;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +36,7 @@ use uuid::Uuid;
 pub use self::downloads::LogReader;
 pub use self::exec::{ExecInputs, ExecOutputs, first_input};
 pub use self::legacy::{port_from_member, port_to_member};
+pub use self::step_folders::{FolderSurvey, Missing, Whereabouts};
 use crate::convert;
 use crate::hub::{Hub, Inbox, SessionChanges};
 use crate::location::ReplicaLocation;

@@ -26,7 +26,11 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
             free_port: port(ready.free_port)?,
         },
         wire::report::What::Running(_) => Reported::Running,
-        wire::report::What::Exited(exited) => Reported::Exited(exit(exited)?),
+        wire::report::What::Exited(mut exited) => match exited.fault.take() {
+            Some(fault) => Reported::ExitedWithFault { exit: exit(exited)?, fault },
+            None => Reported::Exited(exit(exited)?),
+        },
+        wire::report::What::Drain(fault) => Reported::Drain(fault),
         wire::report::What::Notice(text) => Reported::Notice(text),
         wire::report::What::Training(json) => {
             Reported::Training(serde_json::from_slice(&json).ok()?)
@@ -71,6 +75,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
         Status::Code(code) => ExitStatus::Code(u8::try_from(code).ok()?),
         Status::Signal(signal) => ExitStatus::Signal(u8::try_from(signal).ok()?),
         Status::OutOfMemory(_) => ExitStatus::OutOfMemory,
+        Status::Unhealthy(reason) if wire.evicted => ExitStatus::Evicted { reason },
         Status::Unhealthy(reason) => ExitStatus::Unhealthy { reason },
         Status::StartFailed(failed) => {
             let cause = failed.cause.map(|cause| match cause {

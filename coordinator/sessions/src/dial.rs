@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_proto::v1::peers_client::PeersClient;
 use muster_proto::v1::trust_client::TrustClient;
-use muster_trust::{AddressError, Credentials};
+use muster_trust::{AddressError, Credentials, Dialer};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -36,7 +36,18 @@ impl PeerDialer {
     /// # Errors
     /// When the address is invalid.
     pub fn connection(&self, address: &str) -> Result<Connection, AddressError> {
-        let dialer = self.credentials.dialer();
+        self.connect(self.credentials.dialer(), address)
+    }
+
+    /// Like [`PeerDialer::connection`], to the peer address of an agent.
+    ///
+    /// # Errors
+    /// When the address is invalid.
+    pub fn agent_connection(&self, address: &str) -> Result<Connection, AddressError> {
+        self.connect(&self.credentials.dialer().to_agents(), address)
+    }
+
+    fn connect(&self, dialer: &Dialer, address: &str) -> Result<Connection, AddressError> {
         let endpoint = dialer
             .endpoint(address)?
             .connect_timeout(CONNECT_TIMEOUT)

@@ -16,7 +16,8 @@ mod witness;
 
 pub use calls::{
     AgentCalls, Call, CallError, CallInputs, CallOrder, CallOutput, CallOutputs, ExecInputs,
-    ExecOutputs, LogReader, first_input, port_from_member, port_to_member,
+    ExecOutputs, FolderSurvey, LogReader, Missing, Whereabouts, first_input, port_from_member,
+    port_to_member,
 };
 pub use dial::{Connection as PeerConnection, PeerClient, PeerDialer};
 pub use hub::{

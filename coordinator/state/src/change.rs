@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::accounts::NamespaceAccount;
 use crate::archive::ArchivedJob;
 use crate::codec::{self, CodecError, KeyCodec};
+use crate::data::{DataKey, DataRecord, NodeStorage};
 use crate::quorum::Quorum;
 use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
@@ -149,6 +150,10 @@ tables! {
     30 routings: Routing(ObjectKey => Routing);
     /// The replica counts that the autoscaler has decided, by the same keys.
     31 scales: Scales(ObjectKey => Scales);
+    /// The data on the nodes' disks.
+    32 data: Data(DataKey => DataRecord);
+    /// The nodes that have listed their data.
+    33 storages: Storage(NodeId => NodeStorage);
 }
 
 /// The id of the table that stores the outcomes of requests.

@@ -8,12 +8,13 @@ use muster_model::all_reduce::Measurement;
 use muster_model::routes::Routing;
 use muster_model::{
     Action, CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId,
-    Metric, Millis, NodeId, NodeName, ObjectKey, Progress, Reason, ReplicaId, RequestId, Resources,
-    Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport, Uid,
-    UserName,
+    Metric, Millis, NodeFault, NodeId, NodeName, ObjectKey, Progress, Reason, ReplicaId, RequestId,
+    Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport,
+    Uid, UserName,
 };
 
 use crate::change::Changes;
+use crate::data::DataCommand;
 use crate::owners::Owned;
 use crate::quorum::Quorum;
 use crate::quota::Quota;
@@ -96,6 +97,8 @@ pub enum Body {
     NodesMeasured(NodesMeasured),
     /// An agent reports how its node's devices are connected.
     NodeTopology(NodeTopology),
+    /// An agent reports all faults of its node.
+    NodeFaults(NodeFaults),
     /// A lighthouse, torchft's quorum service, has found a new quorum.
     ChangeQuorum(ChangeQuorum),
     /// Requests an immediate checkpoint of a job.
@@ -112,10 +115,14 @@ pub enum Body {
     ArchiveJobs(Vec<JobId>),
     /// Deletes jobs and objects whose retention period has passed.
     Expire(Expire),
-    /// Prepares the state of a backup that was taken at this time for a new cluster.
-    Restore(Timestamp),
+    /// Prepares the state of a backup for a new cluster.
+    Restore(Restore),
+    /// Gives no namespace this account id or a lower one, because a node has files of it.
+    SkipAccounts(u32),
     /// Sets cluster time, forwards or backwards. Records keep their times.
     SetTime(Timestamp),
+    /// Records, moves or deletes data on nodes.
+    Data(Box<DataCommand>),
     /// Fires the timers that are due.
     Tick,
 }
@@ -309,6 +316,13 @@ pub struct NodesMeasured {
     pub measurement: Measurement,
 }
 
+/// See [`Body::NodeFaults`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeFaults {
+    pub node: NodeId,
+    pub faults: Vec<NodeFault>,
+}
+
 /// See [`Body::NodeTopology`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeTopology {
@@ -374,6 +388,10 @@ pub enum Reported {
     Running,
     /// The replica has exited.
     Exited(Exit),
+    /// The replica has exited, and one of its GPUs has this fault.
+    ExitedWithFault { exit: Exit, fault: String },
+    /// One of the replica's GPUs still works, but has to be vacated because of this fault.
+    Drain(String),
     /// The result of the replica's readiness probes. A replica is not ready until they succeed.
     Serving(bool),
     /// The program's latest progress report. Agents forward these periodically and may skip some.
@@ -533,6 +551,15 @@ pub struct UseToken {
     pub role: JoinRole,
     /// SHA-256 of the machine's public key.
     pub key: [u8; 32],
+}
+
+/// See [`Body::Restore`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Restore {
+    /// When the backup was taken.
+    pub taken: Timestamp,
+    /// The highest epoch that the cluster is known to have had, which the new one must exceed.
+    pub after_epoch: u64,
 }
 
 /// See [`Body::Revoke`].

@@ -89,12 +89,15 @@ impl State {
         Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
     }
 
-    /// Returns how long before SIGTERM a preempted replica gets the signal that its job asks for.
+    /// Returns how long before SIGTERM a replica that is preempted, or vacates a GPU, gets the
+    /// signal that its job asks for.
     fn signal_lead(&self, id: ReplicaId, replica: &Replica) -> Option<Millis> {
         let is_preempted_index = replica.index_phase()
             == Some(IndexPhase::Stopping { cause: IndexStop::Preempted, grace: None });
-        let gang =
-            self.gang(id.job).filter(|gang| gang.preemption.is_some() || is_preempted_index)?;
+        let gang = self.gang(id.job)?;
+        if gang.preemption.is_none() && !gang.health.is_vacating && !is_preempted_index {
+            return None;
+        }
         let job = self.job(id.job).filter(|job| job.deleting.is_none())?;
         let signal = job.gang.role(replica.role).pod.options().signal().ok()??;
         gang.stop_grace.is_none().then(|| signal.before.min(MAX_SIGNAL_LEAD))
@@ -294,6 +297,7 @@ impl State {
         let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
+        launch_role.env.extend(self.restore_variable(id.job));
         self.adapt_to_restart(job, replica, &mut launch_role);
 
         if let Some(index) = role.pod.options().array_index(index_in_role) {
@@ -330,6 +334,7 @@ impl State {
                 .filter(|address| !address.is_empty()),
             shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
+            claims: self.claims_on(job, role, replica.node),
             submit_dir: job.submit_dir.clone(),
             deadline: timer.map(|timer| timer.at).into_iter().chain(index_deadline).min(),
             contents: contents.filter_map(|content| content.selected_by(&references)).collect(),

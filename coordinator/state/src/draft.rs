@@ -21,6 +21,7 @@ use crate::accounts::NamespaceAccount;
 use crate::archive::ArchivedJob;
 use crate::change::{Change, Changes};
 use crate::command::Notice;
+use crate::data::{self, DataKey, DataRecord, NodeStorage};
 use crate::level::{Feature, Level};
 use crate::policy::Policy;
 use crate::quorum::Quorum;
@@ -112,6 +113,8 @@ pub(crate) struct Draft<'a> {
     quorums: Overlay<'a, String, Quorum>,
     routings: Overlay<'a, ObjectKey, Routing>,
     scales: Overlay<'a, ObjectKey, Scales>,
+    data: Overlay<'a, DataKey, DataRecord>,
+    storages: Overlay<'a, NodeId, NodeStorage>,
     namespace_accounts: Overlay<'a, String, NamespaceAccount>,
 }
 
@@ -148,6 +151,8 @@ impl<'a> Draft<'a> {
             quorums: Overlay::new(&tables.quorums),
             routings: Overlay::new(&tables.routings),
             scales: Overlay::new(&tables.scales),
+            data: Overlay::new(&tables.data),
+            storages: Overlay::new(&tables.storages),
             namespace_accounts: Overlay::new(&tables.namespace_accounts),
         }
     }
@@ -187,7 +192,8 @@ impl<'a> Draft<'a> {
             tokens => Token, revocations => Revocation, objects => Object, contents => Contents,
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
             timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
-            namespace_accounts => NamespaceAccount, outputs => Outputs
+            namespace_accounts => NamespaceAccount, outputs => Outputs, data => Data,
+            storages => Storage
         );
 
         deletes.reverse();
@@ -196,6 +202,7 @@ impl<'a> Draft<'a> {
         let old = self.base.meta();
         if (!puts.is_empty() || self.is_time_set) && self.meta != old
             || self.meta.restored != old.restored
+            || self.meta.namespace_accounts != old.namespace_accounts
         {
             puts.insert(0, Change::Meta((), Some(Arc::new(self.meta))));
         }
@@ -328,19 +335,24 @@ impl<'a> Draft<'a> {
             self.set_scales(key.clone(), None);
             if key.resource == "namespaces" {
                 self.namespace_accounts.set(key.name.clone(), None);
+                data::forget_namespace(self, &key.name);
             }
             if let Some(uid) = self.objects.get(key.clone()).map(|old| old.uid.clone()) {
                 self.set_metrics(uid, None);
             }
-            let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
-            let stored = self.object_events.base.range(range.clone()).map(|(key, _)| key.clone());
-            let drafted = self.object_events.changed.range(range).map(|(key, _)| key.clone());
-            let events: Vec<_> = stored.chain(drafted).collect();
-            for event in events {
-                self.object_events.set(event, None);
-            }
+            self.remove_object_events(&key);
         }
         self.objects.set(key, object);
+    }
+
+    pub(crate) fn remove_object_events(&mut self, key: &ObjectKey) {
+        let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
+        let stored = self.object_events.base.range(range.clone()).map(|(key, _)| key.clone());
+        let drafted = self.object_events.changed.range(range).map(|(key, _)| key.clone());
+        let events: Vec<_> = stored.chain(drafted).collect();
+        for event in events {
+            self.object_events.set(event, None);
+        }
     }
 
     /// Adds an event to an object, or increments the count of the last event if it is identical.
@@ -479,6 +491,14 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_scales(&mut self, object: ObjectKey, scales: Option<Scales>) {
         self.scales.set(object, scales);
+    }
+
+    pub(crate) fn set_data(&mut self, key: DataKey, record: Option<DataRecord>) {
+        self.data.set(key, record);
+    }
+
+    pub(crate) fn set_storage(&mut self, node: NodeId, storage: Option<NodeStorage>) {
+        self.storages.set(node, storage);
     }
 
     pub(crate) fn revoke(&mut self, subject: String, revocation: Revocation) {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_model::data::DataKind;
 use muster_model::{GangPhase, JobId, JobKey, NodeId, ReplicaId, Uid};
 
 use crate::change::{Change, Changes};
@@ -39,6 +40,12 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
         match change {
             Change::Node(id, _) => {
                 effects.insert(Effect::NodeChanged(*id));
+                effects.insert(Effect::Plan);
+            }
+            Change::Data(key, _) if key.kind == DataKind::Claim => {
+                effects.insert(Effect::Plan);
+            }
+            Change::Storage(..) => {
                 effects.insert(Effect::Plan);
             }
             Change::Member(..) => {

@@ -130,8 +130,12 @@ pub enum Feature {
     CheckpointReplication,
     /// The curves of the values that a program reports with its steps.
     Curves,
+    /// The records of the data on the nodes' disks.
+    DataRecords,
     /// Gangs whose size changes.
     ElasticScaling,
+    /// The exit status of a replica that has exceeded its ephemeral storage.
+    Evictions,
     /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
     ExtendedCheckpoints,
     /// The list of a job's failed generations.
@@ -144,6 +148,8 @@ pub enum Feature {
     LimitedParallelism,
     /// Metrics that are read from a job.
     Metrics,
+    /// The faults of nodes, and the moves of gangs away from them.
+    NodeFaults,
     /// The topology and the measured bandwidth of nodes.
     NodeHardware,
     /// Whether a job has always run on the same nodes.
@@ -218,7 +224,11 @@ impl Feature {
             | Self::Accounts
             | Self::Usage
             | Self::Watchers => Level::V0_3,
-            Self::RestartHistory | Self::TrainingSequences => Level::V0_4,
+            Self::DataRecords
+            | Self::NodeFaults
+            | Self::Evictions
+            | Self::RestartHistory
+            | Self::TrainingSequences => Level::V0_4,
         }
     }
 
@@ -253,13 +263,16 @@ impl fmt::Display for Feature {
             Self::Accounts => "separate accounts for users",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::Curves => "curves of its values",
+            Self::DataRecords => "the records of data on nodes",
             Self::ElasticScaling => "elastic scaling",
+            Self::Evictions => "the reason of an eviction",
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::JobFinalizers => "finalizers of jobs",
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::Metrics => "metrics",
+            Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",
             Self::Preflight => "preflight checks",

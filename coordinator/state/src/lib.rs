@@ -20,12 +20,14 @@ mod change;
 mod codec;
 mod command;
 mod contents;
+mod data;
 mod decide;
 mod dependencies;
 mod desired;
 mod digest;
 mod draft;
 mod effect;
+mod health;
 mod index;
 pub mod invariants;
 mod level;
@@ -56,15 +58,20 @@ pub use codec::CodecError;
 pub use command::{
     Accepted, AddMember, AnnounceMember, Apply, Body, ChangeQuorum, Collect, Command, CordonNode,
     CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, Expire, FailJob,
-    LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
-    PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
+    LabelNode, MemberLeft, NodeFaults, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured,
+    Notice, PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
     RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
-    ReportReplicas, Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    ReportReplicas, Reported, Restore, Revoke, Step, TaintNode, UpdateJob, UseToken,
+};
+pub use data::{
+    DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, FoundData, Inventory,
+    NodeStorage, Place, RecordsByPlace,
 };
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
 pub use effect::{Effect, effects};
+pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use owners::{Owned, OwnedIndex};
 pub use policy::{Policy, UsageLimits};

@@ -9,6 +9,7 @@ use muster_model::{
 };
 
 use crate::draft::Draft;
+use crate::health::MatchedFault;
 use crate::lifecycle::{eviction_due, set_condition};
 use crate::record::{Failure, Node};
 use crate::run_time::{LimitSource, ending_limit};
@@ -243,11 +244,23 @@ pub(crate) fn blamed_fault<'d>(
     failure: &Failure,
 ) -> Option<&'d training::FirstFault> {
     let is_own = failure.status.cause() == Cause::Program
-        && !matches!(failure.status, ExitStatus::Unhealthy { .. });
+        && !matches!(failure.status, ExitStatus::Unhealthy { .. } | ExitStatus::Evicted { .. });
     if is_own { training::first_fault(draft, job) } else { None }
 }
 
+pub(crate) fn node_fault(fault: &MatchedFault) -> String {
+    format!("node {} has a fault ({})", fault.node, fault.message)
+}
+
 pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
+    let description = describe_exit(draft, job, failure);
+    match &draft.expect_gang(job).health.fault {
+        Some(fault) => format!("{}, and {description}", node_fault(fault)),
+        None => description,
+    }
+}
+
+fn describe_exit(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
     let spec = &draft.expect_job(job).gang;
     let name = if spec.is_service() { "its program".into() } else { spec.rank_name(failure.rank) };
     let others = match failure.count {
@@ -262,7 +275,8 @@ pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure)
     match &failure.status {
         status @ (ExitStatus::StartFailed { .. }
         | ExitStatus::InitFailed { .. }
-        | ExitStatus::Unhealthy { .. }) => {
+        | ExitStatus::Unhealthy { .. }
+        | ExitStatus::Evicted { .. }) => {
             format!("{name} {status}{others}")
         }
         status => match &failure.message {

@@ -16,6 +16,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::array::IndexRun;
+use crate::health::{ActiveFault, GangHealth};
 use crate::level::Level;
 use crate::quota::Quota;
 use crate::restore::RestorePoint;
@@ -178,6 +179,8 @@ pub struct Gang {
     /// The preemption that has stopped the gang, until the gang starts again or is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preemption: Option<Preemption>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub health: GangHealth,
 }
 
 /// When the first and the latest of a gang's earlier generations opened.
@@ -342,6 +345,9 @@ pub struct Node {
     /// The latest bandwidth measurements that included this node, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub all_reduces: Vec<Measurement>,
+    /// The faults that its agent has last reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<ActiveFault>,
     /// When it first registered.
     pub created: Timestamp,
     /// Whether its agent has a session.

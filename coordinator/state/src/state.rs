@@ -165,6 +165,12 @@ impl State {
             Change::Scales(key, new) => {
                 replace!(scales, key, new);
             }
+            Change::Data(key, new) => {
+                replace!(data, key, new);
+            }
+            Change::Storage(key, new) => {
+                replace!(storages, key, new);
+            }
             Change::Quorum(key, new) => {
                 replace!(quorums, key, new);
             }

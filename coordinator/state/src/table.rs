@@ -15,6 +15,7 @@ use muster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::data::DataKey;
 use crate::record::TimerKey;
 use crate::usage::{SummaryKey, UsageId};
 
@@ -73,7 +74,7 @@ macro_rules! shared_keys {
 }
 
 plain_keys!((), NodeId, JobId, ReplicaId, TimerKey, RequestId, (JobId, EventId), MemberId, UsageId);
-shared_keys!(String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName, SummaryKey);
+shared_keys!(DataKey, String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName, SummaryKey);
 
 /// Records of one type by key, in the order of keys. A copy shares the records with its original.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use muster_model::{
 };
 
 use crate::contents::{KeyCache, missing_refs};
+use crate::data::{self, Sites};
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::policy::Policy;
@@ -22,6 +23,8 @@ use crate::training::LocalCheckpoints;
 pub enum ViewInput {
     /// An object that the job's pods refer to.
     Object(ObjectKey),
+    /// The copies of a claim.
+    Claim { namespace: String, name: String },
     /// Any node.
     Nodes,
 }
@@ -31,6 +34,7 @@ pub enum ViewInput {
 pub struct JobViews<'s> {
     state: &'s State,
     key_cache: KeyCache,
+    sites: Option<Sites>,
 }
 
 impl State {
@@ -54,7 +58,7 @@ impl State {
     }
 
     pub fn job_views(&self) -> JobViews<'_> {
-        JobViews { state: self, key_cache: KeyCache::new() }
+        JobViews { state: self, key_cache: KeyCache::new(), sites: None }
     }
 
     /// Whether a job waits for slots. Unlike building its view, this takes constant time.
@@ -76,8 +80,15 @@ impl State {
         // trainings may have checkpoints on the nodes' own disks.
         let depends_on_nodes = gang.is_under_repair()
             || gang.nomination.is_some()
-            || self.tables().trainings.get(&id).is_some();
-        objects.map(ViewInput::Object).chain(depends_on_nodes.then_some(ViewInput::Nodes)).collect()
+            || self.tables().trainings.get(&id).is_some()
+            || self.places_claims(job);
+        let claims = job.gang.roles.iter().flat_map(|role| role.pod.claims().into_keys());
+        let claims = claims.map(|name| ViewInput::Claim {
+            namespace: job.key.namespace.to_string(),
+            name: name.to_owned(),
+        });
+        let nodes = depends_on_nodes.then_some(ViewInput::Nodes);
+        objects.map(ViewInput::Object).chain(claims).chain(nodes).collect()
     }
 
     /// Whether a replica is stopping and will then release its slot.
@@ -99,6 +110,9 @@ impl State {
 
     fn placement_rules(&self, job: &Job, role: &RoleSpec) -> NodeRules {
         let mut rules = role.pod.node_rules();
+        if let Some(gang) = self.gang(job.id) {
+            rules.avoided_nodes.clone_from(&gang.health.avoided_nodes);
+        }
         if self.requires_isolation(&job.key.namespace) {
             rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
         }
@@ -159,7 +173,7 @@ impl JobViews<'_> {
             roles = required_nodes::split_roles(state, roles, nodes);
         }
 
-        Some(JobView {
+        let mut view = JobView {
             id,
             attempt: gang.attempt,
             namespace: job.key.namespace.clone(),
@@ -181,7 +195,9 @@ impl JobViews<'_> {
             service_set: spec.service().map(|service| service.set.as_str().into()),
             saving: state.saving(id),
             nomination: gang.nomination.as_deref().cloned(),
-        })
+        };
+        data::apply_to_view(&draft, &mut self.sites, job, &mut view);
+        Some(view)
     }
 
     fn demand_and_placed(

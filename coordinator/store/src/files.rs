@@ -75,6 +75,13 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// Whether a directory's file system allocates new space even to overwrite a file.
+pub(crate) fn is_copy_on_write(dir: &Path) -> bool {
+    // The magic numbers of Btrfs, ZFS and bcachefs.
+    const TYPES: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
+    rustix::fs::statfs(dir).is_ok_and(|stat| TYPES.contains(&(stat.f_type as u32)))
+}
+
 /// The error for a disk without space for `needed` bytes.
 pub(crate) fn disk_full(dir: &Path, needed: u64) -> Error {
     Error::DiskFull { dir: dir.to_owned(), needed, free: free_bytes(dir).unwrap_or(0) }

@@ -35,13 +35,13 @@ impl DirLock {
             }
             Err(error) => return Err(Error::io("lock", &path)(error.into())),
         }
-        // Only for the message above, so it need not be durable.
+        // Only for the message above, so it need not be durable, and may fail on a full disk.
         let write_pid = |file: &mut File| {
             file.set_len(0)?;
             file.rewind()?;
             writeln!(file, "{}", std::process::id())
         };
-        write_pid(&mut file).map_err(Error::io("write", &path))?;
+        let _ = write_pid(&mut file);
         Ok(Self { file })
     }
 }

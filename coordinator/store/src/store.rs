@@ -196,6 +196,17 @@ impl LogStore {
         self.wal.bytes()
     }
 
+    /// The size of the largest entry that can be appended without free space on the disk.
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.wal.preallocated_bytes()
+    }
+
+    /// Starts to replace the preallocated space that was used while the disk was full. Returns
+    /// `false` if the disk still has no room for it.
+    pub fn preallocate(&self) -> bool {
+        self.wal.preallocate()
+    }
+
     /// The position of the last entry.
     pub fn last(&self) -> Position {
         self.wal.last()

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 use crate::error::Error;
-use crate::files::{disk_full, is_full, make_dir, sync_dir};
+use crate::files::{disk_full, free_bytes, is_copy_on_write, is_full, make_dir, sync_dir};
 use crate::types::{Batch, ClusterId, Entry, HardState, Index, Position, Term};
 
 use image::Terms;
@@ -177,6 +177,24 @@ impl Wal {
     pub(crate) fn bytes(&self) -> u64 {
         let full: u64 = self.full.iter().map(|segment| segment.head.capacity).sum();
         full + self.active.offset
+    }
+
+    pub(crate) fn preallocated_bytes(&self) -> u64 {
+        let in_active = self.active.segment.head.capacity - self.active.offset;
+        let bytes = match self.pool.ready() {
+            // Entries may not take the last spare segment, and wait if there is none.
+            0 => 0,
+            1 => in_active,
+            _ => self.segment_bytes,
+        };
+        if is_copy_on_write(&self.dir) {
+            return bytes.min(free_bytes(&self.dir).unwrap_or(0));
+        }
+        bytes.saturating_sub(MIN_SEGMENT_BYTES)
+    }
+
+    pub(crate) fn preallocate(&self) -> bool {
+        self.pool.refill()
     }
 
     pub(crate) fn last(&self) -> Position {

@@ -1,7 +1,7 @@
 //! Serves the content of a pipeline step's output artifact: a file as it is, and a folder as a tar
 //! archive.
 //!
-//! The coordinator opens no file itself. The step's node reads it with the rights of the step's
+//! The coordinator opens no file itself. A node that has it reads it with the rights of the step's
 //! job, and a bucket is read with the keys of the run's namespace.
 
 use std::io;
@@ -18,8 +18,9 @@ use muster_buckets::{Location, Object};
 use muster_controllers::{Runs, run_progress};
 use muster_driver::Clock;
 use muster_model::{Rank, ReplicaId, Uid};
-use muster_pipelines::{Artifact, TaskProgress, in_bucket};
+use muster_pipelines::{Artifact, StepFolder, TaskProgress, in_bucket};
 use muster_proto::v1 as wire;
+use muster_sessions::{FolderSurvey, Missing, Whereabouts};
 use muster_state::{Job, State};
 
 use super::subject::{Result, Subject, not_found};
@@ -82,7 +83,7 @@ pub(super) async fn open(
         })?;
         require_own_account(caller, job)
             .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))?;
-        unpack_single_file(read_node(context, &state, job, uri)).await
+        unpack_single_file(read_nodes(context, &state, job, uri).await?).await
     };
 
     let content = content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
@@ -105,6 +106,48 @@ fn respond(content: Content) -> HttpResponse {
     response
 }
 
+/// Asks a node that has all of an artifact for an archive of it.
+async fn read_nodes(context: &RestContext, state: &State, job: &Job, uri: &str) -> Result<Chunks> {
+    let Some(folder) = StepFolder::of_artifact(uri) else {
+        return Ok(read_node(context, state, job, uri));
+    };
+    let mut survey = FolderSurvey::new(&context.calls, state, job.key.namespace.as_str(), [folder]);
+    survey.search().await;
+
+    let node = match survey.locate(folder) {
+        Whereabouts::Whole(nodes) => nodes[0],
+        Whereabouts::Spread(nodes) => {
+            let copied = survey.copy_to(nodes[0], folder).await;
+            copied.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
+            nodes[0]
+        }
+        // An agent of version 0.3 does not take part in the survey.
+        Whereabouts::Missing(Missing::Unreachable(_))
+            if survey.has_one_writer(folder)
+                && context.hub.connected().contains(&survey.writers(folder)[0]) =>
+        {
+            return Ok(read_node(context, state, job, uri));
+        }
+        Whereabouts::Missing(missing) => {
+            return Err(not_found(format!("{uri} is missing: {missing}.")));
+        }
+    };
+    if survey.writers(folder).first() == Some(&node) && survey.has_original(node, folder) {
+        return Ok(read_node(context, state, job, uri));
+    }
+
+    let call = wire::FilesCall {
+        files: Some(wire::FilesWanted {
+            path: uri[folder.path.len()..].trim_start_matches('/').to_owned(),
+            name: ARCHIVE_ROOT.into(),
+            ..wire::FilesWanted::default()
+        }),
+        step_folder: Some(survey.to_wire(folder)),
+        ..wire::FilesCall::default()
+    };
+    Ok(context.calls.read_files(Some(node), call).map_err(io::Error::other).boxed())
+}
+
 /// Asks the node on which a job ran for an archive of `path`.
 fn read_node(context: &RestContext, state: &State, job: &Job, path: &str) -> Chunks {
     let replica = state.replica(ReplicaId { job: job.id, rank: Rank(0) });
@@ -121,6 +164,7 @@ fn read_node(context: &RestContext, state: &State, job: &Job, path: &str) -> Chu
         }),
         // The first component of such a path is the name of the claim.
         claims_of: path.starts_with(Runs::CLAIM_ROOT).then(|| job.key.namespace.to_string()),
+        step_folder: None,
     };
     let chunks = context.calls.read_files(replica.map(|replica| replica.node), call);
     chunks.map_err(io::Error::other).boxed()

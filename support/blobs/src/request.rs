@@ -40,6 +40,8 @@ pub enum Collection {
     ImagePull(String),
     /// A model, named by its key in the cache of models.
     Model(Digest),
+    /// A directory of a node, which is one blob with a name.
+    Tree,
 }
 
 /// The blobs that are requested from a collection.
@@ -81,6 +83,7 @@ impl From<BlobRequest> for GetBlobsRequest {
             Collection::Folder(folder) => WireCollection::Folder(folder.to_bytes()),
             Collection::ImagePull(pull) => WireCollection::ImagePull(pull),
             Collection::Model(key) => WireCollection::Model(key.to_bytes()),
+            Collection::Tree => WireCollection::Tree(true),
         };
         let (digests, name) = match request.selection {
             Selection::Digests(digests) => (digests, String::new()),
@@ -104,6 +107,7 @@ impl TryFrom<GetBlobsRequest> for BlobRequest {
             Some(WireCollection::Folder(folder)) => Collection::Folder(digest(&folder)?),
             Some(WireCollection::ImagePull(pull)) => Collection::ImagePull(pull),
             Some(WireCollection::Model(key)) => Collection::Model(digest(&key)?),
+            Some(WireCollection::Tree(_)) => Collection::Tree,
             None => {
                 return Err(Status::invalid_argument(
                     "the request names no collection that this version knows",

@@ -17,6 +17,7 @@ pub struct BlobService {
     pub folders: Option<Arc<dyn Source>>,
     pub images: Option<Arc<dyn Source>>,
     pub models: Option<Arc<dyn Source>>,
+    pub trees: Option<Arc<dyn Source>>,
 }
 
 impl BlobService {
@@ -25,6 +26,7 @@ impl BlobService {
             Collection::Folder(_) => &self.folders,
             Collection::ImagePull(_) => &self.images,
             Collection::Model(_) => &self.models,
+            Collection::Tree => &self.trees,
         };
         match source {
             Some(source) => source.get(request).await,

@@ -55,8 +55,11 @@ async fn call(routes: Routes, request: BlobRequest) -> Result<String, Status> {
 
 #[tokio::test]
 async fn requests_arrive_unchanged_at_peers_of_every_version() {
-    let service =
-        BlobService { folders: Some(Arc::new(Echo)), images: Some(Arc::new(Echo)), models: None };
+    let service = BlobService {
+        folders: Some(Arc::new(Echo)),
+        images: Some(Arc::new(Echo)),
+        ..BlobService::default()
+    };
     let current = Routes::new(BlobsServer::new(service.clone()));
     let old_agent = Routes::new(FolderPartsServer::new(service.clone()))
         .add_service(ImagePartsServer::new(service.clone()));

@@ -1,6 +1,7 @@
 //! Single objects below a location, as streams.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -87,6 +88,22 @@ impl Location {
             }
         }
         Ok(writer.shutdown().await.map_err(Error::from)?)
+    }
+
+    /// Returns when an object was written, by the clock of the server.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist, or the request fails.
+    pub async fn modified(&self, name: &str) -> Result<SystemTime, Error> {
+        Ok(self.store.head(&self.child_key(name)?).await?.last_modified.into())
+    }
+
+    /// Deletes one object.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn delete_object(&self, name: &str) -> Result<(), Error> {
+        Ok(self.store.delete(&self.child_key(name)?).await?)
     }
 
     /// Deletes the objects below a folder.

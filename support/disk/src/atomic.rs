@@ -51,10 +51,15 @@ fn replace(path: &Path, contents: &[u8], durability: Durability, mode: u32) -> i
     };
     write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     if durability == Durability::Synced {
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync_parent(path)?;
     }
     Ok(())
+}
+
+/// Makes the name of a file durable.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod atomic;
 mod cache;
 mod pool;
 mod report;
+mod reserved;
 mod space;
 mod trash;
 
@@ -14,5 +15,6 @@ pub use atomic::{Durability, write_atomic, write_atomic_private};
 pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use pool::{Pool, PooledCache, shrink};
 pub use report::{BudgetUsage, CacheUsage};
+pub use reserved::{remove_reserved, write_reserved};
 pub use space::{FileSystem, human_size, sync_file_system, usage};
 pub use trash::{Discarded, Trash};

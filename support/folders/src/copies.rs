@@ -10,6 +10,7 @@ use std::thread;
 
 use muster_blobs::Digest;
 
+use crate::boot_stamp;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
 use crate::store::{Store, files_below};
@@ -108,7 +109,7 @@ impl Store {
     /// Does nothing if the store would then exceed `limit` bytes.
     pub fn prepare(&self, folder: Digest, limit: u64) -> Result<(), Error> {
         let ready = self.spare_copies_dir().join(folder.digits());
-        if ready.exists() {
+        if is_intact(&ready) {
             return Ok(());
         }
         let _lease = self.lease()?;
@@ -121,6 +122,7 @@ impl Store {
         let new = self.temp_path();
         fs::create_dir(&new).map_err(Error::io(&new))?;
         let written = self.write(list.entries(), &new);
+        boot_stamp::set(&new);
         self.drop_copies();
         let moved = written.and_then(|()| fs::rename(&new, &ready).map_err(Error::io(&ready)));
         moved.inspect_err(|_| drop(fs::remove_dir_all(&new)))
@@ -141,8 +143,10 @@ impl Store {
         copies.into_iter().find(|copy| {
             // A copy cannot be updated without its list. The rename fails if another process takes
             // it first.
-            matches!(self.list(*copy), Ok(Some(_)))
-                && fs::rename(self.spare_copies_dir().join(copy.digits()), to).is_ok()
+            let path = self.spare_copies_dir().join(copy.digits());
+            is_intact(&path)
+                && matches!(self.list(*copy), Ok(Some(_)))
+                && fs::rename(&path, to).is_ok()
         })
     }
 
@@ -208,4 +212,9 @@ impl Store {
         let copy = |part: &Digest| io::copy(&mut File::open(self.part_path(*part))?, &mut file);
         parts.iter().map(copy).sum()
     }
+}
+
+/// Returns whether a spare copy exists, and no power cut can have torn it.
+fn is_intact(spare_copy: &Path) -> bool {
+    fs::metadata(spare_copy).is_ok_and(|metadata| boot_stamp::is_set(&metadata))
 }

@@ -3,8 +3,11 @@
 //! A folder consists of a list of its entries and the contents of its files. Both are stored as
 //! parts, each named by its SHA-256, so that only the parts that the receiver lacks
 //! are transferred.
+//!
+//! Directories that jobs have written move between nodes as a [`tree`] instead.
 
 mod arrivals;
+mod boot_stamp;
 mod cache;
 mod content;
 mod copies;
@@ -16,6 +19,7 @@ mod parts;
 mod scan;
 mod serve;
 mod store;
+pub mod tree;
 
 pub use arrivals::Arrivals;
 pub use cache::FolderCache;

@@ -17,6 +17,7 @@ use std::time::SystemTime;
 
 use muster_blobs::Digest;
 
+use crate::boot_stamp;
 use crate::error::Error;
 use crate::list::List;
 
@@ -99,11 +100,8 @@ impl Store {
     /// If the list is invalid, or the marker cannot be written.
     pub fn missing(&self, folder: Digest) -> Result<Vec<Digest>, Error> {
         let Some(list) = self.list(folder)? else { return Ok(vec![folder]) };
-        // Compare sizes, because a file may exist without its contents after a power failure.
-        let has =
-            |part, size| fs::metadata(self.part_path(part)).is_ok_and(|file| file.len() == size);
-        let missing: Vec<Digest> =
-            list.parts().filter(|(part, size)| !has(*part, *size)).map(|(part, _)| part).collect();
+        let missing = list.parts().filter(|(part, size)| !self.has(*part, *size));
+        let missing: Vec<Digest> = missing.map(|(part, _)| part).collect();
         if missing.is_empty() {
             let marker_path = self.marker_path(folder);
             let marked =
@@ -111,6 +109,28 @@ impl Store {
             marked.map_err(Error::io(&marker_path))?;
         }
         Ok(missing)
+    }
+
+    /// Returns whether a part is intact. One from before the machine started is hashed once.
+    fn has(&self, part: Digest, size: u64) -> bool {
+        let path = self.part_path(part);
+        let Ok(metadata) = fs::metadata(&path) else { return false };
+        if metadata.len() == size && boot_stamp::is_set(&metadata) {
+            return true;
+        }
+
+        match Digest::of_file(&path) {
+            Ok(digest) if digest == part => {
+                boot_stamp::set(&path);
+                metadata.len() == size
+            }
+            Ok(_) => {
+                // Other machines must not be offered it.
+                let _ = fs::remove_file(&path);
+                false
+            }
+            Err(_) => false,
+        }
     }
 
     /// Returns a unique temporary path.
@@ -130,6 +150,7 @@ impl Store {
 
     /// Moves a complete part from its temporary file into the store.
     pub(crate) fn put(&self, new: &Path, part: Digest) -> Result<(), Error> {
+        boot_stamp::set(new);
         let part_path = self.part_path(part);
         let moved = match fs::rename(new, &part_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -337,3 +337,26 @@ fn a_folder_is_fetched_from_another_store() {
     fetch_from(&[source]).unwrap();
     assert_eq!(text(&target.unpack(&scan, "copy").join("train.py")), "print(1)");
 }
+
+#[test]
+fn a_part_or_a_spare_copy_that_a_power_cut_has_torn_is_replaced() {
+    let fixture = Fixture::new();
+    fixture.write("train.py", "print(1)");
+    fixture.write("intact.py", "print(2)");
+    let scan = fixture.scan().unwrap();
+    fixture.send(&scan).unwrap();
+    fixture.store.prepare(scan.digest, u64::MAX).unwrap();
+
+    // The files have their sizes, and the times of another boot.
+    let part = |text: &str| fixture.store.part_path(Digest::of(text.as_bytes()));
+    let spare = fixture.store.root().join("ready").join(scan.digest.digits());
+    fs::write(part("print(1)"), [0; 8]).unwrap();
+    fs::write(spare.join("train.py"), [0; 8]).unwrap();
+    for path in [part("print(1)"), part("print(2)"), spare] {
+        fs::File::open(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+
+    assert_eq!(fixture.send(&scan).unwrap(), 1);
+    let copy = fixture.unpack(&scan, "copy");
+    assert_eq!(fs::read_to_string(copy.join("train.py")).unwrap(), "print(1)");
+}

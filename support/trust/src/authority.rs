@@ -18,7 +18,7 @@ use thiserror::Error;
 use crate::certificate::{CaCertificate, Error as CertificateError};
 use crate::dial::{AGENT_NAME, SERVER_NAME};
 use crate::files::{self, Error as FileError};
-use crate::subject::Subject;
+use crate::subject::{LOG_INDEX_PREFIX, Subject};
 
 /// How long the authority is valid.
 const CA_LIFETIME_YEARS: u64 = 10;
@@ -163,6 +163,21 @@ impl Authority {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<Vec<u8>, Error> {
+        self.issue_at_index(request, subject, now, lifetime, None)
+    }
+
+    /// Like [`Authority::issue`], but also records the [log index](crate::Issuance::log_index).
+    ///
+    /// # Errors
+    /// If the request is invalid, or not signed by its own key.
+    pub fn issue_at_index(
+        &self,
+        request: &[u8],
+        subject: &Subject,
+        now: SystemTime,
+        lifetime: Duration,
+        log_index: Option<u64>,
+    ) -> Result<Vec<u8>, Error> {
         if !subject.is_valid() {
             return Err(Error::Name(subject.to_string()));
         }
@@ -173,6 +188,10 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
+        if let Some(index) = log_index {
+            let unit = format!("{LOG_INDEX_PREFIX}{index}");
+            params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+        }
 
         let uri = subject.uri(&self.cluster);
         let text = |text: String| text.try_into().map_err(crypto("the name"));

@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use crate::subject::Subject;
+use crate::subject::{Issuance, Subject};
 use crate::tls;
 
 /// The other end of a connection.
@@ -23,8 +23,8 @@ pub struct Peer {
     pub at: SocketAddr,
     /// The subject of its certificate, if it has one.
     pub subject: Option<Subject>,
-    /// When that certificate was issued, in seconds of Unix time.
-    pub since: i64,
+    /// When that certificate was issued.
+    pub issued: Issuance,
     /// Whether the connection is encrypted.
     pub is_tls: bool,
 }

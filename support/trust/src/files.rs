@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use muster_disk::{Durability, write_atomic_private};
+use muster_disk::{Durability, write_atomic_private, write_reserved};
 use thiserror::Error;
 
 /// The maximum size of a file with a secret. Keys and tokens are much smaller.
@@ -96,9 +96,19 @@ pub fn read_private(path: &Path) -> Result<String, Error> {
 /// # Errors
 /// If it cannot be written.
 pub fn write_private(path: &Path, content: &str) -> Result<(), Error> {
-    let folder = path.parent().unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed(folder))?;
+    create_folder_of(path)?;
     write_atomic_private(path, content.as_bytes(), Durability::Synced).map_err(failed(path))
+}
+
+/// Like [`write_private`], for a file that is renewed and must not depend on free space.
+pub(crate) fn write_renewable(path: &Path, content: &str) -> Result<(), Error> {
+    create_folder_of(path)?;
+    write_reserved(path, content.as_bytes(), Durability::Synced).map_err(failed(path))
+}
+
+fn create_folder_of(path: &Path) -> Result<(), Error> {
+    let folder = path.parent().unwrap_or(Path::new("."));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed(folder))
 }
 
 #[cfg(test)]

@@ -195,6 +195,14 @@ impl Identity {
         files::write_private(path, &self.read().text)
     }
 
+    /// Like [`Self::store`], and reserves the space to do it again on a full disk.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub fn store_reserved(&self, path: &Path) -> Result<(), FileError> {
+        files::write_renewable(path, &self.read().text)
+    }
+
     fn read(&self) -> parking_lot::RwLockReadGuard<'_, Current> {
         self.0.current.read()
     }

@@ -45,5 +45,5 @@ pub use listener::{ConnectionCounts, Incoming, Listener, ListenerLimits};
 pub use loopback::Loopback;
 pub use renewal::{Error as RenewalError, ProvenCertificate, RenewalProof};
 pub use socket::{Socket, socket_of};
-pub use subject::{Error as SubjectError, Subject};
+pub use subject::{Error as SubjectError, Issuance, Subject};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};

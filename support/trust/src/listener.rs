@@ -348,7 +348,7 @@ impl Handshakes {
                 };
 
                 let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let subject = match certificate.map(|der| Subject::with_issue_time(der, cluster)) {
+                let subject = match certificate.map(|der| Subject::with_issuance(der, cluster)) {
                     None => None,
                     Some(Ok(subject)) => Some(subject),
                     Some(Err(error)) => {
@@ -365,8 +365,9 @@ impl Handshakes {
         let permit = self.permit(subject.is_some())?;
         let mut first = vec![0; self.limits.first_bytes];
         stream.read_exact(&mut first).await.ok()?;
-        let (subject, since) = subject.map_or((None, 0), |(subject, since)| (Some(subject), since));
-        let peer = Peer { address, at, subject, since, is_tls: tls.is_some() };
+        let (subject, issued) = subject.unzip();
+        let issued = issued.unwrap_or_default();
+        let peer = Peer { address, at, subject, issued, is_tls: tls.is_some() };
         Some(Connection { stream, first, read: 0, peer, _permit: permit })
     }
 

@@ -15,7 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::Authority;
 use crate::identity::{Identity, IdentityError};
-use crate::subject::{Error as SubjectError, Subject};
+use crate::subject::{Error as SubjectError, Issuance, Subject};
 use crate::tls;
 
 /// Precedes the request in the signed message, so that no other signature of the key, such as that
@@ -36,8 +36,8 @@ pub struct RenewalProof {
 pub struct ProvenCertificate {
     /// The certificate's subject.
     pub subject: Subject,
-    /// When it was issued, in seconds of Unix time.
-    pub issued: i64,
+    /// When it was issued.
+    pub issued: Issuance,
     /// When it expires or has expired, in seconds of Unix time.
     pub expires: i64,
 }
@@ -78,7 +78,7 @@ impl RenewalProof {
         authority: &Authority,
         request: &[u8],
     ) -> Result<ProvenCertificate, Error> {
-        let (subject, issued) = Subject::with_issue_time(&self.certificate, authority.cluster())?;
+        let (subject, issued) = Subject::with_issuance(&self.certificate, authority.cluster())?;
         let (_, parsed) =
             X509Certificate::from_der(&self.certificate).map_err(|_| SubjectError::Unreadable)?;
 
@@ -87,7 +87,8 @@ impl RenewalProof {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.build().map_err(|_| Error::Issuer)?;
-        let since_epoch = Duration::from_secs(u64::try_from(issued).map_err(|_| Error::Issuer)?);
+        let seconds = u64::try_from(issued.time).map_err(|_| Error::Issuer)?;
+        let since_epoch = Duration::from_secs(seconds);
         let certificate = CertificateDer::from(self.certificate.as_slice());
         verifier
             .verify_client_cert(&certificate, &[], UnixTime::since_unix_epoch(since_epoch))
@@ -126,7 +127,8 @@ mod tests {
     fn expired_identity(authority: &Authority) -> Identity {
         let key = KeyAndRequest::new().unwrap();
         let issued = SystemTime::now() - 30 * DAY;
-        let signed = authority.issue(key.request(), &agent(), issued, DAY).unwrap();
+        let signed =
+            authority.issue_at_index(key.request(), &agent(), issued, DAY, Some(7)).unwrap();
         key.to_identity(&signed, authority.certificate(), authority.cluster()).unwrap()
     }
 
@@ -137,7 +139,8 @@ mod tests {
 
         let proven = proof.verify(&authority, b"request").unwrap();
         assert_eq!(proven.subject, agent());
-        assert_eq!(proven.expires - proven.issued, 86_400);
+        assert_eq!(proven.expires - proven.issued.time, 86_400);
+        assert_eq!(proven.issued.log_index, Some(7));
     }
 
     #[test]

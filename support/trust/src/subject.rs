@@ -12,6 +12,19 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::CLOCK_SKEW_ALLOWANCE;
 
+/// Precedes the log index in the organizational unit of a certificate.
+pub(crate) const LOG_INDEX_PREFIX: &str = "log-index-";
+
+/// When a certificate was issued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Issuance {
+    /// In seconds of Unix time.
+    pub time: i64,
+    /// The last log index that the issuer had applied. Unlike the time, it never steps back.
+    /// Certificates that a member issues to itself, and those of 0.3, have none.
+    pub log_index: Option<u64>,
+}
+
 /// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
@@ -128,18 +141,18 @@ impl Subject {
     /// # Errors
     /// If it has no subject in `cluster`.
     pub fn of_certificate(der: &[u8], cluster: &str) -> Result<Self, Error> {
-        Self::with_issue_time(der, cluster).map(|(subject, _)| subject)
+        Self::with_issuance(der, cluster).map(|(subject, _)| subject)
     }
 
-    /// As [`Subject::of_certificate`], with the time of issue in seconds of Unix time.
-    pub(crate) fn with_issue_time(der: &[u8], cluster: &str) -> Result<(Self, i64), Error> {
+    /// As [`Subject::of_certificate`], with its issuance.
+    pub(crate) fn with_issuance(der: &[u8], cluster: &str) -> Result<(Self, Issuance), Error> {
         let (uri, issued) = uri_of(der)?;
         Ok((Self::parse(&uri, cluster)?, issued))
     }
 }
 
-/// The URI of a certificate, and its time of issue in seconds of Unix time.
-fn uri_of(der: &[u8]) -> Result<(String, i64), Error> {
+/// The URI of a certificate, and its issuance.
+fn uri_of(der: &[u8]) -> Result<(String, Issuance), Error> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| Error::Unreadable)?;
     let names = certificate.subject_alternative_name().map_err(|_| Error::Unreadable)?;
     let names = names.map(|names| &names.value.general_names[..]).unwrap_or_default();
@@ -151,9 +164,13 @@ fn uri_of(der: &[u8]) -> Result<(String, i64), Error> {
         })
         .collect();
     let [uri] = uris[..] else { return Err(Error::Uris(uris.len())) };
+
     let valid_from = certificate.validity().not_before.timestamp();
-    let issued = valid_from + i64::try_from(CLOCK_SKEW_ALLOWANCE.as_secs()).unwrap_or(0);
-    Ok((uri.to_owned(), issued))
+    let time = valid_from + i64::try_from(CLOCK_SKEW_ALLOWANCE.as_secs()).unwrap_or(0);
+    let mut units = certificate.subject().iter_organizational_unit();
+    let log_index =
+        units.find_map(|unit| unit.as_str().ok()?.strip_prefix(LOG_INDEX_PREFIX)?.parse().ok());
+    Ok((uri.to_owned(), Issuance { time, log_index }))
 }
 
 impl fmt::Display for Subject {

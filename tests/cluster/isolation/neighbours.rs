@@ -166,7 +166,7 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
 fn a_job_opens_only_the_gpus_of_its_gang() {
     let Some(node) = Node::start_with(Some(Gpus::new(3)), |_, _| {}) else { return };
     let list = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open `for card in nvidia?; do cat $card \
-        2>/dev/null && echo $card; done`.";
+        2>&1 | grep -q 'not permitted' || echo $card; done`.";
     let job = |name: &str, workers: u32| {
         Job::shell(name, workers, &format!("{list}; exec sleep 1000")).each_template(|template| {
             template["spec"]["containers"][0]["resources"] =

@@ -141,6 +141,11 @@ fn a_faulty_gpu_is_found_on_its_own_and_a_faulty_network_in_pairs() {
     gpus(1).unset("wrong.1");
     gpus(2).unset("launch.0");
 
+    gpus(0).set("cuda-init", 802);
+    let fault = "node a fails on its own (CUDA does not start: CUDA_ERROR_SYSTEM_NOT_READY)";
+    cluster.check(&["a"], false, &["a"], &[fault]);
+    gpus(0).unset("cuda-init");
+
     // The other ranks wait forever, so they have no error to quote.
     gpus(2).set("network", 6);
     let error = "failed (c: GPU 0: ncclRemoteError: NET/IB : Got completion with status=12)";
@@ -165,11 +170,11 @@ fn differences_in_configuration_blame_no_node() {
     let rejected = "NCCL rejects the nodes' settings (b: GPU 0: ncclInvalidUsage: Error: network";
     cluster.check(&["a", "b"], false, &[], &[rejected]);
 
-    gpus(0).set("cuda-init", 803);
+    gpus(0).set("cuda-init", 100);
     gpus(1).set("nccl-init", 1);
     gpus(2).set("nccl-crash", 1);
     let notes = [
-        "a: its GPUs are not checked: CUDA_ERROR_SYSTEM_DRIVER_MISMATCH",
+        "a: its GPUs are not checked: CUDA does not start: CUDA error 100",
         "b: its GPUs are not checked: GPU 0: ncclUnhandledCudaError: CUDA driver version is",
         "c: its GPUs are not checked: the process has crashed",
     ];

@@ -1,4 +1,4 @@
-//! A step runs only on a node that has its input artifacts.
+//! Without TLS no artifacts travel, and a step runs only on a node that has its inputs.
 
 use std::fs;
 use std::path::Path;
@@ -77,7 +77,7 @@ fn a_step_fails_on_a_node_without_its_input_and_succeeds_on_the_node_that_has_it
 
     let failed = cluster.muster(&["pipeline", "follow", "it"]);
     assert_eq!(failed.code, 1, "{failed:#?}");
-    for words in ["its input \"data\"", "is not on node far", "--claims-dir"] {
+    for words in ["its input \"data\"", "is on node near", "without TLS", "--claims-dir"] {
         assert!(failed.stderr.contains(words), "{words}: {failed:#?}");
     }
 

@@ -29,6 +29,12 @@ fn an_interpreter_on_the_nodes_is_used_as_named_and_nothing_is_installed() {
     let replaced = cluster.muster(&["run", "--image", "python", "--", own.trim(), "train.py"]).ok();
     assert!(replaced.stderr.contains("instead of"), "{replaced:?}");
 
+    // No node has this path, so the Python of the image is used there.
+    let missing = ["run", "--image", "python", "--", "/opt/gone/bin/python", "-c", "print(6 * 7)"];
+    let outcome = cluster.muster(&missing).ok();
+    assert!(outcome.stdout.contains("42"), "{outcome:?}");
+    assert!(outcome.stderr.contains("/opt/gone/bin/python does not exist"), "{outcome:?}");
+
     let shell = cluster.muster(&["run", "--no-install", "--", "sh", "-c", "hostname"]).ok();
     assert!(shell.stdout.contains("node-"), "{shell:?}");
 }
@@ -39,6 +45,7 @@ fn jobs_get_the_agents_index_without_its_password_and_bypass_the_proxy_for_their
     let Some(mut cluster) = TeamCluster::up() else { return };
     let variables = [
         ("PIP_INDEX_URL", "http://lab:hunter2@127.0.0.1:9/simple"),
+        ("UV_INDEX", "http://127.0.0.1:9/Xk3fPq9LmT2aB7/simple"),
         ("http_proxy", "http://127.0.0.1:9"),
         ("NO_PROXY", "storage.example"),
     ];
@@ -49,9 +56,13 @@ fn jobs_get_the_agents_index_without_its_password_and_bypass_the_proxy_for_their
 
     let output = cluster.muster(&["run", "--no-install", "--", "printenv"]).ok().stdout;
     assert!(output.contains("PIP_INDEX_URL=http://127.0.0.1:9/simple\n"), "{output}");
-    assert!(!output.contains("hunter2"), "{output}");
+    assert!(!output.contains("hunter2") && !output.contains("UV_INDEX"), "{output}");
     for name in ["no_proxy", "NO_PROXY"] {
         let expected = format!("{name}=storage.example,localhost,127.0.0.1,");
         assert!(output.contains(&expected), "{output}");
     }
+
+    let install = ["python", "-m", "pip", "install", "--retries", "0", "private-package"];
+    let failed = cluster.muster(&[&["run", "--image", "python", "--"][..], &install].concat());
+    assert!(failed.stderr.contains("PIP_INDEX_URL without its credentials"), "{failed:?}");
 }

@@ -1,8 +1,9 @@
 //! What teams and their files go through when the coordinator is restored.
 
-use muster_tests::{TeamCluster, until};
+use muster_tests::{Outcome, TeamCluster, until};
 
-use super::run;
+use super::{PIPELINE, apply, run};
+use crate::models::file_server;
 
 /// Creates a team, and returns the uid of a job in it, which also writes a file into its folder.
 fn uid_of_new_team(cluster: &TeamCluster, team: &str) -> String {
@@ -15,6 +16,17 @@ fn uid_of_new_team(cluster: &TeamCluster, team: &str) -> String {
     uid.expect("the job prints its uid").1.to_owned()
 }
 
+/// Replaces the coordinator's files with the backup, and starts it again.
+fn restore(cluster: &mut TeamCluster) -> Outcome {
+    cluster.machines.kill(TeamCluster::COORDINATOR);
+    let data = cluster.machines.data(TeamCluster::COORDINATOR);
+    std::fs::remove_dir_all(cluster.path(TeamCluster::COORDINATOR, data.join("coordinator")))
+        .unwrap();
+    let restored = cluster.admin(&["restore", "/tmp/state.backup"]).ok();
+    cluster.machines.launch(TeamCluster::COORDINATOR);
+    restored
+}
+
 #[test]
 #[ignore = "verify: needs root"]
 fn a_restore_reuses_no_account_keeps_newer_outputs_and_lists_tokens() {
@@ -24,14 +36,9 @@ fn a_restore_reuses_no_account_keeps_newer_outputs_and_lists_tokens() {
     cluster.admin(&["backup", "/tmp/state.backup"]).ok();
     let lost_uid = uid_of_new_team(&cluster, "lost");
 
-    cluster.machines.kill(TeamCluster::COORDINATOR);
-    let data = cluster.machines.data(TeamCluster::COORDINATOR);
-    std::fs::remove_dir_all(cluster.path(TeamCluster::COORDINATOR, data.join("coordinator")))
-        .unwrap();
-    let restored = cluster.admin(&["restore", "/tmp/state.backup"]).ok();
+    let restored = restore(&mut cluster);
     let tokens = restored.stderr.lines().find(|line| line.contains("tokens that are valid"));
     assert!(tokens.is_some_and(|line| line.contains("leaver")), "{restored:?}");
-    cluster.machines.launch(TeamCluster::COORDINATOR);
 
     until("a node has set the output aside", || {
         let has_output = |node: &usize| {
@@ -41,5 +48,122 @@ fn a_restore_reuses_no_account_keeps_newer_outputs_and_lists_tokens() {
         };
         TeamCluster::NODES.iter().any(has_output).then_some(())
     });
+    until("the records have the newer home", || {
+        cluster.admin(&["disk", "--cluster", "-o", "json"]).stdout.contains(&lost_uid).then_some(())
+    });
     assert_ne!(uid_of_new_team(&cluster, "next"), lost_uid);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_sent_model_is_taken_back_from_its_node_and_reaches_another_after_a_restore() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    cluster.admin(&["nodes", "cordon", "node-1", "node-2"]).ok();
+    cluster.write("model.joblib", "weights");
+    run(&cluster, "serve model.joblib --name sent --format sklearn --detach");
+
+    // The nodes have no model server, so a file server gets the model that was sent.
+    let sent = run(&cluster, "get isvc sent -o json").json()["spec"]["predictor"].take();
+    run(&cluster, "delete isvc/sent");
+    let mut service = file_server("model", sent["model"]["storageUri"].as_str().unwrap(), None);
+    service["spec"]["predictor"]["annotations"] = sent["annotations"].clone();
+    apply(&cluster, &service);
+    cluster.admin(&["nodes", "uncordon", "node-1"]).ok();
+    run(&cluster, "wait isvc/model --timeout 120s");
+    cluster.admin(&["backup", "/tmp/state.backup"]).ok();
+
+    let restored = restore(&mut cluster);
+    assert!(restored.stderr.contains("model is missing: vision/model;"), "{restored:?}");
+    until("the coordinator has the model again", || {
+        let log = cluster.machines.log(TeamCluster::COORDINATOR);
+        log.contains("took a sent folder back").then_some(())
+    });
+
+    cluster.admin(&["nodes", "uncordon", "node-2"]).ok();
+    cluster.admin(&["nodes", "drain", "node-1", "--grace-period", "0"]).ok();
+    until("a replica on the other node has the model", || {
+        let pods = run(&cluster, "get pods -o json").json()["items"].take();
+        let pod = pods.as_array()?.iter().find(|pod| pod["spec"]["nodeName"] == "node-2")?;
+        let pod = format!("pod/{}", pod["metadata"]["name"].as_str()?);
+        let read = cluster.muster(&["exec", &pod, "--", "cat", "/mnt/models/model.joblib"]);
+        (read.stdout == "weights").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "long: needs root, and waits for a sweep of the artifacts"]
+fn a_restore_keeps_the_artifacts_of_newer_runs_and_still_deletes_those_of_deleted_ones() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    cluster.write("pipeline.yaml", PIPELINE);
+    let run_pipeline = |cluster: &TeamCluster, text: &str| {
+        run(cluster, &format!("pipeline run pipeline.yaml -p text={text}"));
+    };
+    let has_artifact = |cluster: &TeamCluster, text: &str| {
+        TeamCluster::NODES.into_iter().any(|node| {
+            let claims = cluster.machines.data(node).join("agent/claims");
+            cluster.shell_on(node, &format!("grep -rqx {text} {}", claims.display())).code == 0
+        })
+    };
+    run_pipeline(&cluster, "older");
+    cluster.admin(&["disk", "--cluster"]).ok();
+    cluster.admin(&["backup", "/tmp/state.backup"]).ok();
+    run_pipeline(&cluster, "newer");
+    assert!(has_artifact(&cluster, "older"));
+
+    let restored = restore(&mut cluster);
+    assert!(restored.stderr.contains("which are in no backup: node-"), "{restored:?}");
+    until("both nodes are back", || {
+        (cluster.machines.status(TeamCluster::COORDINATOR)?["sessions"] == 2).then_some(())
+    });
+    run(&cluster, "delete pipelineruns --all");
+    until("the deleted run is swept", || (!has_artifact(&cluster, "older")).then_some(()));
+    assert!(has_artifact(&cluster, "newer"));
+}
+
+#[test]
+#[ignore = "long: needs root, and restores twice"]
+fn a_restore_whose_clock_is_behind_gives_out_no_account_that_a_node_has_files_of() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    cluster.write("job.sh", "echo uid=$(id -u)");
+    cluster.admin(&["backup", "/tmp/state.backup"]).ok();
+    restore(&mut cluster);
+    cluster.machines.wait_for_ready_nodes();
+    let next: u32 = uid_of_new_team(&cluster, "first").parse().unwrap();
+
+    // A restore with a clock that is a month ahead leaves such a home.
+    let ahead = next + 100_000;
+    let homes = cluster.machines.data(TeamCluster::NODES[0]).join("agent/homes");
+    cluster.shell_on(TeamCluster::NODES[0], &format!("mkdir -p {}/{ahead}", homes.display())).ok();
+
+    restore(&mut cluster);
+    until("both nodes are back", || {
+        (cluster.machines.status(TeamCluster::COORDINATOR)?["sessions"] == 2).then_some(())
+    });
+    assert!(uid_of_new_team(&cluster, "second").parse::<u32>().unwrap() > ahead);
+}
+
+#[test]
+#[ignore = "long: needs root, and runs a job twice"]
+fn a_job_that_runs_again_after_a_restore_keeps_the_checkpoints_that_the_backup_lacks() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    let script = "import muster, os, time\n\
+        muster.init('checkpoints')\n\
+        print('started', flush=True)\n\
+        if 'MUSTER_RESTORE_EPOCH' not in os.environ:\n    \
+            while not os.path.exists('go'): time.sleep(0.05)\n    \
+            with muster.checkpoint(7) as saved: saved.path('model').write_text('trained')\n";
+    cluster.write("train.py", script);
+    cluster.admin(&["nodes", "cordon", "node-2"]).ok();
+    run(&cluster, "run --detach --name train --image python -- python train.py");
+    cluster.wait_for_logs("train", "started", 1);
+    cluster.admin(&["backup", "/tmp/state.backup"]).ok();
+    run(&cluster, "exec train -- touch go");
+    cluster.wait_for_phase("train", "Succeeded");
+
+    restore(&mut cluster);
+    cluster.wait_for_logs("train", "lacks this job's later checkpoints", 1);
+    cluster.wait_for_phase("train", "Succeeded");
+    let data = cluster.machines.data(TeamCluster::NODES[0]);
+    let find = format!("find {} -path '*/restore-*/model' -exec cat {{}} +", data.display());
+    assert_eq!(cluster.shell_on(TeamCluster::NODES[0], &find).ok().stdout, "trained");
 }

@@ -3,6 +3,7 @@
 
    Settings of the node:
      cuda-init      the error of cuInit, such as 803 for a driver that does not match its kernel module
+     driver-major   as in nvml.c; it determines the result of cuDriverGetVersion
      nccl-version   the result of ncclGetVersion; the default is 23007
      nccl-init      the error of every ncclCommInitRank, such as 1 for a driver that is too old
      nccl-crash     ncclGetUniqueId ends the process
@@ -18,13 +19,16 @@
      launch         a kernel fails with this error, which persists in the context, such as 719
      wrong          the card adds this to its sums */
 #include "node.h"
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
 #include <stdint.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <wchar.h>
 
-enum { CUDA_SUCCESS = 0, CUDA_NO_DEVICE = 100, CUDA_INVALID_DEVICE = 101, CUDA_NOT_READY = 600 };
-enum { NCCL_SUCCESS = 0, NCCL_CUDA_ERROR = 1, NCCL_INVALID_USAGE = 5, NCCL_REMOTE_ERROR = 6 };
+enum { CUDA_SUCCESS = 0, CUDA_NO_DEVICE = 100, CUDA_INVALID_DEVICE = 101, CUDA_NOT_READY = 600, CUDA_UNKNOWN = 999 };
+enum { NCCL_SUCCESS = 0, NCCL_CUDA_ERROR = 1, NCCL_SYSTEM_ERROR = 2, NCCL_INVALID_USAGE = 5, NCCL_REMOTE_ERROR = 6 };
 enum { NCCL_UINT32 = 3, NCCL_SUM = 0, ID_SIZE = 128, MAX_BUFFERS = 256, MAX_QUEUED = 64, POLL_MICROS = 2000 };
 
 struct buffer {
@@ -56,6 +60,11 @@ struct stream {
     struct reduction queue[MAX_QUEUED];
     int queued, error;
 };
+
+int nvmlInit_v2(void);
+int nvmlShutdown(void);
+int nvmlDeviceGetCount_v2(unsigned *count);
+int nvmlDeviceGetHandleByIndex_v2(unsigned card, void **device);
 
 static int is_initialized, visible[MAX_CARDS], visible_count;
 static struct buffer buffers[MAX_BUFFERS];
@@ -168,32 +177,66 @@ static int try_reduce(struct reduction *reduction) {
 }
 
 int cuDriverGetVersion(int *version) {
-    *version = 13000;
+    long driver = setting("driver-major", WHOLE_NODE) ?: 580;
+    *version = driver >= 580 ? 13000 : driver >= 525 ? 12040 : 11040;
     return CUDA_SUCCESS;
 }
 
 int cuGetErrorName(int error, const char **name) {
     *name = error == 214   ? "CUDA_ERROR_ECC_UNCORRECTABLE"
             : error == 719 ? "CUDA_ERROR_LAUNCH_FAILED"
+            : error == 802 ? "CUDA_ERROR_SYSTEM_NOT_READY"
             : error == 803 ? "CUDA_ERROR_SYSTEM_DRIVER_MISMATCH"
                            : NULL;
     return !*name;
 }
 
-/* The list of visible devices ends at the first UUID that CUDA does not know. */
+/* Returns the error of opening a device file. A machine without any /dev/nvidiaN needs none, and a file without a driver
+   behind it counts as open. */
+static int open_error(const char *path) {
+    glob_t cards;
+    int has_files = glob("/dev/nvidia[0-9]*", 0, NULL, &cards) == 0;
+    globfree(&cards);
+    int file = has_files ? open(path, O_RDWR | O_CLOEXEC) : -1;
+    int error = !has_files || file >= 0 || errno == ENXIO || errno == ENODEV ? 0 : errno;
+    if (file >= 0)
+        close(file);
+    return error;
+}
+
+static int card_open_error(int card) {
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "/dev/nvidia%d", card_minor(card));
+    return open_error(path);
+}
+
+/* Returns the card with this UUID or index, or -1. Indices count only the cards that can be opened. */
+static int find_card(const char *name) {
+    char uuid[UUID_SIZE], number[16];
+    int index = 0, parent;
+    for (int card = 0; card < card_count(); card++) {
+        if (setting("lost", card) || card_open_error(card))
+            continue;
+        sprintf(number, "%d", index++);
+        int is_slice = sscanf(name, "MIG-%d-", &parent) == 1 && parent == card;
+        if (is_slice || !strcmp(number, name) || !strcmp(card_uuid(uuid, card), name))
+            return card;
+    }
+    return -1;
+}
+
+/* The list of visible devices ends at the first one that CUDA does not know. */
 int cuInit(unsigned flags) {
     if (setting("cuda-init", WHOLE_NODE))
         return setting("cuda-init", WHOLE_NODE);
+    /* Root could create a missing file. */
+    int uvm_error = open_error("/dev/nvidia-uvm");
+    if (uvm_error && (uvm_error != ENOENT || geteuid() != 0))
+        return CUDA_UNKNOWN;
     if (!is_initialized) {
-        char uuid[UUID_SIZE], *rest, *list = strdup(getenv("CUDA_VISIBLE_DEVICES") ?: "");
-        for (char *name = strtok_r(list, ",", &rest); name; name = strtok_r(NULL, ",", &rest)) {
-            int card = 0;
-            while (card < card_count() && strcmp(card_uuid(uuid, card), name))
-                card++;
-            if (card == card_count() || setting("lost", card))
-                break;
-            visible[visible_count++] = card;
-        }
+        char *rest, *list = strdup(getenv("CUDA_VISIBLE_DEVICES") ?: "0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15");
+        for (char *name = strtok_r(list, ",", &rest); name && find_card(name) >= 0; name = strtok_r(NULL, ",", &rest))
+            visible[visible_count++] = find_card(name);
         is_initialized = 1;
     }
     return visible_count ? CUDA_SUCCESS : CUDA_NO_DEVICE;
@@ -318,6 +361,20 @@ int ncclGetUniqueId(struct id *id) {
     return NCCL_SUCCESS;
 }
 
+/* NCCL gets a handle of every card that NVML counts, whether it uses the card or not. */
+static int nvml_error(void) {
+    unsigned count = 0;
+    void *device;
+    int error = nvmlInit_v2();
+    if (error)
+        return error;
+    error = nvmlDeviceGetCount_v2(&count);
+    for (unsigned card = 0; card < count && !error; card++)
+        error = nvmlDeviceGetHandleByIndex_v2(card, &device);
+    nvmlShutdown();
+    return error;
+}
+
 int ncclCommInitRank(struct comm **created, int ranks, struct id id, int rank) {
     int version;
     RULE(0 <= rank && rank < ranks);
@@ -325,6 +382,8 @@ int ncclCommInitRank(struct comm **created, int ranks, struct id id, int rank) {
     *comm = (struct comm){id, current_card(), rank, ranks};
     if (setting("nccl-init", WHOLE_NODE))
         return nccl_error(setting("nccl-init", WHOLE_NODE), "CUDA driver version is insufficient for CUDA runtime version");
+    if (nvml_error())
+        return nccl_error(NCCL_SYSTEM_ERROR, "nvmlDeviceGetHandleByIndex() failed");
     char claim[PATH_MAX];
     snprintf(claim, sizeof claim, "%s/%s.card%d", NODE_DIR, id.bytes, comm->card);
     RULE(symlink("claimed", claim) == 0 /* a card has one rank in a communicator */);

@@ -45,6 +45,9 @@ static inline long setting(const char *name, int card) {
 
 static inline int card_count(void) { return setting("cards", WHOLE_NODE); }
 
+/* Device files are not in the order of bus ids. */
+static inline int card_minor(int card) { return (MAX_CARDS + 2 - card) % (card_count() > 8 ? MAX_CARDS : 8); }
+
 /* Writes the UUID of a card to a buffer of UUID_SIZE bytes. */
 static inline char *card_uuid(char *uuid, int card) {
     snprintf(uuid, UUID_SIZE, "GPU-%d", card);

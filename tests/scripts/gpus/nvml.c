@@ -6,14 +6,17 @@
      count          the error of nvmlDeviceGetCount
      driver         the error of nvmlSystemGetDriverVersion
      driver-major   the driver's major version; the default is 580
+     clique         the id of the NVLink clique of the cards whose registration has completed
    Settings of a card:
      lost           the card is off its bus, and every call for it fails with this error, usually 15
      nvml           the card has a handle, but queries of its state fail with this error, such as 16
+     block          queries of the card's state do not return while this is 1
      xid            the card reports this XID once
      events         the error of nvmlDeviceRegisterEvents
      recovery       the recovery action that the driver asks for, such as 1 for a reset
      fabric         the state of the card's registration with the NVLink fabric: 2 in progress, 3 completed
      fabric-status  the error of a completed registration
+     full           another process has taken all but this many MiB
      minor          the error of nvmlDeviceGetMinorNumber
      nvlink         cards with the same nonzero value are connected by NVLink
      mig            the card is in MIG mode and has this many slices, or none if the value is negative
@@ -84,6 +87,8 @@ static int has_slice(int card, int slice);
 
 /* The handle of a destroyed slice is invalid. */
 static int state_error(struct device *device) {
+    while (setting("block", device->card))
+        usleep(10000);
     int exists = device->slice == WHOLE_CARD || has_slice(device->card, device->slice);
     return bus_error(device) ?: exists ? setting("nvml", device->card) : INVALID_ARGUMENT;
 }
@@ -174,14 +179,14 @@ int nvmlDeviceGetUUID(struct device *device, char *uuid, unsigned size) {
 int nvmlDeviceGetMemoryInfo_v2(struct device *device, struct memory *memory) {
     RULE(memory->version == (sizeof *memory | 2 << 24));
     memory->total = device->slice == WHOLE_CARD ? 141ULL << 30 : (16ULL << 30) * slice_size(device);
-    memory->used = 7ULL << 30;
+    long free_mib = setting("full", device->card);
+    memory->used = free_mib ? memory->total - (free_mib << 20) : 7ULL << 30;
     memory->free = memory->total - memory->used;
     return state_error(device);
 }
 
-/* Device files are not in the order of bus ids. */
 int nvmlDeviceGetMinorNumber(struct device *device, unsigned *minor) {
-    *minor = (MAX_CARDS + 2 - device->card) % (card_count() > 8 ? MAX_CARDS : 8);
+    *minor = card_minor(device->card);
     return card_error(device) ?: setting("minor", device->card);
 }
 
@@ -210,6 +215,8 @@ int nvmlDeviceGetFieldValues(struct device *device, int count, struct field *fie
 /* The status is meaningful only once the registration has completed. */
 int nvmlDeviceGetGpuFabricInfo(struct device *device, struct fabric *fabric) {
     fabric->state = setting("fabric", device->card);
+    fabric->clique = setting("clique", WHOLE_NODE);
+    memset(fabric->cluster, fabric->clique ? 0xab : 0, sizeof fabric->cluster);
     fabric->status = fabric->state == 3 ? setting("fabric-status", device->card) : INVALID_ARGUMENT;
     return card_error(device);
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod exactly_once;
+pub(crate) mod hardware_faults;
 pub(crate) mod held_room;
 pub(crate) mod one_history;
 pub(crate) mod one_leader;

@@ -5,6 +5,7 @@
 
 mod contract;
 mod images;
+mod inputs;
 mod logs;
 mod process;
 
@@ -13,7 +14,8 @@ pub use contract::{
     Runtime, RuntimeEvent, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
+pub use inputs::{InputCopy, Inputs};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
-pub(crate) use process::{ACCOUNTS_DIR, MODELS_DIR, ORPHANS_DIR};
+pub(crate) use process::{ACCOUNTS_DIR, CLAIMS, MODELS_DIR, ORPHANS_DIR, highest_account};
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};

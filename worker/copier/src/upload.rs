@@ -94,8 +94,10 @@ impl Storage {
         }
         for id in names.iter().filter_map(|name| CheckpointId::of_folder(name)) {
             // The order may be stale, so only checkpoints older than its newest one are known to be
-            // dropped.
-            if Some(&id) < kept.last() && !kept.contains(&id) {
+            // dropped. One of a later step may be newer than a backup that was restored.
+            let is_passed =
+                kept.last().is_some_and(|newest| id < *newest && id.step <= newest.step);
+            if is_passed && !kept.contains(&id) {
                 self.store.delete(&id.to_string()).await?;
             }
         }

@@ -13,7 +13,9 @@ mod mention;
 mod sub_path;
 mod threads;
 
-pub use base::{host_variables, network_variables, path_of, portable_variables};
+pub use base::{
+    PrivateIndex, host_variables, network_variables, path_of, portable_variables, private_indexes,
+};
 pub use command::{StartDirectory, argv, candidates, command_and_args, start_directory};
 pub use content::{ProjectedFile, logins, projected_files};
 pub use environment::{Inputs, NodeFacts, ProgressEndpoint, Toolbox, compose, fill, value_of};

@@ -33,6 +33,7 @@ use crate::uv::Uv;
 const MIN_FREE_BYTES: u64 = 50_000_000;
 
 const REQUIREMENTS_FILE: &str = "requirements.txt";
+const CONSTRAINTS_FILE: &str = "constraints.txt";
 const NO_DEPS_FILE: &str = "requirements-no-deps.txt";
 
 /// A uv program with the interpreter and variables to run it for a store.
@@ -102,7 +103,7 @@ pub(crate) struct Build<'a> {
     pub(crate) requirements: &'a [Requirement],
     /// The modules that the spec requires to be importable.
     pub(crate) check: &'a [String],
-    /// Whether torch should find a GPU.
+    /// Whether TensorFlow and Paddle should find a GPU.
     pub(crate) cuda: bool,
     pub(crate) torch: &'a TorchBackend,
     pub(crate) interpreter: &'a Interpreter,
@@ -226,8 +227,7 @@ impl Build<'_> {
         }
 
         reporter.phase(Phase::Resolving);
-        let batches = self.write_requirements(folder, self.requirements)?;
-        let installed = batches.into_iter().try_for_each(|batch| {
+        let installed = self.install(folder, self.requirements, |batch| {
             let arguments = [install.clone(), batch].concat();
             self.run_tool("installing the packages", &uv.program, arguments, &variables, reporter)
         });
@@ -266,16 +266,40 @@ impl Build<'_> {
                 .map(OsString::from);
             reporter.phase(Phase::Resolving);
             let python = folder.join("bin/python");
-            for batch in self.write_requirements(folder, &wanted)? {
+            self.install(folder, &wanted, |batch| {
                 let arguments = [install.to_vec(), batch].concat();
-                self.run_tool("installing the packages", &python, arguments, &variables, reporter)?;
-            }
+                self.run_tool("installing the packages", &python, arguments, &variables, reporter)
+            })?;
         }
         Ok("pip".to_owned())
     }
 
     fn needs_only_pip(&self) -> bool {
         self.requirements.iter().all(|requirement| requirement.to_string() == "pip")
+    }
+
+    /// Calls `installer` with the arguments for each batch of `list`. It prefers a torch that the
+    /// machine's GPUs can run.
+    fn install(
+        &self,
+        folder: &Path,
+        list: &[Requirement],
+        mut installer: impl FnMut(Vec<OsString>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for batch in self.write_requirements(folder, list)? {
+            if let Some(limit) = &self.recipe.torch_limit {
+                let file = folder.join(CONSTRAINTS_FILE);
+                fs::write(&file, format!("torch<{limit}\n")).map_err(Error::io("write", &file))?;
+                match installer([batch.clone(), vec!["-c".into(), file.into()]].concat()) {
+                    Ok(()) => continue,
+                    // The packages need a newer torch, which still serves jobs without GPUs.
+                    Err(Error::Unsatisfiable { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            installer(batch)?;
+        }
+        Ok(())
     }
 
     /// Writes the requirements to files, and returns the arguments for each run of the installer.

@@ -46,7 +46,7 @@ const WELL_KNOWN_MODULES: [(&str, &str); 16] = [
 const CHECK_SCRIPT: &str = "\
 import importlib, importlib.metadata as metadata, json, sys
 question = json.loads(sys.argv[1])
-answer = {'packages': {}, 'missing': [], 'cuda': None, 'tensorflow': None}
+answer = {'packages': {}, 'missing': [], 'tensorflow': None}
 for package in metadata.distributions():
     name = package.metadata['Name']
     if name:
@@ -59,9 +59,6 @@ for name in question['packages']:
 for module in question['modules']:
     print('MUSTER import ' + module, flush=True)
     importlib.import_module(module)
-if question['cuda'] and 'torch' in sys.modules:
-    torch = sys.modules['torch']
-    answer['cuda'] = [torch.version.cuda or '', bool(torch.cuda.is_available())]
 if question['cuda'] and 'tensorflow' in sys.modules:
     answer['tensorflow'] = bool(sys.modules['tensorflow'].config.list_physical_devices('GPU'))
 if question['cuda'] and 'paddle' in sys.modules:
@@ -80,8 +77,6 @@ struct CheckRequest<'a> {
 struct CheckResponse {
     packages: BTreeMap<String, String>,
     missing: Vec<String>,
-    /// The CUDA version that torch was built for, and whether it finds a GPU.
-    cuda: Option<(String, bool)>,
     /// Whether TensorFlow finds a GPU.
     tensorflow: Option<bool>,
     /// Whether Paddle was built for GPUs.
@@ -91,10 +86,8 @@ struct CheckResponse {
 impl CheckResponse {
     /// Returns a notice if the framework would train on the CPU although the machine has a GPU.
     fn notice(&self) -> Option<String> {
-        let torch =
-            self.cuda.as_ref().and_then(|(built_for, found)| cuda_notice(built_for, *found));
-        torch
-            .or_else(|| (self.tensorflow == Some(false)).then(|| TENSORFLOW_WITHOUT_CUDA.into()))
+        (self.tensorflow == Some(false))
+            .then(|| TENSORFLOW_WITHOUT_CUDA.into())
             .or_else(|| (self.paddle == Some(false)).then(|| PADDLE_WITHOUT_CUDA.into()))
     }
 }
@@ -113,7 +106,7 @@ pub(crate) struct Check<'a> {
     pub(crate) requirements: &'a [Requirement],
     /// The modules that the rule lists. If empty, the well-known modules are imported.
     pub(crate) modules: &'a [String],
-    /// Whether torch should find a GPU.
+    /// Whether TensorFlow and Paddle should find a GPU. The shim checks torch for each job.
     pub(crate) cuda: bool,
     pub(crate) variables: &'a Variables,
     pub(crate) cancel: &'a Cancel,
@@ -204,32 +197,9 @@ impl Check<'_> {
     }
 }
 
-fn cuda_notice(built_for: &str, found: bool) -> Option<String> {
-    if found {
-        return None;
-    }
-    Some(if built_for.is_empty() {
-        "this machine has a GPU, but torch was built without CUDA".to_owned()
-    } else {
-        format!(
-            "this machine has a GPU, but torch, which was built for CUDA {built_for}, does not \
-             find it; the driver may be too old for it: pin an older torch, or update the driver"
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_torch_that_does_not_find_the_gpu_is_told_with_the_reason() {
-        assert_eq!(cuda_notice("13.2", true), None);
-        let too_new = cuda_notice("13.2", false).expect("a notice");
-        assert!(too_new.contains("CUDA 13.2"), "{too_new}");
-        let without = cuda_notice("", false).expect("a notice");
-        assert!(without.contains("without CUDA"), "{without}");
-    }
 
     #[test]
     fn tensorflow_and_paddle_without_cuda_are_told() {

@@ -56,7 +56,7 @@ pub use map::{
 pub use pattern::{Captures, Error as PatternError, ImagePattern};
 pub use process::ProcessId;
 pub use progress::{Phase, Progress};
-pub use recipe::{EnvironmentKey, Recipe, TorchBackend};
+pub use recipe::{EnvironmentKey, Recipe, TorchBackend, first_torch_after_cuda};
 pub use requirement::{Error as RequirementError, Requirement};
 pub use spec::{EnvironmentSpec, Gpu, Resolution, Target};
 pub use store::{BuildContext, EnvironmentStore};

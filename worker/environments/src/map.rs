@@ -168,6 +168,19 @@ impl ImageMap {
         Ok(resolution)
     }
 
+    /// Whether this is one of NVIDIA's images, and only a built-in rule maps it. Such an image has
+    /// libraries for GPUs that the rule's packages lack.
+    pub fn approximates_nvidia_image(&self, image: &str) -> bool {
+        let image = ImageReference::parse(image);
+        let matches = |rule: &&Rule| rule.patterns.iter().any(|p| p.matches(&image).is_some());
+        image.name().starts_with("nvcr.io/nvidia/")
+            && self
+                .rules
+                .iter()
+                .find(matches)
+                .is_some_and(|rule| matches!(rule.origin, Origin::BuiltIn))
+    }
+
     fn resolve_by_image(&self, image: &ImageReference, origin: JobOrigin) -> Resolution {
         let matched = self.rules.iter().find_map(|rule| {
             let captures = rule.patterns.iter().find_map(|p| p.matches(image))?;

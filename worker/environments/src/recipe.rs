@@ -65,6 +65,9 @@ pub struct Recipe {
     /// The names of the packages that are installed without their dependencies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     no_deps: Vec<String>,
+    /// The first version of torch that the machine's GPUs cannot run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) torch_limit: Option<String>,
 }
 
 /// Where PyTorch's packages come from.
@@ -117,6 +120,33 @@ impl TorchBackend {
             }
         }
     }
+
+    /// Returns the first version of torch that this source has no build of for `gpu`. The versions
+    /// are from the compatibility matrix in PyTorch's `RELEASE.md`.
+    pub(crate) fn torch_limit(&self, gpu: &Gpu) -> Option<&'static str> {
+        let Gpu::Cuda { driver, is_before_turing } = gpu else { return None };
+        let is_supported = |first: &&str| Version::parse(first).is_some_and(|v| *driver >= v);
+        let cuda = [13, 12, 11][CUDA_FAMILIES.iter().position(is_supported)?];
+        match self {
+            // The builds for CUDA 12.8 have no code for most of these GPUs.
+            Self::Index if *is_before_turing && cuda >= 12 => Some("2.8"),
+            Self::Index => first_torch_after_cuda(cuda),
+            Self::Cuda { .. } if cuda == 11 => Some("2.8"),
+            Self::Cuda { .. } if cuda == 12 => Some("2.15"),
+            Self::Build(_) => Some("2.15"),
+            Self::Cuda { .. } | Self::Cpu | Self::Named(_) => None,
+        }
+    }
+}
+
+/// Returns the first version of torch whose build in the ordinary package index needs a newer major
+/// version of CUDA than `cuda`, if there is one yet.
+pub fn first_torch_after_cuda(cuda: u32) -> Option<&'static str> {
+    match cuda {
+        11 => Some("2.1"),
+        12 => Some("2.11"),
+        _ => None,
+    }
 }
 
 impl fmt::Display for TorchBackend {
@@ -146,6 +176,7 @@ impl Recipe {
                 .filter(|requirement| requirement.skips_dependencies())
                 .map(|requirement| requirement.name().to_owned())
                 .collect(),
+            torch_limit: None,
         }
     }
 
@@ -289,6 +320,21 @@ mod tests {
         assert_eq!(for_machine("580.65", "torch==2.9.1"), TorchBackend::Build("cu126".to_owned()));
         assert_eq!(for_machine("580.65", "torch==2.4.1"), newest("580"));
         assert_eq!(for_machine("470.82", "torch"), newest("450.80.02"));
+    }
+
+    #[test]
+    fn torch_is_limited_to_the_versions_that_the_driver_runs() {
+        for (driver, is_before_turing, from_index, from_pytorch) in [
+            ("580.65", false, None, None),
+            ("575.57", false, Some("2.11"), Some("2.15")),
+            ("470.82", false, Some("2.1"), Some("2.8")),
+            ("580.65", true, Some("2.8"), Some("2.15")),
+        ] {
+            let driver = Version::parse(driver).expect("a version");
+            let gpu = Gpu::Cuda { driver, is_before_turing };
+            assert_eq!(TorchBackend::Index.torch_limit(&gpu), from_index, "{gpu:?}");
+            assert_eq!(TorchBackend::for_machine(&gpu, &[]).torch_limit(&gpu), from_pytorch);
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ use crate::spec::{EnvironmentSpec, Gpu};
 use crate::torch_index;
 use crate::usage::EnvironmentState;
 use crate::uv::{Uv, UvFinder};
-use crate::version::PythonConstraint;
+use crate::version::{PythonConstraint, Version};
 
 /// A directory of environments.
 #[derive(Debug)]
@@ -188,6 +188,9 @@ impl EnsureCall<'_> {
             if let Some(environment) = self.find_built(&self.recipe(torch))? {
                 return Ok(environment);
             }
+            if let Some(environment) = self.find_suitable_without_limit(torch)? {
+                return Ok(environment);
+            }
         }
         if let Some(notice) = &self.choice.notice {
             reporter.phase(Phase::Notice(notice.clone()));
@@ -206,7 +209,29 @@ impl EnsureCall<'_> {
     }
 
     fn recipe(&self, torch: &TorchBackend) -> Recipe {
-        Recipe::new(&self.requirements, &self.choice.interpreter, torch.clone())
+        let mut recipe = Recipe::new(&self.requirements, &self.choice.interpreter, torch.clone());
+        // Any package may depend on torch, unless it is pinned anyway.
+        let is_pinned =
+            |package: &Requirement| package.name() == "torch" && package.pinned().is_some();
+        if !self.requirements.iter().any(is_pinned) {
+            recipe.torch_limit = torch.torch_limit(&self.context.gpu).map(str::to_owned);
+        }
+        recipe
+    }
+
+    /// Returns the environment that was built without regard to this driver, as by an earlier
+    /// release or on another machine, unless its torch is too new.
+    fn find_suitable_without_limit(
+        &self,
+        torch: &TorchBackend,
+    ) -> Result<Option<Environment>, Error> {
+        let mut recipe = self.recipe(torch);
+        let Some(limit) = recipe.torch_limit.take() else { return Ok(None) };
+        let Some(environment) = self.find_built(&recipe)? else { return Ok(None) };
+
+        let installed = environment.packages.get("torch").and_then(|text| text.split('+').next());
+        let is_too_new = installed.and_then(Version::parse) >= Version::parse(&limit);
+        Ok((!is_too_new).then_some(environment))
     }
 
     fn state_folder(&self) -> PathBuf {

@@ -53,7 +53,7 @@ pub(crate) struct Rank<'a> {
 }
 
 pub(crate) fn start_driver() -> Result<(), Error> {
-    Ok(cudarc::driver::result::init()?)
+    cudarc::driver::result::init().map_err(Error::Start)
 }
 
 pub(crate) fn unique_id() -> Result<Vec<u8>, Error> {

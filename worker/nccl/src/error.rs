@@ -40,6 +40,8 @@ pub(crate) enum Error {
     InvalidUniqueId,
     #[error("{}", cuda_error_name(*.0))]
     Cuda(DriverError),
+    #[error("CUDA does not start: {}", cuda_error_name(*.0))]
+    Start(DriverError),
     #[error("{code:?}: {reason}")]
     Nccl { code: ncclResult_t, reason: String },
 }
@@ -52,12 +54,18 @@ impl Error {
         }
     }
 
-    /// Returns whether the hardware is at fault, as opposed to settings, software or other users of
-    /// the GPU.
+    /// Returns whether the hardware or its driver is at fault, as opposed to settings, packages or
+    /// other users of the GPU.
     pub(crate) fn is_hardware_fault(&self) -> bool {
         matches!(
             self.cause(),
             Self::WrongSums
+                | Self::Start(DriverError(
+                    CUresult::CUDA_ERROR_NOT_INITIALIZED
+                        | CUresult::CUDA_ERROR_SYSTEM_NOT_READY
+                        | CUresult::CUDA_ERROR_SYSTEM_DRIVER_MISMATCH
+                        | CUresult::CUDA_ERROR_UNKNOWN
+                ))
                 | Self::Cuda(DriverError(
                     CUresult::CUDA_ERROR_ECC_UNCORRECTABLE
                         | CUresult::CUDA_ERROR_NVLINK_UNCORRECTABLE

@@ -8,7 +8,9 @@ mod error;
 mod gpus;
 mod libraries;
 mod node;
+mod probe;
 mod ring;
 
 pub use libraries::{Libraries, Library, LoadError, Version};
 pub use node::{Setup, run};
+pub use probe::{CudaStart, probe};

@@ -6,7 +6,7 @@ use std::ffi::c_int;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, iter};
 
-const CUDA_FILE: &str = "libcuda.so.1";
+pub(crate) const CUDA_FILE: &str = "libcuda.so.1";
 const NCCL_FILE: &str = "libnccl.so.2";
 /// The first version that has `ncclGetLastError`.
 const MIN_NCCL_VERSION: Version = Version::Nccl(21_300);

@@ -50,8 +50,16 @@ impl Confinement {
     /// # Errors
     /// When a mount fails.
     pub fn enter_namespace(&self) -> io::Result<Vec<u32>> {
-        view::enter(&self.account, &self.paths)?;
+        self.enter_namespace_with_all_cards()?;
         devices::close_all_but(&self.cards)
+    }
+
+    /// Like [`Self::enter_namespace`], but closes no cards.
+    ///
+    /// # Errors
+    /// When a mount fails.
+    pub fn enter_namespace_with_all_cards(&self) -> io::Result<()> {
+        view::enter(&self.account, &self.paths)
     }
 
     /// Makes `command` run as the account, in a new session. It must be spawned with

@@ -1,4 +1,5 @@
-//! Closes the device files of GPUs in a mount namespace.
+//! Closes the device files of GPUs in a mount namespace, for processes that cannot have a
+//! [device cgroup](crate::device_cgroup).
 //!
 //! A closed file is mounted over itself without device access. It must stay in place, because the
 //! driver's libraries would recreate a missing one. A process in a user namespace cannot undo this.
@@ -13,7 +14,10 @@ const NONE: Option<&str> = None;
 
 /// Closes all cards except those with the minor numbers `open`, and returns the closed ones. Call
 /// it only in a mount namespace that does not propagate to the host's.
-pub(crate) fn close_all_but(open: &[u32]) -> io::Result<Vec<u32>> {
+///
+/// # Errors
+/// When a mount fails.
+pub fn close_all_but(open: &[u32]) -> io::Result<Vec<u32>> {
     let minor = |entry: fs::DirEntry| -> Option<u32> {
         entry.file_name().to_str()?.strip_prefix("nvidia")?.parse().ok()
     };
@@ -26,7 +30,9 @@ pub(crate) fn close_all_but(open: &[u32]) -> io::Result<Vec<u32>> {
     mount(NONE, "/dev", NONE, MsFlags::MS_SHARED, NONE)?;
     for path in closed.iter().copied().map(path) {
         mount(Some(&path), &path, NONE, MsFlags::MS_BIND, NONE)?;
-        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+        // A user namespace may not lift the restrictions that `/dev` already has.
+        let restrictions = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | restrictions;
         mount(NONE, &path, NONE, flags, NONE)?;
     }
     Ok(closed)

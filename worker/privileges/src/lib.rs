@@ -5,6 +5,7 @@
 
 mod account;
 mod confinement;
+pub mod device_cgroup;
 pub mod devices;
 pub mod ownership;
 pub mod untrusted;

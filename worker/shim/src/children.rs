@@ -35,6 +35,8 @@ pub(super) enum ChildKind {
     Removal,
     /// The command of a probe.
     Probe,
+    /// Checks that the main container can use its GPUs.
+    GpuProbe,
     /// A program that a user runs in a container.
     Exec,
 }

@@ -190,6 +190,8 @@ impl Collector {
                 let names: Vec<String> = names.take(MAX_DIRECTORY_ENTRIES).collect();
                 // A truncated list would wrongly imply that the other files are missing.
                 if names.len() < MAX_DIRECTORY_ENTRIES {
+                    let sizes = names.iter().map(|name| bytes_in(&file.join(name)).to_string());
+                    outputs.values.insert(format!("{name}/"), sizes.collect::<Vec<_>>().join("/"));
                     outputs.values.insert(name.clone(), names.join("/"));
                 }
             }
@@ -250,6 +252,21 @@ impl Collector {
         self.next_report = now + self.report_interval;
         Some(changed)
     }
+}
+
+/// Returns the total length of the files at or below a path. Follows no link.
+fn bytes_in(path: &Path) -> u64 {
+    let mut bytes = 0;
+    let mut pending = vec![path.to_owned()];
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        if metadata.is_file() {
+            bytes += metadata.len();
+        } else if metadata.is_dir() {
+            pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|at| at.path()));
+        }
+    }
+    bytes
 }
 
 /// Reads the next chunk of a file from `offset`. Returns `None` if there is no new data.

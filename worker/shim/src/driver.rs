@@ -15,6 +15,8 @@ const MOUNT_DIR: &str = "/.muster/nvidia";
 pub(super) const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 const NVIDIA_SMI: &str = "/usr/bin/nvidia-smi";
+/// On WSL2, libcuda loads the real driver from the Windows files below this directory.
+const WSL_DIR: &str = "/usr/lib/wsl";
 const LIBCUDA: &str = "libcuda.so.1";
 
 /// The sockets of the persistence daemon and the fabric manager, and the pipes of MPS.
@@ -31,9 +33,10 @@ const COMPAT_DIR: &str = "/usr/local/cuda/compat";
 const MODELS_WITHOUT_COMPAT: [&str; 4] = ["GeForce", "TITAN", "RTX", "Quadro"];
 
 /// The name prefixes of the driver's libraries.
-const LIBRARY_PREFIXES: [&str; 6] = [
+const LIBRARY_PREFIXES: [&str; 7] = [
     "libcuda.so",
     "libcudadebugger.so",
+    "libdxcore.so",
     "libnvcuvid.so",
     "libnvidia-",
     "libnvoptix.so",
@@ -74,11 +77,11 @@ impl Driver {
             target: format!("{MOUNT_DIR}/{name}"),
             read_only: true,
         };
-        let others = IPC_PATHS.into_iter().chain([NVIDIA_SMI]);
+        let others = IPC_PATHS.into_iter().chain([NVIDIA_SMI, WSL_DIR]);
         let others = others.filter(|path| Path::new(path).exists()).map(|path| Bind {
             source: path.into(),
             target: path.into(),
-            read_only: path == NVIDIA_SMI,
+            read_only: !IPC_PATHS.contains(&path),
         });
         self.libraries.iter().map(library).chain(others).collect()
     }

@@ -17,6 +17,7 @@ use muster_agent_core::launch;
 use muster_model::{FileTemplate, GenerationContext, VolumeMount};
 
 use crate::failure::Failure;
+use crate::machine::rights::how_to_allow_mounts;
 use crate::mounts::Need;
 use crate::program::{Container, ProcessContext, inputs};
 use crate::record::{FILES_DIR, Launch};
@@ -68,10 +69,10 @@ pub(super) fn missing_notice(folders: &Folders, launch: &Launch, reason: &str) -
     }
     Some(format!(
         "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables \
-         that name the files (such as OMPI_MCA_orte_default_hostfile), run the agent as root, or \
-         allow user namespaces on the node",
+         that name the files (such as OMPI_MCA_orte_default_hostfile), or {}",
         target.display(),
-        launch.node.name
+        launch.node.name,
+        how_to_allow_mounts()
     ))
 }
 

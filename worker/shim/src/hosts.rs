@@ -19,6 +19,7 @@ use muster_agent_core::launch;
 use muster_model::GenerationContext;
 
 use crate::failure::Failure;
+use crate::machine::rights::how_to_allow_mounts;
 use crate::mounts::{HostsFile, Need};
 use crate::record::{HOSTS_FILE, Launch};
 
@@ -78,9 +79,9 @@ pub(super) fn missing_notice(
     if metrics.is_some() {
         return Some(format!(
             "the program cannot send its metrics, because katib-db-manager.kubeflow does not \
-             resolve on node {}: {reason}; let it print them, run the agent as root, or allow user \
-             namespaces on the node",
-            launch.node.name
+             resolve on node {}: {reason}; let it print them, or {}",
+            launch.node.name,
+            how_to_allow_mounts()
         ));
     }
     let name = launch::mentioned_replica(&launch.spec)?;
@@ -89,9 +90,9 @@ pub(super) fn missing_notice(
     }
     Some(format!(
         "the manifest names {name}, which does not resolve on node {}: {reason}; use the addresses \
-         in the environment (such as MASTER_ADDR), run the agent as root, or allow user namespaces \
-         on the node",
-        launch.node.name
+         in the environment (such as MASTER_ADDR), or {}",
+        launch.node.name,
+        how_to_allow_mounts()
     ))
 }
 

@@ -17,6 +17,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use muster_model::MetricsSource;
+use muster_privileges::device_cgroup::Cards;
 use muster_privileges::{Account, devices};
 use nix::sched::{CloneFlags, unshare};
 use rustix::process::{Pid, WaitOptions, waitpid};
@@ -24,7 +25,7 @@ use rustix::process::{Pid, WaitOptions, waitpid};
 use crate::failure::Failure;
 use crate::leases::CacheLeases;
 use crate::machine::processes;
-use crate::record::{self, Isolation, Launch, SHIM_FILE, ShimProcess};
+use crate::record::{self, GpuIsolation, Isolation, Launch, SHIM_FILE, ShimProcess};
 use crate::{spawn, warm};
 pub(crate) use images::root_of;
 
@@ -148,6 +149,10 @@ impl Keeper {
             let _ = writeln!(&self.link, "{}", serde_json::json!(reply));
         }
         let _ = rustix::io::retry_on_intr(|| waitpid(Some(self.shim), WaitOptions::empty()));
+        if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
+            // The account can still move processes into the groups, whose cards go to other jobs.
+            let _ = launch.groups.allow_cards(Cards::Only(&[]));
+        }
         if !launch.groups.is_empty() {
             launch.groups.kill();
         }
@@ -157,6 +162,9 @@ impl Keeper {
         let replicas = format!("/proc/self/fd/{}", self.replicas.as_raw_fd());
         let gpus = crate::mounts::gang_gpus(launch, replicas.as_ref())?;
         let minors = launch.minors(&gpus);
+        if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
+            launch.groups.allow_cards(Cards::Only(&minors))?;
+        }
         let reopened = self.closed_cards.extract_if(.., |minor| minors.contains(minor));
         for minor in reopened {
             devices::reopen(minor)?;

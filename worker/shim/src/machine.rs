@@ -4,6 +4,8 @@ pub mod cgroup;
 pub mod clock;
 pub(crate) mod exit_watch;
 pub(crate) mod inspection;
+pub mod limits;
 pub mod processes;
 pub mod random;
+pub mod rights;
 pub mod socket;

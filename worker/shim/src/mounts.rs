@@ -11,11 +11,13 @@
 //! other fails with a message.
 
 mod claims;
+mod gang_memory;
 mod gpus;
 mod image;
 mod point;
 mod private;
 mod projected;
+mod relocation;
 mod scratch;
 mod source;
 mod table;
@@ -36,11 +38,16 @@ use crate::failure::Failure;
 use crate::files::Folders;
 use crate::hosts;
 use crate::keeper;
+use crate::machine::rights::how_to_allow_mounts;
 use crate::monitor::Bind;
-use crate::record::{ContainerPlan, FILES_DIR, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR};
+use crate::record::{
+    ContainerPlan, FILES_DIR, GpuIsolation, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR,
+};
 use crate::spawn::PidNamespace;
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
+use relocation::Relocation;
+pub use scratch::has_own_tmp;
 pub(super) use scratch::{Scratch, names_shared_memory};
 use table::MountTable;
 use volumes::Volumes;
@@ -53,6 +60,8 @@ pub(super) struct Namespaces {
     volumes: Volumes,
     /// Notices for the job's events.
     pub(super) notices: Vec<String>,
+    /// The mounts that are replaced by the paths of their volumes.
+    pub(super) relocations: Vec<Relocation>,
     /// Whether the containers see the hosts file.
     pub(super) has_hosts: bool,
     /// Why the hosts file could not be mounted.
@@ -128,7 +137,8 @@ impl Namespaces {
         let is_mounted = |index: usize| launch.containers[index].engine.is_none();
         let mounts_any = (0..launch.containers.len()).any(is_mounted);
         let need = if mounts_any { common.need() } else { Need::None };
-        let need = if mounts_any && !launch.cards.is_empty() { Need::Required } else { need };
+        let closes_cards = launch.gpu_isolation == GpuIsolation::Mounts && !launch.cards.is_empty();
+        let need = if mounts_any && closes_cards { Need::Required } else { need };
         let all_containers = || pod.init_containers.iter().chain(&pod.containers);
         let mut namespaces =
             Self { containers: all_containers().map(|_| None).collect(), ..Self::default() };
@@ -192,7 +202,7 @@ impl Namespaces {
                 }
             }
             Err(error) => {
-                namespaces.notices.extend(check_without_namespaces(&requests, &volumes, &error)?);
+                namespaces.do_without(&requests, &volumes, error)?;
                 let reason = format!("the agent may not create mount namespaces ({error})");
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
                 namespaces.files_error = common.files.as_ref().map(|_| reason);
@@ -201,6 +211,59 @@ impl Namespaces {
 
         namespaces.volumes = volumes;
         Ok(namespaces)
+    }
+
+    /// Checks that the replica can run without namespaces, and adds notices about the differences.
+    fn do_without(
+        &mut self,
+        requests: &[NamespaceRequest<'_>],
+        volumes: &Volumes,
+        error: nix::Error,
+    ) -> Result<(), Failure> {
+        let reason = format!("the agent may not create mount namespaces ({error})");
+        for NamespaceRequest { container, mounts, image, .. } in requests {
+            if image.is_some() {
+                return Err(Failure::permanent(format!(
+                    "container {} needs its image, and {reason}; name a container engine with \
+                     --engine, or {}",
+                    container.name,
+                    how_to_allow_mounts()
+                )));
+            }
+
+            for mount in mounts {
+                let VolumeMount { volume, path, .. } = mount;
+                match (volumes.need(mount)?, Relocation::of(container, mount, volumes)) {
+                    (Need::None, _) => {}
+                    (Need::Preferred, _) => self.notices.push(format!(
+                        "volume {volume} at {path} is the machine's own {path} (this agent may not \
+                         create mount namespaces: {error})"
+                    )),
+                    (Need::Required, Some(relocation)) => {
+                        let location = relocation.location.display();
+                        self.notices.push(format!(
+                            "volume {volume} is at {location} instead of {path}, because {reason}"
+                        ));
+                        self.relocations.push(relocation);
+                    }
+                    (Need::Required, None) => {
+                        let own_path = match volumes.location(mount) {
+                            Some(location) if !volumes.is_own(mount) => {
+                                format!("mount it at its own path {}", location.display())
+                            }
+                            _ => "use a hostPath volume at its own path".to_owned(),
+                        };
+                        return Err(Failure::permanent(format!(
+                            "volume {volume} cannot be mounted at {path} in container {}: \
+                             {reason}; {own_path}, or {}",
+                            container.name,
+                            how_to_allow_mounts()
+                        )));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether the job kind's files are mounted at their intended paths.
@@ -262,7 +325,7 @@ impl Namespaces {
     fn mount_common(&mut self, common: &CommonMounts, backing: &Path) -> bool {
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
-            match scratch.mount(&backing.join("own")) {
+            match scratch.mount(&backing.join(scratch::SCRATCH_DIR)) {
                 Ok(()) => has_scratch = true,
                 Err(failure) => {
                     let text = "the replica shares the node's /tmp with others";
@@ -335,49 +398,6 @@ fn strongest_need(mounts: &[&VolumeMount], volumes: &Volumes) -> Result<Need, Fa
         strongest = strongest.max(volumes.need(mount)?);
     }
     Ok(strongest)
-}
-
-/// Checks that the replica can run without namespaces, and returns notices about the differences.
-fn check_without_namespaces(
-    requests: &[NamespaceRequest<'_>],
-    volumes: &Volumes,
-    error: &nix::Error,
-) -> Result<Vec<String>, Failure> {
-    let mut notices = Vec::new();
-    for request in requests {
-        if request.image.is_some() {
-            return Err(Failure::permanent(format!(
-                "container {} needs its image, and the agent may not create mount namespaces \
-                 ({error}); run the agent as root, allow user namespaces on the node (sysctl \
-                 user.max_user_namespaces, kernel.apparmor_restrict_unprivileged_userns=0), or \
-                 name a container engine with --engine",
-                request.container.name
-            )));
-        }
-
-        for mount in &request.mounts {
-            match volumes.need(mount)? {
-                Need::None => {}
-                Need::Preferred => notices.push(format!(
-                    "volume {} at {} is the machine's own {} (this agent may not create mount \
-                     namespaces: {error})",
-                    mount.volume, mount.path, mount.path
-                )),
-                Need::Required => {
-                    return Err(Failure::permanent(format!(
-                        "volume {} cannot be mounted at {} in container {}: the agent may not \
-                         create mount namespaces ({error}); run the agent as root, allow user \
-                         namespaces on the node (sysctl user.max_user_namespaces, \
-                         kernel.apparmor_restrict_unprivileged_userns=0), or use a hostPath volume \
-                         at its own path",
-                        mount.volume, mount.path, request.container.name
-                    )));
-                }
-            }
-        }
-    }
-
-    Ok(notices)
 }
 
 /// Enters a user namespace with the same ids, in which mount namespaces can be created.

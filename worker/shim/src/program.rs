@@ -119,7 +119,7 @@ fn locate(
     container: Container<'_>,
     namespaces: &Namespaces,
     work_dir: &Path,
-    argv: Vec<String>,
+    mut argv: Vec<String>,
     mut environment: Vec<(String, String)>,
 ) -> Result<Program, Failure> {
     if let Some(image) = &container.plan.image {
@@ -172,6 +172,10 @@ fn locate(
             }
         };
 
+        let replaced = replace_missing_python(launch, container, &mut argv[0]);
+        let notices: Vec<String> = notice.into_iter().chain(replaced).collect();
+        let notice = (!notices.is_empty()).then(|| notices.join("; "));
+
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
         Ok(Program { file, argv, environment, directory, user, notice })
     };
@@ -179,6 +183,32 @@ fn locate(
     namespaces
         .within(container.index, resolve_in_namespace)
         .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
+}
+
+/// Replaces the interpreter of `muster run --image IMAGE -- /PATH/python` with that of the image if
+/// the path does not exist, which only the node can tell. Returns a notice if it does so.
+fn replace_missing_python(
+    launch: &Launch,
+    container: Container<'_>,
+    program: &mut String,
+) -> Option<String> {
+    let options = launch.spec.role.pod.options();
+    let runs_in_image = options.origin() == JobOrigin::CommandLine
+        && options.environment() != Some(EnvironmentChoice::Host);
+    let is_named = program.starts_with('/') && container.spec.command.first() == Some(program);
+    if !runs_in_image || !is_named || !is_python(program) || Path::new(program).exists() {
+        return None;
+    }
+
+    let named = std::mem::replace(program, "python3".to_owned());
+    let image = &container.spec.image;
+    Some(format!("{named} does not exist on its node, so the python3 of {image} runs instead"))
+}
+
+/// Whether a path names `python`, `python3`, `python3.11` or the like.
+pub(crate) fn is_python(path: &str) -> bool {
+    let version = path.rsplit('/').next().and_then(|name| name.strip_prefix("python"));
+    version.is_some_and(|version| version.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'))
 }
 
 /// Returns the working directory in an image. Like container engines, it creates a missing

@@ -64,12 +64,19 @@ pub const SHIM_LOG: &str = "shim.log";
 pub(crate) const CONTAINERS_DIR: &str = "containers";
 /// The packages that containers install on top of their environments.
 pub const LAYERS_DIR: &str = "layers";
-pub(crate) const VOLUMES_DIR: &str = "volumes";
+/// The volumes, by index.
+pub const VOLUMES_DIR: &str = "volumes";
 pub(crate) const WORK_DIR: &str = "work";
 pub(crate) const FILES_DIR: &str = "files";
 pub(crate) const HOSTS_FILE: &str = "hosts";
 pub(crate) const REPORTS_DIR: &str = "reports";
-pub(crate) const MOUNTS_DIR: &str = "mounts";
+/// What is mounted in the containers, and what each writes to its image, by index.
+pub const MOUNTS_DIR: &str = "mounts";
+/// What the containers of a confined replica write to their images. Only root may enter it.
+pub const OVERLAYS_DIR: &str = "overlays";
+/// Allocated space for the [`ExitRecord`], in case the disk is full by then.
+pub const EXIT_SPARE_FILE: &str = ".exit.spare";
+const EXIT_SPARE_BYTES: usize = 4096;
 
 /// Far more than a launch specification, which fits into one message of the coordinator.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
@@ -94,6 +101,12 @@ pub struct Launch {
     /// The card of each GPU of the node, if the GPUs of other jobs are to be hidden.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cards: BTreeMap<u32, Card>,
+    /// How they are hidden.
+    #[serde(default)]
+    pub gpu_isolation: GpuIsolation,
+    /// Whether the shim checks that the main container can use its GPUs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub probes_gpus: bool,
     pub log: LogPlan,
     /// The directory with the directories of PersistentVolumeClaims.
     #[serde(default)]
@@ -119,6 +132,17 @@ pub struct Isolation {
     pub namespace_group: u32,
     /// The control group of the account's shims and fork servers.
     pub helpers: Option<PathBuf>,
+}
+
+/// What keeps a replica from opening the cards of other jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum GpuIsolation {
+    Off,
+    DeviceCgroup,
+    /// Mounts over their device files, if the replica is confined or [`Launch::cards`] is not
+    /// empty. Releases before 0.4 knew nothing else.
+    #[default]
+    Mounts,
 }
 
 /// A card with one GPU, or with slices.
@@ -242,6 +266,27 @@ pub fn write<T: Serialize>(directory: &Path, name: &str, value: &T) -> io::Resul
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
     file.write_all(&bytes)?;
     fs::rename(&temporary, directory.join(name))
+}
+
+/// Allocates the space for [`write_exit`].
+pub(crate) fn reserve_exit(directory: &Path) -> io::Result<()> {
+    let path = directory.join(EXIT_SPARE_FILE);
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(&[0; EXIT_SPARE_BYTES])
+}
+
+/// Writes the exit record into its reserved space, or else as a new file.
+pub(crate) fn write_exit(directory: &Path, exit: &ExitRecord) -> io::Result<()> {
+    let overwrite_spare = || {
+        let spare = directory.join(EXIT_SPARE_FILE);
+        let bytes = serde_json::to_vec(exit)?;
+        let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+        let mut file = fs::OpenOptions::new().write(true).custom_flags(flags).open(&spare)?;
+        file.write_all(&bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        fs::rename(&spare, directory.join(EXIT_FILE))
+    };
+    overwrite_spare().or_else(|_| write(directory, EXIT_FILE, exit))
 }
 
 /// Reads a file; `Ok(None)` if it does not exist.

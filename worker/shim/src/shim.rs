@@ -8,9 +8,7 @@ use std::process::ExitCode;
 
 use muster_model::Exit;
 use rustix::io::fcntl_dupfd_cloexec;
-use rustix::process::{
-    Resource, Rlimit, chdir, getpid, getrlimit, set_child_subreaper, setrlimit, setsid,
-};
+use rustix::process::{chdir, getpid, set_child_subreaper, setsid};
 
 use crate::control::Control;
 use crate::events::Events;
@@ -19,7 +17,7 @@ use crate::failure::Failure;
 use crate::keeper::{self, Side};
 use crate::lease::LeaseTimer;
 use crate::log_file::LogFile;
-use crate::machine::{processes, socket};
+use crate::machine::{limits, processes, socket};
 use crate::network::Network;
 use crate::output::Output;
 use crate::record::{
@@ -60,7 +58,7 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     let listener = fcntl_dupfd_cloexec(io::stdin(), 3)?;
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     let signals = Signals::listen()?;
-    raise_open_files();
+    limits::raise();
     reset_oom_score();
     // Do not keep any file system busy.
     chdir("/")?;
@@ -92,6 +90,8 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     };
     set_child_subreaper(Some(getpid()))?;
     fs::create_dir_all(directory.join(WORK_DIR))?;
+    // Without it, the exit is recorded once the disk has room.
+    let _ = record::reserve_exit(directory);
     // The log of a generation must not exist before that generation does.
     let log_path = if launch.is_standby { &directory.join(STANDBY_LOG) } else { &launch.log.file };
     let log = LogFile::open(log_path, launch.log.limit)?;
@@ -115,18 +115,6 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
 fn record_failure(directory: &Path, failure: Failure) -> io::Result<()> {
     let exit = Exit { status: failure.into(), after_stop: false, message: None };
     record::write(directory, EXIT_FILE, &ExitRecord { exit, metrics: Vec::new(), outputs: None })
-}
-
-/// The cap on the open file limit. It is not higher because some programs try to close every
-/// descriptor up to the limit.
-const MAX_OPEN_FILES: u64 = 1 << 20;
-
-/// Raises the open file limit of the shim and its children to the hard limit, capped at
-/// [`MAX_OPEN_FILES`].
-fn raise_open_files() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let current = Some(maximum.unwrap_or(MAX_OPEN_FILES).min(MAX_OPEN_FILES));
-    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
 /// Resets an inherited OOM score. The agent may be protected from the OOM killer, but replicas must

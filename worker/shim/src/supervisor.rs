@@ -23,6 +23,7 @@ mod checkpoint;
 mod containers;
 mod early_signal;
 mod exec;
+mod gpu_probe;
 mod metrics;
 mod probing;
 mod service;
@@ -67,6 +68,7 @@ use crate::training::Training;
 use crate::watch::Watch;
 use containers::Monitor;
 use early_signal::EarlySignal;
+use gpu_probe::GpuProbe;
 use probing::Probing;
 use standby::Forecaster;
 
@@ -104,6 +106,7 @@ pub(super) struct Supervisor {
     output: Output,
     events: Events,
     probing: Probing,
+    gpu_probe: Option<GpuProbe>,
     progress: ProgressThrottle,
     training: Training,
     /// When to send the SIGTERM that was deferred for a checkpoint.
@@ -182,6 +185,7 @@ impl Supervisor {
             output: parts.output,
             events: parts.events,
             probing: Probing::default(),
+            gpu_probe: None,
             progress: ProgressThrottle::default(),
             metrics: None,
             metrics_address: None,

@@ -22,7 +22,7 @@ use muster_model::{Generation, LaunchSpec, Millis, ProcessRank, Rank, Stack, Var
 pub(crate) use connection::Connection;
 use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
-pub(crate) use module::{announce, bind, install_standby_code};
+pub(crate) use module::{announce, bind, install_standby_code, is_notebook};
 
 /// Four for each process.
 const MAX_CONNECTIONS: usize = 2048;

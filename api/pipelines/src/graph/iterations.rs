@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::scope::Context;
-use super::{Evaluation, Evaluator};
+use super::{Evaluation, Evaluator, sizes};
 use crate::artifact::Inputs;
 use crate::error::TaskError;
 use crate::run::{TaskProgress, TaskState};
@@ -50,6 +50,7 @@ pub(super) fn inputs_per_iteration(
             shared.parameters.remove(list_input);
         }
 
+        sizes::check_loop(sizes::of_inputs(&shared).saturating_mul(list.len()), list.len())?;
         let iterations = list.into_iter().map(|item| {
             let mut inputs = shared.clone();
             let item = values::convert(item, kind).map_err(TaskError::LoopItemType)?;
@@ -73,6 +74,7 @@ pub(super) fn inputs_per_iteration(
         shared.artifacts.remove(name);
     }
 
+    sizes::check_loop(sizes::of_inputs(&shared).saturating_mul(list.len()), list.len())?;
     let iterations = list.iter().map(|item| {
         let mut inputs = shared.clone();
         inputs.artifacts.insert(iterator.item_input.clone(), vec![item.clone()]);
@@ -92,9 +94,33 @@ impl Evaluator<'_> {
         context: Context<'_>,
     ) -> Evaluation {
         let mut evaluations: Vec<(String, Evaluation)> = Vec::with_capacity(iterations.len());
+        let mut task_bytes = 0;
+        // The steps of new iterations may be dropped below, so they must not crowd out the others.
+        let mut new_bytes = 0;
+        let mut started_bytes = 0;
         for (index, inputs) in iterations.iter().enumerate() {
             let path = format!("{task_path}.{index}");
-            let mut iteration = self.component(task, component, inputs, &path, context);
+            let defers = |bytes| context.defers_starts || bytes >= sizes::MAX_PREPARED_BYTES;
+            let evaluate = |defers_starts| {
+                let mut context = context;
+                context.defers_starts = defers_starts;
+                self.component(task, component, inputs, &path, context)
+            };
+
+            let mut iteration = evaluate(defers(new_bytes) || defers(started_bytes));
+            if iteration.has_started && !iteration.state.is_final() {
+                if defers(new_bytes) && !defers(started_bytes) {
+                    iteration = evaluate(false);
+                }
+                started_bytes += sizes::of_starts(&iteration);
+            } else {
+                new_bytes += sizes::of_starts(&iteration);
+            }
+
+            task_bytes += sizes::of_tasks(&iteration);
+            if let Err(error) = sizes::check_loop(task_bytes, iterations.len()) {
+                return Evaluation::failed(&error);
+            }
             if component.is_dag() {
                 iteration.tasks.insert(0, TaskProgress::of_iteration(&path, &iteration));
             }

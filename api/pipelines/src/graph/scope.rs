@@ -33,12 +33,20 @@ pub(super) struct Context<'c> {
     pub(super) retry_policy: &'c RetryPolicy,
     /// Whether the task is an exit task, or part of one.
     pub(super) is_exit_task: bool,
+    /// Whether steps that could start are left for a later evaluation, to save memory.
+    pub(super) defers_starts: bool,
 }
 
 impl<'c> Context<'c> {
     pub(super) fn root(task: &'c Task) -> Self {
         let retry_policy = &task.retry_policy;
-        Self { outer: None, upstream_retry: 0, retry_policy, is_exit_task: false }
+        Self {
+            outer: None,
+            upstream_retry: 0,
+            retry_policy,
+            is_exit_task: false,
+            defers_starts: false,
+        }
     }
 }
 
@@ -59,6 +67,7 @@ impl Scope<'_> {
                 self.context.retry_policy
             },
             is_exit_task: is_exit_task || self.context.is_exit_task,
+            defers_starts: self.context.defers_starts,
         }
     }
 

@@ -64,6 +64,11 @@ impl Evaluator<'_> {
             (None, Some(_), None) if is_overdue => {
                 Ok(Evaluation::with_reason(TaskState::Failed, DEADLINE_EXCEEDED))
             }
+            (None, Some(_), None) if context.defers_starts => {
+                let has_started = attempt.step_retries > 0;
+                let state = if has_started { TaskState::Running } else { TaskState::Pending };
+                Ok(Evaluation { has_started, ..Evaluation::new(state) })
+            }
             (None, Some(container), None) => {
                 let has_started = attempt.step_retries > 0;
                 let state = if has_started { TaskState::Running } else { TaskState::Pending };
@@ -265,6 +270,7 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, Ta
             uri: uri.trim_start_matches("file://").to_owned(),
             metadata: metadata.as_object().cloned().unwrap_or_default(),
             no_file: false,
+            size: None,
         };
         outputs.artifacts.insert(name.clone(), vec![artifact]);
     }

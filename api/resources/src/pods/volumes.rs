@@ -83,10 +83,6 @@ fn empty_dir(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
         }
         quantity.units()
     });
-    if size_limit.is_some() && !memory {
-        let advice = "the limit applies only to volumes in memory";
-        findings.not_acted_on(limit.path(), ("EmptyDirVolumeSource", "sizeLimit"), advice);
-    }
     VolumeSource::EmptyDir { memory, size_limit }
 }
 

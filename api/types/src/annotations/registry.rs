@@ -499,8 +499,7 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "The agent sets it to `true` if its `--claims-dir` is on a network file \
-            system. A notebook then need not return to [the node of its \
-            home](notebooks.md#what-is-kept).",
+            system. Work with [claims](storage.md#claims) then runs on any such node.",
     }
     ISOLATES_USERS = "muster.dev/isolates-users" {
         scopes: &[Scope::NodeLabel],

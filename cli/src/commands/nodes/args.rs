@@ -24,7 +24,7 @@ pub(crate) enum NodesCommand {
     /// Mark nodes as unschedulable. Running gangs are not affected.
     Cordon(NodeNames),
     /// Mark nodes as schedulable.
-    Uncordon(NodeNames),
+    Uncordon(Uncordon),
     /// Cordon nodes and evict all gangs that have ranks there. A gang stops as a whole and is
     /// scheduled again, which does not count as a failure. Returns when nothing runs on the nodes
     /// any more.
@@ -38,10 +38,30 @@ pub(crate) enum NodesCommand {
     /// are NoSchedule, PreferNoSchedule and NoExecute.
     Taint(NodeChanges),
     /// Permanently remove an unreachable node. Make sure that nothing runs on it any more.
-    Remove {
-        /// The name of the node.
-        name: String,
-    },
+    Remove(Remove),
+}
+
+/// `muster nodes remove`
+#[derive(Debug, Args)]
+pub(crate) struct Remove {
+    /// The name of the node.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) data: MoveData,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The flags of `muster nodes drain` and `remove` for the data that only the node has.
+#[derive(Debug, Args)]
+pub(crate) struct MoveData {
+    /// Move the claims, homes, outputs and artifacts that only this node has to other nodes. Its
+    /// agent must be running.
+    #[arg(long)]
+    pub(crate) move_data: bool,
+    /// The node to move them to. [default: the one with the most free space]
+    #[arg(long, value_name = "NAME", requires = "move_data")]
+    pub(crate) to: Option<String>,
 }
 
 /// The arguments of `muster nodes cordon` and `uncordon`.
@@ -52,6 +72,17 @@ pub(crate) struct NodeNames {
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+/// `muster nodes uncordon`
+#[derive(Debug, Args)]
+pub(crate) struct Uncordon {
+    #[command(flatten)]
+    pub(crate) nodes: NodeNames,
+    /// Also forget the nodes' past faults, such as the XID of a card that has been reset. Faults
+    /// that persist are found again.
+    #[arg(long)]
+    pub(crate) clear_faults: bool,
 }
 
 /// The arguments of `muster nodes label` and `taint`.
@@ -89,6 +120,8 @@ pub(crate) struct Drain {
     /// Evict all gangs at once instead of one after the other.
     #[arg(long)]
     pub(crate) parallel: bool,
+    #[command(flatten)]
+    pub(crate) data: MoveData,
     #[command(flatten)]
     pub(crate) output: Output,
 }

@@ -9,8 +9,10 @@ use muster_model::{LabelChange, TaintChange};
 
 use super::args::{NodeChanges, NodeNames};
 use crate::args::{Format, Global};
+use crate::cluster::nodes::faults_of;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{TableOptions, line, print_list, print_message, print_one};
 
 pub(super) async fn cordon(
@@ -22,6 +24,20 @@ pub(super) async fn cordon(
     let refused = cordon_all(client, &nodes.names, cordon, &mut changed_nodes).await?;
     print_changes(&changed_nodes, nodes.output.output)?;
     refused.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+/// Clears the past faults of nodes, uncordons them, and names the faults that remain.
+pub(super) async fn clear_faults(client: &Client, nodes: &NodeNames) -> Result<ExitCode, Failure> {
+    let mut changed_nodes = Vec::new();
+    for name in &nodes.names {
+        let node = client.clear_node_faults(name).await?.node.unwrap_or_default();
+        for fault in faults_of(&decode(&node.json)?) {
+            print_message(format!("node {name} still has a fault: {}", fault.message));
+        }
+        changed_nodes.push((node, "uncordoned, past faults cleared".to_owned()));
+    }
+    print_changes(&changed_nodes, nodes.output.output)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Cordons or uncordons nodes. Of the errors for nodes that do not exist, the last is returned and

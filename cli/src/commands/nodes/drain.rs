@@ -14,6 +14,7 @@ use muster_model::ErrorCode;
 
 use super::args::Drain;
 use super::change::{cordon_all, print_changes};
+use super::only_copies::OnlyCopies;
 use crate::exit::{EXIT_TIMED_OUT, Failure};
 use crate::output::{StatusBar, elapsed};
 use crate::target::get_request;
@@ -54,7 +55,14 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     }
 
     let mut evicted = BTreeMap::new();
-    let work = evict_all(client, args, &mut status_bar, &mut evicted);
+    let work = async {
+        evict_all(client, args, &mut status_bar, &mut evicted).await?;
+        if !args.data.move_data {
+            return Ok(None);
+        }
+        let target = args.data.to.as_ref();
+        OnlyCopies::relocate(client, &args.names, target, &status_bar).await.map(Some)
+    };
     let ended = match args.timeout.filter(|timeout| !timeout.is_zero()) {
         None => work.await,
         Some(timeout) => match tokio::time::timeout(timeout, work).await {
@@ -62,17 +70,29 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
             Err(_) => Err(timed_out(client, args, timeout).await),
         },
     };
-    ended?;
+    let copies = match ended? {
+        Some(moved) => moved,
+        None => OnlyCopies::find(client, &args.names).await,
+    };
 
     for reference in evicted.values() {
         report_evicted(client, reference, &status_bar).await;
     }
 
     drop(status_bar);
+    copies.warn(
+        "only the drained nodes have the following data, and jobs that mount these claims wait for \
+         them. --move-data moves it to other nodes",
+    );
+
     let mut drained = Vec::new();
     for name in &args.names {
-        let request = get_request("node", "", name);
-        drained.push((client.get(request).await?, "drained".to_owned()));
+        let mut node = client.get(get_request("node", "", name)).await?;
+        if let Ok(mut object) = serde_json::from_slice::<serde_json::Value>(&node.json) {
+            copies.add_to(name, &mut object["status"]);
+            node.json = object.to_string().into();
+        }
+        drained.push((node, "drained".to_owned()));
     }
 
     print_changes(&drained, args.output.output)?;
@@ -221,8 +241,12 @@ fn progress_line(remaining: &Remaining) -> String {
 async fn timed_out(client: &Client, args: &Drain, timeout: Duration) -> Failure {
     let mut message = format!("{} not drained within {}", args.names.join(", "), elapsed(timeout));
     if let Ok(remaining) = fetch_remaining(client, &args.names).await {
-        // Writing to a string cannot fail.
-        let _ = write!(message, "; {}", progress_line(&remaining));
+        if remaining.gangs.is_empty() && args.data.move_data {
+            message += "; the moves that have started go on";
+        } else {
+            // Writing to a string cannot fail.
+            let _ = write!(message, "; {}", progress_line(&remaining));
+        }
     }
     Failure::refused(ErrorCode::TIMEOUT, message + "; the nodes stay cordoned")
         .with_exit(EXIT_TIMED_OUT)

@@ -33,31 +33,65 @@ fn output_name(history: &ArtifactHistory<'_>) -> Option<String> {
     history.producer.map(|link| format!("{}.{}", link.step.path, link.key))
 }
 
-fn artifact_row(history: &ArtifactHistory<'_>) -> Vec<String> {
+fn artifact_row(history: &ArtifactHistory<'_>, places: &api::LocateArtifactsReply) -> Vec<String> {
     let artifact = history.artifact;
     let title = artifact.r#type["schemaTitle"].as_str().unwrap_or("system.Artifact");
     let numbers = artifact.metadata.iter().filter(|(_, value)| value.is_number());
     let numbers: Vec<_> = numbers.map(|(name, value)| format!("{name}={value}")).collect();
+    let nodes = match places.artifacts.get(&artifact.uri) {
+        Some(place) if place.missing.is_empty() => place.nodes.join(","),
+        Some(_) => "missing".into(),
+        None => "-".into(),
+    };
     vec![
         output_name(history).unwrap_or_default(),
         title.trim_start_matches("system.").to_owned(),
         numbers.join(" "),
+        artifact.size.map_or_else(|| "-".into(), muster_disk::human_size),
+        nodes,
         if artifact.no_file { "-".into() } else { artifact.uri.clone() },
     ]
 }
 
+fn artifact_item(artifact: &Artifact, places: &api::LocateArtifactsReply) -> Value {
+    let mut item = json!(artifact);
+    match places.artifacts.get(&artifact.uri) {
+        Some(place) if place.missing.is_empty() => item["nodes"] = json!(place.nodes),
+        Some(place) => item["missing"] = json!(place.missing),
+        None => {}
+    }
+    item
+}
+
 pub(super) async fn list(global: &Global, args: &PipelineArtifacts) -> Result<ExitCode, Failure> {
-    let lineage = fetch_lineage(global, &args.run).await?;
+    let client = connect(global)?;
+    let lineage = lineage_of(&progress(&client, global, &args.run).await?)?;
     let artifacts = lineage.artifacts();
+    let places = match client.locate_artifacts(&global.namespace, &args.run).await {
+        Ok(places) => places,
+        // A coordinator of version 0.3 does not know the call.
+        Err(error) => {
+            print_message(format!("the nodes of the artifacts are not known: {error}"));
+            api::LocateArtifactsReply::default()
+        }
+    };
+
     match args.output.output {
         Format::Table | Format::Wide if artifacts.is_empty() => print_message("no artifacts"),
         Format::Table | Format::Wide => {
-            let header = vec!["artifact", "type", "metrics", "place"];
-            print_rows(&TextTable { header, rows: sorted(artifacts.values().map(artifact_row)) });
+            let header = vec!["artifact", "type", "metrics", "size", "nodes", "place"];
+            let rows = sorted(artifacts.values().map(|history| artifact_row(history, &places)));
+            print_rows(&TextTable { header, rows });
+            for (uri, place) in places.artifacts.iter().filter(|(_, at)| !at.missing.is_empty()) {
+                print_message(format!("{uri} is missing: {}", place.missing));
+            }
         }
         Format::Name => artifacts.keys().for_each(line),
         format => {
-            let items: Vec<_> = artifacts.values().map(|history| history.artifact).collect();
+            let items: Vec<_> = artifacts
+                .values()
+                .map(|history| artifact_item(history.artifact, &places))
+                .collect();
             print_value(&json!({"kind": "List", "items": items}), format)?;
         }
     }

@@ -4,18 +4,42 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_model::{ObjectKey, Timestamp, TokenId};
-use muster_state::{Change, Changes, State, Token};
+use muster_state::{Change, Changes, Index, State, Token};
+use muster_trust::Issuance;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::rbac::{RBAC_GROUP, Rbac};
 
+/// The point before which the certificates of a subject are invalid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RevocationPoint {
+    time: Timestamp,
+    log_index: Index,
+}
+
+impl RevocationPoint {
+    /// Returns the latest revocation of `subject`.
+    pub fn of(state: &State, subject: &String) -> Option<Self> {
+        let revocations = &state.tables().revocations;
+        let time = revocations.get(subject)?.before;
+        Some(Self { time, log_index: revocations.version(subject)? })
+    }
+
+    /// Returns whether a certificate is earlier by either measure. Cluster time may have been reset
+    /// backwards since it was issued, and a restore repeats log indexes.
+    pub fn covers(self, issued: Issuance) -> bool {
+        let time = Timestamp(u64::try_from(issued.time).unwrap_or(0).saturating_mul(1000));
+        time < self.time || issued.log_index.is_some_and(|index| index < self.log_index.0)
+    }
+}
+
 /// Tokens, revocations and role bindings at one point in time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuthSnapshot {
     tokens: BTreeMap<TokenId, Token>,
-    /// The revocation time of each subject. Certificates issued before it are invalid.
-    revoked: BTreeMap<String, Timestamp>,
+    /// The revocations, by subject.
+    revoked: BTreeMap<String, RevocationPoint>,
     /// The permissions granted by role bindings.
     pub(super) rbac: Rbac,
 }
@@ -27,7 +51,9 @@ impl AuthSnapshot {
         let revoked = tables
             .revocations
             .iter()
-            .map(|(subject, revocation)| (subject.clone(), revocation.before))
+            .filter_map(|(subject, _)| {
+                Some((subject.clone(), RevocationPoint::of(state, subject)?))
+            })
             .collect();
         Self { tokens, revoked, rbac: Rbac::from_state(state) }
     }
@@ -48,10 +74,9 @@ impl AuthSnapshot {
         self.tokens.get(id)
     }
 
-    /// Returns whether a certificate issued to `subject` at `issued_secs` (Unix time) is revoked.
-    pub fn is_revoked(&self, subject: &str, issued_secs: i64) -> bool {
-        let issued = Timestamp(u64::try_from(issued_secs).unwrap_or(0).saturating_mul(1000));
-        self.revoked.get(subject).is_some_and(|before| issued < *before)
+    /// Returns whether a certificate of `subject` is revoked.
+    pub fn is_revoked(&self, subject: &str, issued: Issuance) -> bool {
+        self.revoked.get(subject).is_some_and(|point| point.covers(issued))
     }
 }
 
@@ -96,11 +121,11 @@ impl AuthCache {
 
     /// Waits until a certificate is revoked and returns true. Returns false if the coordinator
     /// stops first.
-    pub async fn revoked(&self, subject: &str, issued_secs: i64) -> bool {
+    pub async fn revoked(&self, subject: &str, issued: Issuance) -> bool {
         let mut changes = self.changes.clone();
         loop {
             changes.borrow_and_update();
-            if self.snapshot().is_revoked(subject, issued_secs) {
+            if self.snapshot().is_revoked(subject, issued) {
                 return true;
             }
             if changes.changed().await.is_err() {

@@ -2,7 +2,7 @@
 
 use muster_model::{AccessRole, ErrorCode, Grant, TokenId};
 use muster_state::{Token, TokenPurpose};
-use muster_trust::{JoinToken, Peer, Subject, UserToken};
+use muster_trust::{Issuance, JoinToken, Peer, Subject, UserToken};
 use tonic::{Code, Status};
 
 use super::activity::Activity;
@@ -64,9 +64,9 @@ impl Guard {
         bearer: Option<&str>,
         path: &str,
     ) -> Result<Caller, Status> {
-        let certificate = peer.and_then(|peer| Some((peer.subject.as_ref()?, peer.since)));
+        let certificate = peer.and_then(|peer| Some((peer.subject.as_ref()?, peer.issued)));
         let caller = match (certificate, bearer) {
-            (Some((subject, since)), _) => self.authenticate_certificate(subject, since)?,
+            (Some((subject, issued)), _) => self.authenticate_certificate(subject, issued)?,
             (None, Some(bearer)) => self.authenticate_bearer(bearer)?,
             (None, None) => {
                 return Err(unauthenticated(
@@ -81,9 +81,13 @@ impl Guard {
         Ok(caller)
     }
 
-    /// Identifies the caller from the subject of a certificate that was issued at `since`.
-    fn authenticate_certificate(&self, subject: &Subject, since: i64) -> Result<Caller, Status> {
-        if self.auth_cache.snapshot().is_revoked(&subject.to_string(), since) {
+    /// Identifies the caller from the subject of a certificate.
+    fn authenticate_certificate(
+        &self,
+        subject: &Subject,
+        issued: Issuance,
+    ) -> Result<Caller, Status> {
+        if self.auth_cache.snapshot().is_revoked(&subject.to_string(), issued) {
             return Err(with_code(
                 Code::Unauthenticated,
                 ErrorCode::UNAUTHENTICATED,

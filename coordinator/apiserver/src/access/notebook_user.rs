@@ -6,7 +6,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use muster_model::{AccessRole, Grant, Namespace};
-use muster_trust::{Peer, Subject};
+use muster_trust::{Issuance, Peer, Subject};
 
 const PREFIX: &str = "system:notebook:";
 /// The metadata with which a member makes a gRPC call in the name of a notebook.
@@ -21,7 +21,7 @@ pub fn notebook_user(namespace: &str, name: &str) -> String {
 pub fn notebook_peer(user: &str) -> Peer {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let subject = Some(Subject::User { name: user.to_owned() });
-    Peer { address, at: address, subject, since: 0, is_tls: true }
+    Peer { address, at: address, subject, issued: Issuance::default(), is_tls: true }
 }
 
 /// Returns the role of a notebook's user, or `None` for any other user.

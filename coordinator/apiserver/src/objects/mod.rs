@@ -1,5 +1,6 @@
 //! Renders the state as Kubernetes objects.
 
+pub(crate) mod disk_pressure;
 mod event;
 mod job;
 mod names;

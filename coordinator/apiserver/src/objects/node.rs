@@ -1,11 +1,12 @@
 //! Renders a node as a Kubernetes `Node` object.
 
 use muster_kinds::rfc3339;
-use muster_model::{NodeId, Resources, TaintEffect, show_gpu_millis};
+use muster_model::{NodeFaultKind, NodeId, Resources, TaintEffect, show_gpu_millis};
 use muster_proto::v1 as wire;
 use muster_state::{Node, NodePhase, State};
 use serde_json::{Value, json};
 
+use super::disk_pressure::{self, DISK_PRESSURE};
 use super::version::with_version;
 
 /// Returns the wire reference to a node.
@@ -21,11 +22,6 @@ pub fn node_ref(id: NodeId, node: &Node) -> wire::Ref {
 /// Renders a node. Returns `None` if it does not exist.
 pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
     let node = state.node(id)?;
-    let (ready, since) = match node.phase {
-        NodePhase::Ready { since } => (true, since),
-        NodePhase::Unreachable { since } => (false, since),
-    };
-
     let reserved = state.reserved(id);
     let mut object = json!({
         "apiVersion": "v1",
@@ -47,12 +43,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
                 .filter_map(|replica| state.replica(replica))
                 .filter(|replica| replica.holds_resources)
                 .count(),
-            "conditions": [{
-                "type": "Ready",
-                "status": if ready { "True" } else { "Unknown" },
-                "reason": if ready { "AgentConnected" } else { "AgentUnreachable" },
-                "lastTransitionTime": rfc3339(since),
-            }],
+            "conditions": conditions(state, id, node),
             "nodeInfo": node_info(node),
         },
     });
@@ -69,6 +60,46 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
     }
 
     Some(with_version(object, state.tables().nodes.version(&id)))
+}
+
+/// Renders `Ready`, followed by one condition for each kind of fault that the node has.
+fn conditions(state: &State, id: NodeId, node: &Node) -> Vec<Value> {
+    let (ready, since) = match node.phase {
+        NodePhase::Ready { since } => (true, since),
+        NodePhase::Unreachable { since } => (false, since),
+    };
+    let mut conditions = vec![json!({
+        "type": "Ready",
+        "status": if ready { "True" } else { "Unknown" },
+        "reason": if ready { "AgentConnected" } else { "AgentUnreachable" },
+        "lastTransitionTime": rfc3339(since),
+    })];
+
+    for kind in NodeFaultKind::ALL {
+        let faults = node.faults.iter().filter(|active| active.fault.kind == kind);
+        let Some(since) = faults.clone().map(|active| active.since).min() else { continue };
+        let sentences: Vec<String> = faults
+            .map(|active| format!("{}. {}", active.fault.message, active.fault.remedy))
+            .collect();
+        conditions.push(json!({
+            "type": kind.condition(),
+            "status": "True",
+            "reason": kind.condition(),
+            "message": sentences.join(" "),
+            "lastTransitionTime": rfc3339(since),
+        }));
+    }
+
+    if let Some(mark) = node.taints.iter().find(|mark| mark.taint.key == DISK_PRESSURE) {
+        conditions.push(json!({
+            "type": "DiskPressure",
+            "status": "True",
+            "reason": "DiskAlmostFull",
+            "message": disk_pressure::describe(state, id, node),
+            "lastTransitionTime": rfc3339(mark.added),
+        }));
+    }
+    conditions
 }
 
 /// Renders `nodeInfo`. Clients require all of its fields, but the agent reports only some.

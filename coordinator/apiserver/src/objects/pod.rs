@@ -383,7 +383,7 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
                 condition("ContainersReady", is_ready),
                 condition("Ready", is_ready),
             ],
-            "reason": stopping.then_some("Stopping"),
+            "reason": pod_reason(replica, stopping),
             "hostIP": node.map(|node| node.address.as_str()),
             "podIP": node.map(|node| node.address.as_str()),
             "containerStatuses": statuses,
@@ -454,6 +454,13 @@ fn container_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
             "startedAt": opened.map(rfc3339),
             "finishedAt": rfc3339(*at),
         }}),
+    }
+}
+
+fn pod_reason(replica: &Replica, is_stopping: bool) -> Option<&'static str> {
+    match replica.phase.exit().map(|exit| &exit.status) {
+        Some(ExitStatus::Evicted { .. }) => Some("Evicted"),
+        _ => is_stopping.then_some("Stopping"),
     }
 }
 

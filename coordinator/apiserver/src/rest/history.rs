@@ -24,6 +24,9 @@ const MAX_RETAINED_BYTES: usize = 128 << 20;
 /// Approximate size limit for a batch of changes. A stalled watcher keeps its batch in memory.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
+/// The deepest nesting that `serde_json` parses.
+const MAX_TEXT_DEPTH: usize = 127;
+
 /// The resource, namespace (empty if cluster-scoped) and name of an object.
 pub(super) type Key = (Resource, String, String);
 
@@ -68,7 +71,8 @@ impl StoredEntry {
         let is_rarely_read = |object: &&Value| {
             object["status"]["completionTime"].is_string() || object["kind"] == "Event"
         };
-        match entry.object.as_whole().filter(is_rarely_read) {
+        let object = entry.object.as_whole().filter(is_rarely_read);
+        match object.filter(|object| depth(object) <= MAX_TEXT_DEPTH) {
             Some(object) => {
                 Self::Text { version: entry.version, json: object.to_string().as_str().into() }
             }
@@ -80,10 +84,20 @@ impl StoredEntry {
         match self {
             Self::Cached(entry) => entry.clone(),
             Self::Text { version, json } => {
-                let object: Value = serde_json::from_str(json).unwrap_or_default();
+                let object: Value = serde_json::from_str(json)
+                    .expect("it was serialized from a value that is not nested too deeply");
                 CachedEntry { version: *version, object: object.into(), replica: None }
             }
         }
+    }
+}
+
+/// Returns how many arrays and objects are nested in a value.
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        _ => 0,
     }
 }
 
@@ -324,6 +338,18 @@ mod tests {
 
     fn key(name: &str) -> Key {
         (config_maps(), "default".into(), name.into())
+    }
+
+    #[test]
+    fn a_stored_entry_returns_its_object_at_any_depth() {
+        let mut nested = Value::from(1);
+        for _ in 0..MAX_TEXT_DEPTH + 2 {
+            nested = Value::Array(vec![nested]);
+            let mut event = serde_json::json!({"kind": "Event", "metadata": {}});
+            event["spec"] = nested.clone();
+            let entry = CachedEntry { version: 1, object: event.clone().into(), replica: None };
+            assert_eq!(StoredEntry::new(entry).entry().object.as_whole(), Some(&event));
+        }
     }
 
     fn object(uid: &str, value: u32) -> CachedObject {

@@ -165,7 +165,7 @@ fn find_source(
         job_uid: job.uid.to_string(),
         replica: job.gang.rank_name(replica.rank),
         generation: record.fence.generation.0,
-        node: record.node,
+        node: state.node_with_files(job, record.node),
         is_prepared: !matches!(record.phase, ReplicaPhase::Assigned),
         containers: containers.map(|container| container.name.clone()).collect(),
         main: pod.containers.get(pod.main).map(|main| main.name.clone()).unwrap_or_default(),

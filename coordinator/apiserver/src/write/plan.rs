@@ -101,6 +101,7 @@ impl Planner<'_> {
         warnings.extend(cleared);
         if let Admission::Job(job) = &admission {
             warnings.extend(self.gpu_warning(job, resource));
+            warnings.extend(self.state.claim_warnings(&job.key.namespace, &job.gang));
         }
 
         let user = self.options.user.clone();

@@ -168,6 +168,14 @@ impl Experiment<'_> {
         })
     }
 
+    /// Returns the size of the template, or 0 if its ConfigMap is missing.
+    pub(super) fn template_bytes(&self) -> usize {
+        match &self.spec.trial_template.trial_spec {
+            Some(job) => job.to_string().len(),
+            None => self.template().map_or(0, |text| text.len()),
+        }
+    }
+
     /// Returns the text of the template if it is in a ConfigMap, and otherwise an empty string.
     fn template(&self) -> Result<String, StartError> {
         let Some(source) = &self.spec.trial_template.config_map else { return Ok(String::new()) };

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::copies::Durability;
-use muster_model::{ContainerSpec, EnvSource, ModelLocation, SourceKind, VolumeSource};
-use muster_pipelines::in_bucket;
+use muster_model::{
+    ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
+};
+use muster_pipelines::{StepFolder, in_bucket};
 use muster_state::{Job, Owned};
 
 use super::{ModelError, Place, Scope, remote};
@@ -96,7 +99,7 @@ fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> 
         }
         Some(VolumeSource::HostPath { path, .. }) => Ok(Place {
             location: ModelLocation::Path(join(path, &inside)),
-            node: Some(first_node(scope, job)?),
+            node: Some(node_name(scope, job, first_node(scope, job))?),
         }),
         _ => Err(ModelError::NoDirectory(job.key.name.to_string())),
     }
@@ -104,12 +107,16 @@ fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> 
 
 fn in_sent_folder(scope: Scope<'_>, job: &Job, path: String) -> Result<Place, ModelError> {
     let location = ModelLocation::JobFolder { job: job.uid.clone(), path };
-    Ok(Place { location, node: Some(first_node(scope, job)?) })
+    let id = first_node(scope, job).map(|node| scope.state.node_with_files(job, node));
+    Ok(Place { location, node: Some(node_name(scope, job, id)?) })
 }
 
 /// The node of rank 0.
-fn first_node(scope: Scope<'_>, job: &Job) -> Result<String, ModelError> {
-    let id = scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node);
+fn first_node(scope: Scope<'_>, job: &Job) -> Option<NodeId> {
+    scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node)
+}
+
+fn node_name(scope: Scope<'_>, job: &Job, id: Option<NodeId>) -> Result<String, ModelError> {
     let node = id.and_then(|id| scope.state.node(id));
     node.map(|node| node.name.to_string())
         .ok_or_else(|| ModelError::NoNode(job.key.name.to_string()))
@@ -158,18 +165,28 @@ pub(super) fn artifact(
         return Err(ModelError::NoArtifact { run: run.to_owned(), wanted, found });
     };
 
-    let location = if let Some(path) = uri.strip_prefix(CLAIM_ROOT) {
-        ModelLocation::Claim {
-            name: ARTIFACT_CLAIM.to_owned(),
-            path: path.to_owned(),
-            of_job: true,
-        }
-    } else if in_bucket(&uri) {
+    if in_bucket(&uri) {
         let secret = scope.object("secrets", STORAGE_SECRET).map(|_| STORAGE_SECRET.to_owned());
-        remote(uri.replacen("minio://", "s3://", 1), secret, BTreeMap::new())
-    } else {
-        ModelLocation::Path(uri.strip_prefix("file://").unwrap_or(&uri).to_owned())
-    };
+        return Ok(remote(uri.replacen("minio://", "s3://", 1), secret, BTreeMap::new()).into());
+    }
+    Ok(at_path(scope, uri.strip_prefix("file://").unwrap_or(&uri)))
+}
 
-    Ok(location.into())
+/// Locates an absolute path, which may be that of an artifact in the namespace's claim.
+pub(super) fn at_path(scope: Scope<'_>, path: &str) -> Place {
+    let inside = path.strip_prefix(CLAIM_ROOT);
+    let Some(inside) = inside.filter(|inside| inside.split('/').all(|part| part != "..")) else {
+        return ModelLocation::Path(path.to_owned()).into();
+    };
+    let name = ARTIFACT_CLAIM.to_owned();
+    let location = ModelLocation::Claim { name, path: inside.to_owned(), of_job: true };
+    Place { location, node: only_node_with(scope, path) }
+}
+
+/// Returns the node of the step that wrote an artifact, unless that node shares its claims.
+fn only_node_with(scope: Scope<'_>, uri: &str) -> Option<String> {
+    let job = scope.state.job_by_uid(&Uid(StepFolder::of_artifact(uri)?.step.to_owned()))?;
+    let (_, replica) = scope.state.replicas_of(job).next()?;
+    let node = scope.state.node(replica.node)?;
+    node.label(SHARED_CLAIMS).is_none().then(|| node.name.to_string())
 }

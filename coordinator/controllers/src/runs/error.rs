@@ -29,6 +29,8 @@ pub(super) enum StepError {
         bytes >> 10
     )]
     InputTooLarge { name: String, bytes: usize },
+    #[error("the workspace of its run was on a node that has been removed; start a new run")]
+    WorkspaceLost,
     #[error("a step with artifacts in a bucket must specify its command")]
     MissingCommand,
 }

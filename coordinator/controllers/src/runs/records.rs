@@ -103,7 +103,9 @@ pub(super) fn record(state: &State, id: JobId) -> Record {
                 lines => format!("{message}\n{lines}"),
             };
 
+            let has_node_fault = state.gang(id).is_some_and(|gang| gang.health.fault.is_some());
             let cause = match failure.map(|failure| &failure.status) {
+                _ if has_node_fault => FailureCause::Node,
                 Some(
                     ExitStatus::Lost | ExitStatus::NeverStarted | ExitStatus::StartFailed { .. },
                 ) => FailureCause::Node,

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use muster_model::annotations::{COPY_ON_WRITE, STEP_INPUTS};
 use muster_model::{ExitStatus, Failure, JobId, PodSpec, ReplicaId, StartFailure};
+pub(crate) use muster_pipelines::CLAIM_ROOT;
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
 use muster_state::State;
 use serde_json::{Value, json};
@@ -19,8 +20,6 @@ pub(super) const WORKSPACE_VOLUME: &str = "workspace";
 /// The name of the claim, and of its volume, that holds a namespace's artifacts where users are
 /// isolated.
 pub(crate) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
-/// The pipeline root that stands for that claim.
-pub(crate) const CLAIM_ROOT: &str = "/pipeline-artifacts/";
 /// The prefix of the names of the volumes of input artifacts.
 const INPUT_VOLUME_PREFIX: &str = "input-";
 
@@ -159,7 +158,8 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Describes the failure of a step's job in terms of pipelines, if an input artifact was missing.
+/// Describes the failure of a step's job in terms of pipelines, if an input artifact or the
+/// workspace was missing.
 pub(super) fn explain(state: &State, job: JobId, failure: &Failure) -> Option<String> {
     let ExitStatus::StartFailed {
         cause: Some(StartFailure::HostPathMissing { volume, path }), ..
@@ -167,6 +167,18 @@ pub(super) fn explain(state: &State, job: JobId, failure: &Failure) -> Option<St
     else {
         return None;
     };
+    let replica = state.replica(ReplicaId { job, rank: failure.rank });
+    let node = match replica.and_then(|replica| state.node(replica.node)) {
+        Some(node) => format!("node {}", node.name),
+        None => "its node".to_owned(),
+    };
+
+    if volume == WORKSPACE_VOLUME {
+        return Some(format!(
+            "the workspace of its run ({path}) is not on {node}. Use the default pipeline root, or \
+             a folder that all nodes mount at the same path"
+        ));
+    }
     if !volume.starts_with(INPUT_VOLUME_PREFIX) {
         return None;
     }
@@ -178,21 +190,9 @@ pub(super) fn explain(state: &State, job: JobId, failure: &Failure) -> Option<St
         Some((path, name)) => format!("input {name:?} ({path})"),
         None => format!("input artifact {path}"),
     };
-
-    let replica = state.replica(ReplicaId { job, rank: failure.rank });
-    let node = match replica.and_then(|replica| state.node(replica.node)) {
-        Some(node) => format!("node {}", node.name),
-        None => "its node".to_owned(),
-    };
-
-    let shared_storage = if path.starts_with(CLAIM_ROOT) {
-        "start the agents with --claims-dir on a file system that all of them mount"
-    } else {
-        "a folder that all nodes mount at the same path"
-    };
     Some(format!(
-        "its {input} is not on {node}. Artifacts are not copied between nodes: use a bucket as the \
-         pipeline root (--root s3://BUCKET), or {shared_storage}. If the artifact was deleted, put \
-         it back and retry, or start a new run"
+        "its {input} is not on {node}. If the artifact was deleted, put it back and retry, or start \
+         a new run. Only the outputs of steps are copied between nodes: import other files from a \
+         bucket, or from a folder that all nodes mount at the same path"
     ))
 }

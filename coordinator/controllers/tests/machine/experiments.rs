@@ -561,3 +561,21 @@ fn a_trial_waits_while_a_quota_is_full_and_the_experiment_tells() {
     }
     assert_eq!(world.status()["trialsSucceeded"], 12);
 }
+
+#[test]
+#[ignore = "verify: handles 100 MB of manifests"]
+fn a_large_template_limits_the_parallel_trials() {
+    let mut large = experiment();
+    large["spec"]["parallelTrialCount"] = json!(1000);
+    large["spec"]["maxTrialCount"] = json!(1000);
+    let job = &mut large["spec"]["trialTemplate"]["trialSpec"];
+    job["metadata"] = json!({"annotations": {"note": "x".repeat(250_000)}});
+    let env = ["A", "B", "C"].map(|name| json!({"name": name, "value": "x".repeat(300_000)}));
+    job["spec"]["template"]["spec"]["containers"][0]["env"] = json!(env);
+
+    let mut world = World::new(&large);
+    world.member.settle();
+    assert_eq!(world.jobs().len(), 29);
+    let (_, message) = world.last_condition();
+    assert!(message.contains("29 parallel trials with a template of"), "{message}");
+}

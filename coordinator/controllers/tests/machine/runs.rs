@@ -329,3 +329,23 @@ fn the_manager_keeps_nothing_of_a_run_that_is_deleted_while_it_runs() {
     assert_eq!((member.manager.tracked_objects(), member.manager.wakes_at()), (0, None));
     assert!(arguments(&member).is_empty() && member.object_names().is_empty());
 }
+
+#[test]
+#[ignore = "long: handles 100 MB of manifests"]
+fn large_steps_wait_until_others_have_ended() {
+    let mut spec = two_steps();
+    let pipeline = &mut spec["pipelineSpec"];
+    let env = ('A'..='J').map(|name| json!({"name": name, "value": "x".repeat(110_000)}));
+    pipeline["deploymentSpec"]["executors"]["echo"]["container"]["env"] = env.collect();
+    let tasks = &mut pipeline["root"]["dag"]["tasks"];
+    tasks["first"]["cachingOptions"]["enableCache"] = json!(false);
+    for number in 0..32 {
+        tasks[format!("copy-{number}")] = tasks["first"].clone();
+    }
+
+    let (mut member, mut node) = start(&spec);
+    assert_eq!(arguments(&member).len(), 31);
+    node.finish(&mut member, echo);
+    assert_eq!(arguments(&member).len(), 34);
+    assert_eq!(status(&member, "a").state, RunState::Succeeded);
+}

@@ -12,7 +12,7 @@ const MAX_CACHED_RULES: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Allowed,
-    /// The node is used only if no other fits (`PreferNoSchedule`).
+    /// The node is used only if no other fits, as with `PreferNoSchedule`.
     Avoided,
     Forbidden,
 }
@@ -30,7 +30,7 @@ impl Access {
     pub(super) fn of(rules: &NodeRules, node: Option<&NodeView>) -> Self {
         match node {
             Some(node) if rules.obstacle(node.facts()).is_none() => {
-                if rules.avoids(&node.taints) {
+                if rules.avoids(&node.taints) || rules.avoided_nodes.contains(&node.name) {
                     Self::Avoided
                 } else {
                     Self::Allowed

@@ -107,7 +107,7 @@ impl Trial<'_> {
     /// Returns the slot of each rank.
     pub(super) fn fit(&mut self) -> Option<Vec<Slot>> {
         self.changed.clear();
-        if let Some(slots) = self.fit_on_one_node() {
+        if let Some(slots) = self.fit_on_preferred_node().or_else(|| self.fit_on_one_node()) {
             return Some(slots);
         }
         if self.ignores_topology || self.shape.layouts().all(|layout| layout.depth == 0) {
@@ -124,6 +124,16 @@ impl Trial<'_> {
     pub(super) fn active_roles(&self) -> Vec<usize> {
         let roles = self.shape.roles_by_size().iter().copied();
         roles.filter(|role| self.replicas[*role] > 0).collect()
+    }
+
+    fn fit_on_preferred_node(&mut self) -> Option<Vec<Slot>> {
+        if self.shape.roles().iter().any(|role| role.rules.preferred_node.is_none()) {
+            return None;
+        }
+        self.only_preferred = true;
+        let slots = self.fit_on_one_node();
+        self.only_preferred = false;
+        slots
     }
 
     /// Places the whole gang on the best node that fits it, if there is one.

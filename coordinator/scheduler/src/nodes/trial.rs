@@ -44,6 +44,8 @@ pub(super) struct Trial<'a> {
     pub(super) headroom: Headroom,
     pub(super) ignores_topology: bool,
     pub(super) skips_avoided: bool,
+    /// Whether each role may use only its preferred node.
+    pub(super) only_preferred: bool,
     /// The number of replicas to place of each role.
     pub(super) replicas: Vec<u32>,
     /// The rooms of the rows on which the gang has replicas.
@@ -62,6 +64,7 @@ impl<'a> Trial<'a> {
             headroom: nodes.headroom,
             ignores_topology: false,
             skips_avoided: false,
+            only_preferred: false,
             replicas: roles.clone().map(|role| role.replicas).collect(),
             changed: BTreeMap::new(),
             access: roles.map(|role| nodes.eligibility.table(&role.rules)).collect(),
@@ -80,6 +83,11 @@ impl<'a> Trial<'a> {
     pub(super) fn access(&self, role: usize, row: usize) -> Access {
         let node = &self.nodes.rows[row];
         let rules = &self.shape.roles()[role].rules;
+        if self.only_preferred
+            && node.view.as_ref().map(|view| view.name.as_str()) != rules.preferred_node.as_deref()
+        {
+            return Access::Forbidden;
+        }
         match self.access[role].get(row, || Access::of(rules, node.view.as_ref())) {
             _ if !node.is_open && self.basis != Basis::EmptyAll => Access::Forbidden,
             Access::Avoided if self.skips_avoided => Access::Forbidden,

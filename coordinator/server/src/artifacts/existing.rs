@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use muster_buckets::Location;
 use muster_controllers::Runs;
-use muster_pipelines::in_bucket;
+use muster_pipelines::{StepFolder, in_bucket};
 use muster_proto::v1::{answer, question};
-use muster_sessions::AgentCalls;
+use muster_sessions::{AgentCalls, FolderSurvey, Whereabouts};
 use muster_state::State;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -37,16 +37,37 @@ pub(crate) async fn all_exist(
             };
             matches!(timeout(BUCKET_LOOKUP_TIMEOUT, location.exists()).await, Ok(Ok(true)))
         } else {
-            let about = match uri.strip_prefix(Runs::CLAIM_ROOT) {
-                Some(path) => question::About::Artifact(format!("{namespace}/{path}")),
-                None => question::About::File(uri.clone()),
-            };
-            let answers = agents.ask_all(about, NODE_LOOKUP_TIMEOUT).await;
-            answers.values().any(|answer| *answer == answer::What::HasFile(true))
+            is_on_nodes(agents, state, namespace, uri).await
         };
         if !exists {
             return false;
         }
     }
     true
+}
+
+/// Returns whether a step could get an artifact, from the nodes that wrote it or from a copy.
+async fn is_on_nodes(agents: &Arc<AgentCalls>, state: &State, namespace: &str, uri: &str) -> bool {
+    let about = match uri.strip_prefix(Runs::CLAIM_ROOT) {
+        Some(path) => question::About::Artifact(format!("{namespace}/{path}")),
+        None => question::About::File(uri.to_owned()),
+    };
+    let answers = agents.ask_all(about, NODE_LOOKUP_TIMEOUT).await;
+    let has_file = answers.values().any(|answer| *answer == answer::What::HasFile(true));
+
+    let Some(folder) = StepFolder::of_artifact(uri) else { return has_file };
+    let mut survey = FolderSurvey::new(agents, state, namespace, [folder]);
+    if has_file && survey.has_one_writer(folder) {
+        return true;
+    }
+
+    survey.search().await;
+    match survey.locate(folder) {
+        // A step on a node that has the rest of the original would use that.
+        Whereabouts::Whole(nodes) => {
+            has_file || nodes.iter().all(|node| !survey.has_original(*node, folder))
+        }
+        Whereabouts::Spread(_) => has_file,
+        Whereabouts::Missing(_) => false,
+    }
 }

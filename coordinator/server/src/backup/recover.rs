@@ -7,22 +7,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use muster_disk::Trash;
 use muster_driver::{DiskError, StoppedMember, is_member};
-use muster_proto::v1 as wire;
-use muster_sessions::PeerDialer;
-use muster_trust::Credentials;
 use thiserror::Error as ThisError;
 
-use super::{Header, Restored, create_member};
-use crate::token;
-use crate::trust::{Error as TrustError, Trust, operator_path};
-
-/// How long another member has to respond.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{Header, Restored, create_member, old_members};
 
 /// The directory of the member's files.
 const CURRENT_DIR: &str = "coordinator";
@@ -57,9 +47,6 @@ pub enum Error {
     /// The member is running, or its files cannot be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The member's certificate authority cannot be used.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
     /// A file cannot be read, written or moved.
     #[error("{path}: {source}")]
     File {
@@ -76,11 +63,12 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
 }
 
 /// Makes the stopped member in `data` the only member of its cluster. Its previous files are kept
-/// in `coordinator.old`. The caller must keep the member from starting meanwhile.
+/// in `coordinator.old`. The new epoch exceeds `after_epoch`. The caller must keep the member from
+/// starting meanwhile.
 ///
 /// # Errors
 /// See [`Error`].
-pub async fn recover(data: &Path) -> Result<Restored, Error> {
+pub async fn recover(data: &Path, after_epoch: u64) -> Result<Restored, Error> {
     finish_interrupted(data).map_err(file_error(data))?;
     let dir = data.join(CURRENT_DIR);
     if let Ok(metadata) = fs::metadata(&dir)
@@ -100,18 +88,17 @@ pub async fn recover(data: &Path) -> Result<Restored, Error> {
     trash.discard(&new).map_err(file_error(&new))?;
     trash.discard(&old).map_err(file_error(&old))?;
 
-    // The state is as old as its last change. Its age decides how many account ids are skipped.
-    let header = Header {
-        taken_ms: member.state.meta().now.0,
-        ..Header::new(&member.state, &member.cluster, member.last.term.0)
-    };
-    let restored = create_member(&new, header, member.state.clone())?;
+    // The state is as old as its last change.
+    let mut header = Header::new(&member.state, &member.cluster, member.last.term.0);
+    header.taken_ms = member.state.meta().now.0;
+    let mut state = member.state.clone();
+    let id = create_member(&new, &header, &mut state, after_epoch)?;
 
     // An open log creates segments by their paths, which are about to be those of the new log.
     drop(member);
     fs::rename(&dir, &old).map_err(file_error(&dir))?;
     install_new(data).map_err(file_error(&new))?;
-    Ok(restored)
+    Ok(Restored::new(header, &state, id, data))
 }
 
 /// Whether the member has received the state. A restored state has no members until it is started.
@@ -139,52 +126,14 @@ fn install_new(data: &Path) -> io::Result<()> {
 }
 
 async fn check_others_are_down(data: &Path, member: &StoppedMember) -> Result<(), Error> {
-    let dialers = dialers(data, member)?;
-    let members = &member.state.tables().members;
-    let others = members.iter().filter(|(id, _)| id.0 != member.id);
-    let probes = others.map(async |(id, other)| {
-        for dialer in &dialers {
-            if responds(dialer, &other.address, member).await {
-                return Some(format!("member {} at {}", id.0, other.address));
-            }
-        }
-        None
-    });
-    let running: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
+    let running = old_members::running(data, &member.cluster, &member.state).await;
+    let running = running.map_err(file_error(data))?;
 
     if running.is_empty() {
         Ok(())
-    } else if running.len() >= members.iter().count() / 2 {
+    } else if running.len() >= member.state.tables().members.len() / 2 {
         Err(Error::MajorityAlive(running.join(" and ")))
     } else {
         Err(Error::OthersRunning(running.join(" and ")))
     }
-}
-
-/// Returns a dialer for each kind of credentials that the member has, because its directory does
-/// not say whether it last ran with TLS.
-fn dialers(data: &Path, member: &StoppedMember) -> Result<Vec<PeerDialer>, Error> {
-    let mut credentials = Vec::new();
-    if operator_path(data).exists() {
-        let trust = Trust::open(data, &member.cluster, member.id, &[], false)?;
-        credentials.push(Credentials::identity(trust.identity()));
-    }
-    let token_path = token::token_path(data);
-    if token_path.exists() {
-        let token = token::load_or_create(data).map_err(file_error(&token_path))?;
-        credentials.extend(Credentials::plain(&token));
-    }
-    Ok(credentials.into_iter().map(PeerDialer::new).collect())
-}
-
-/// Whether a member of the same cluster accepts an empty stream at `address`.
-async fn responds(dialer: &PeerDialer, address: &str, member: &StoppedMember) -> bool {
-    let Ok(mut client) = dialer.client(address) else { return false };
-    let hello = wire::PeerMessages {
-        cluster: member.cluster.clone(),
-        from: member.id,
-        ..wire::PeerMessages::default()
-    };
-    let call = client.deliver(tokio_stream::once(hello));
-    matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)))
 }

@@ -1,15 +1,9 @@
-//! Writes backups to a folder at regular intervals, and deletes the oldest.
-//!
-//! A file is named after the cluster, its epoch, the member and the log index. So members can share
-//! a folder, the order does not depend on the clock, and an idle cluster does not push out older
-//! backups. Two restores of one backup repeat member ids and indexes, but not the epoch.
+//! Writes backups to a folder or a bucket at regular intervals, and deletes the oldest.
 
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::num::NonZeroUsize;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,17 +12,16 @@ use muster_model::MemberId;
 use muster_state::State;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
-use super::{create_private_dir, encode_chunks};
+use super::storage::{BackupName, Storage};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-const EXTENSION: &str = ".backup";
 
 /// Where and how often a member writes backups.
 #[derive(Debug, Clone)]
 pub struct BackupSchedule {
-    /// The folder of the backups.
+    /// The folder of the backups, or the URL of a bucket.
     pub folder: PathBuf,
     /// The time between two backups.
     pub interval: Duration,
@@ -74,6 +67,7 @@ impl BackupSchedule {
     /// Writes backups until the driver stops.
     pub(crate) async fn run(
         self,
+        storage: Storage,
         driver: Driver,
         cluster: String,
         metrics: BackupMetrics,
@@ -85,11 +79,9 @@ impl BackupSchedule {
         let has_state = |state: &Arc<State>| state.member(MemberId(member)).is_some();
         driver.states().wait_for(has_state).await.map_err(|_| DriverError::Stopping)?;
         let epoch = driver.read_applied(State::epoch);
-        let prefix = format!("{cluster}-epoch{epoch}-member{member}-");
-        let series = Series { schedule: self.clone(), cluster, prefix };
+        let series = Series { storage, cluster, epoch, member };
 
-        let existing = series.clone();
-        if let Ok(Some(written)) = tokio::task::spawn_blocking(move || existing.latest()).await {
+        if let Some(written) = series.latest().await {
             metrics.record(written);
             // A file from the future says nothing about its age.
             let age = written.elapsed().unwrap_or(self.interval);
@@ -100,81 +92,60 @@ impl BackupSchedule {
             // A member that is cut off would pass off an old state as new.
             driver.leader_known().await?;
 
-            let state = driver.applied();
-            let term = driver.role().term;
-            let series = series.clone();
-            let written = tokio::task::spawn_blocking(move || series.write(&state, term)).await;
-            let pause = match written.map_err(io::Error::other).flatten() {
-                Ok(path) => {
-                    info!(path = %path.display(), "wrote a backup");
-                    metrics.record(SystemTime::now());
-                    self.interval
-                }
-                Err(error) => {
-                    error!(folder = %self.folder.display(), %error, "cannot write a backup; check \
-                        --backup-dir");
-                    self.interval.min(RETRY_INTERVAL)
-                }
-            };
-            tokio::time::sleep(pause).await;
+            let folder = self.folder.display();
+            if let Err(error) = series.write(driver.applied(), driver.role().term).await {
+                error!(%folder, %error, "cannot write a backup; check --backup-dir");
+                tokio::time::sleep(self.interval.min(RETRY_INTERVAL)).await;
+                continue;
+            }
+            metrics.record(SystemTime::now());
+
+            if let Err(error) = series.delete_oldest(self.keep).await {
+                warn!(%folder, %error, "cannot delete old backups");
+            }
+            tokio::time::sleep(self.interval).await;
         }
     }
 }
 
 /// The backups of one member.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Series {
-    schedule: BackupSchedule,
+    storage: Storage,
     cluster: String,
-    /// The start of their file names.
-    prefix: String,
+    epoch: u64,
+    member: u64,
 }
 
 impl Series {
-    /// Returns the files, the oldest first.
-    fn files(&self) -> io::Result<Vec<PathBuf>> {
-        let mut files = Vec::new();
-        for entry in fs::read_dir(&self.schedule.folder)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            let index = name.to_str().and_then(|name| {
-                name.strip_prefix(&self.prefix)?.strip_suffix(EXTENSION)?.parse::<u64>().ok()
-            });
-            files.extend(index.map(|index| (index, entry.path())));
+    fn name(&self, index: u64) -> BackupName {
+        BackupName { cluster: self.cluster.clone(), epoch: self.epoch, index, member: self.member }
+    }
+
+    /// Returns the backups, the oldest first.
+    async fn list(&self) -> io::Result<Vec<BackupName>> {
+        let mut backups = self.storage.list().await?;
+        backups.retain(|backup| *backup == self.name(backup.index));
+        Ok(backups)
+    }
+
+    /// Returns when the newest backup was written.
+    async fn latest(&self) -> Option<SystemTime> {
+        let newest = self.list().await.ok()?.pop()?;
+        self.storage.modified(&newest).await.ok()
+    }
+
+    async fn write(&self, state: Arc<State>, term: u64) -> io::Result<()> {
+        let name = self.name(state.applied().0);
+        self.storage.write(name.clone(), state, term).await?;
+        info!(%name, "wrote a backup");
+        Ok(())
+    }
+
+    async fn delete_oldest(&self, keep: NonZeroUsize) -> io::Result<()> {
+        for old in self.list().await?.iter().rev().skip(keep.get()) {
+            self.storage.delete(old).await?;
         }
-        files.sort();
-        Ok(files.into_iter().map(|(_, path)| path).collect())
+        Ok(())
     }
-
-    /// Returns when the newest file was written.
-    fn latest(&self) -> Option<SystemTime> {
-        fs::metadata(self.files().ok()?.last()?).ok()?.modified().ok()
-    }
-
-    /// Writes a backup, and then deletes those that exceed the limit.
-    fn write(&self, state: &State, term: u64) -> io::Result<PathBuf> {
-        let folder = &self.schedule.folder;
-        create_private_dir(folder)?;
-        let temporary = folder.join(format!(".{}new", self.prefix));
-        let path = folder.join(format!("{}{:012}{EXTENSION}", self.prefix, state.applied().0));
-        write_private(&temporary, encode_chunks(state, &self.cluster, term))
-            .and_then(|()| fs::rename(&temporary, &path))
-            .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        File::open(folder)?.sync_all()?;
-
-        for old in self.files()?.iter().rev().skip(self.schedule.keep.get()) {
-            fs::remove_file(old)?;
-        }
-        Ok(path)
-    }
-}
-
-fn write_private(path: &Path, chunks: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
-    // A member that was killed may have left the file.
-    let _ = fs::remove_file(path);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    for chunk in chunks {
-        file.write_all(&chunk)?;
-    }
-    file.sync_all()
 }

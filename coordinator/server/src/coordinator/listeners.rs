@@ -97,8 +97,7 @@ impl Coordinator {
         let trust = TrustApi::new(started.driver.clone(), members.clone(), started.trust.clone());
         let blobs = BlobService {
             folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
-            images: None,
-            models: None,
+            ..BlobService::default()
         };
 
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);

@@ -21,15 +21,15 @@ use tracing::info;
 use super::listeners::Apis;
 use super::{Coordinator, Error, Started, is_member, member_dir, run_with_driver};
 use crate::artifacts::{Artifacts, former_roots, sweep_claims};
+use crate::backup::Storage;
 use crate::commits::CommitSubscriber;
-use crate::config::JoinCredential;
+use crate::config::{Error as ConfigError, JoinCredential};
+use crate::data::{DataContext, keep_records, run_moves};
 use crate::grpc::ApiContext;
 use crate::http::HttpContext;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
-use crate::peers::{
-    self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService, Superseded,
-};
+use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService};
 use crate::routes::HttpApis;
 use crate::sessions::SessionContext;
 use crate::trust::{Error as TrustError, Trust};
@@ -43,6 +43,8 @@ const CONTROLLERS_TASK: TaskKind =
     TaskKind { name: "controllers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const ARTIFACTS_TASK: TaskKind =
     TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const DATA_TASK: TaskKind =
+    TaskKind { name: "data", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const RETENTION_TASK: TaskKind =
     TaskKind { name: "retention", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const UTILIZATION_TASK: TaskKind =
@@ -89,17 +91,6 @@ struct Shared {
     feed: Arc<Feed>,
     folders: FolderStore,
     arrivals: Arrivals,
-}
-
-/// Returns a token whose cancellation stops the daemon with [`Superseded`].
-fn stop_when_superseded(tasks: &Tasks) -> CancellationToken {
-    let token = CancellationToken::new();
-    let superseded = token.clone();
-    tasks.spawn(PEERS_TASK, async move {
-        superseded.cancelled().await;
-        Err::<(), _>(Superseded)
-    });
-    token
 }
 
 impl Coordinator {
@@ -250,6 +241,7 @@ impl Coordinator {
         let peers = PeerContext {
             cluster: cluster.clone(),
             member,
+            address: self.address.clone(),
             dialer: dialer.clone(),
             inbox,
             outbox,
@@ -257,13 +249,12 @@ impl Coordinator {
             disk_status: DiskStatus::new(member, self.config.data.join("coordinator")),
             snapshots,
             tasks: tasks.clone(),
-            superseded: stop_when_superseded(tasks),
+            exclusions: peers::stop_when_excluded(tasks),
             driver_stopped: driver_stopped.clone(),
         };
         tasks.spawn(PEERS_TASK, run_with_driver(peers::run(peers.clone(), driver.clone())));
 
-        let announce =
-            peers::announce(driver.clone(), dialer.clone(), member, self.address.clone());
+        let announce = peers::announce(driver.clone(), peers.clone());
         tasks.spawn(ANNOUNCE_TASK, run_with_driver(announce));
 
         Ok(Member {
@@ -329,15 +320,21 @@ impl Coordinator {
         };
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
 
-        let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone());
+        let root = self.config.pipeline_root();
+        let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone(), root);
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
+
+        let data = self.data_context(member, &calls);
+        tasks.spawn(DATA_TASK, run_with_driver(keep_records(data.clone())));
+        tasks.spawn(DATA_TASK, run_with_driver(run_moves(data)));
 
         let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(&calls));
         tasks.spawn(RETENTION_TASK, run_with_driver(expire));
 
         if let Some(schedule) = self.config.backups.clone() {
-            let backups =
-                schedule.run(driver.clone(), cluster.clone(), member.metrics.backups.clone());
+            let storage = Storage::open(&schedule.folder).map_err(ConfigError::from)?;
+            let metrics = member.metrics.backups.clone();
+            let backups = schedule.run(storage, driver.clone(), cluster.clone(), metrics);
             tasks.spawn(BACKUPS_TASK, run_with_driver(backups));
         }
 
@@ -348,8 +345,25 @@ impl Coordinator {
         let replicate =
             folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
+        let take_back = folders::take_back(
+            driver.clone(),
+            Arc::clone(&calls),
+            dialer.clone(),
+            folders.clone(),
+            arrivals.clone(),
+        );
+        tasks.spawn(FOLDERS_TASK, run_with_driver(take_back));
 
         Ok(Shared { pending_reasons, preparation, leader, calls, tunnels, feed, folders, arrivals })
+    }
+
+    fn data_context(&self, member: &Member, calls: &Arc<AgentCalls>) -> DataContext {
+        DataContext {
+            driver: member.driver.clone(),
+            hub: Arc::clone(&member.hub),
+            calls: Arc::clone(calls),
+            pipeline_root: self.config.pipeline_root(),
+        }
     }
 
     /// Opens the audit log, and builds the context that the HTTP APIs and the gateway share.
@@ -416,6 +430,7 @@ impl Coordinator {
             pending_reasons: Arc::clone(&pending_reasons),
             preparation: Arc::clone(&preparation),
             calls: Arc::clone(&calls),
+            data: self.data_context(member, &calls),
             tasks: tasks.clone(),
             cluster: cluster.clone(),
         };

@@ -15,9 +15,10 @@ use tonic::{Request, Response, Status, Streaming};
 use super::changes::Changes;
 use super::objects::ObjectType;
 use super::{
-    apply, check_nodes, delete, explain, files, ledger, logs, metrics, nodes, pipelines, programs,
-    stacks, training, usage, watch,
+    apply, check_nodes, data, delete, explain, files, ledger, logs, metrics, nodes, pipelines,
+    programs, stacks, training, usage, watch,
 };
+use crate::data::DataContext;
 
 /// The state that the API handlers share.
 #[derive(Debug, Clone)]
@@ -29,6 +30,7 @@ pub(crate) struct ApiContext {
     pub(crate) pending_reasons: Arc<PendingReasons>,
     pub(crate) preparation: Arc<PreparationProgress>,
     pub(crate) calls: Arc<AgentCalls>,
+    pub(crate) data: DataContext,
     pub(crate) tasks: Tasks,
     pub(crate) cluster: String,
 }
@@ -67,6 +69,7 @@ impl wire::muster_server::Muster for Api {
     type ExecStream = ExecOutputs;
     type ChangeStream = Changes;
     type CheckNodesStream = check_nodes::Replies;
+    type ListDataStream = data::Replies;
     type GetLedgerStream = ledger::Replies;
     type GetFilesStream = files::Chunks;
     type FollowPipelineRunStream = ReceiverStream<Result<wire::PipelineRunProgress, Status>>;
@@ -281,6 +284,30 @@ impl wire::muster_server::Muster for Api {
         usage::usage(&self.context, &caller, request.into_inner()).await.map(Response::new)
     }
 
+    async fn list_data(
+        &self,
+        request: Request<wire::ListDataRequest>,
+    ) -> Result<Response<Self::ListDataStream>, Status> {
+        let caller = caller(&request)?;
+        data::list(&self.context, caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn move_data(
+        &self,
+        request: Request<wire::MoveDataRequest>,
+    ) -> Result<Response<wire::MoveDataReply>, Status> {
+        let caller = caller(&request)?;
+        data::start_move(&self.context, &caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_data(
+        &self,
+        request: Request<wire::DeleteDataRequest>,
+    ) -> Result<Response<wire::DeleteDataReply>, Status> {
+        let caller = caller(&request)?;
+        data::delete(&self.context, &caller, request.into_inner()).await.map(Response::new)
+    }
+
     async fn get_ledger(
         &self,
         request: Request<wire::LedgerRequest>,
@@ -335,6 +362,15 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<wire::GetMetricsReply>, Status> {
         let caller = caller(&request)?;
         metrics::metrics(&self.context, &caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn locate_artifacts(
+        &self,
+        request: Request<wire::LocateArtifactsRequest>,
+    ) -> Result<Response<wire::LocateArtifactsReply>, Status> {
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        pipelines::locate_artifacts(&self.context, &caller, request).await.map(Response::new)
     }
 
     async fn follow_pipeline_run(

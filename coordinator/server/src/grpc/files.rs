@@ -144,6 +144,6 @@ impl FileSource {
             files: Some(files),
             ..wire::FilesCall::default()
         };
-        Some(Self { node: record.map(|record| record.node), request })
+        Some(Self { node: record.map(|record| state.node_with_files(job, record.node)), request })
     }
 }

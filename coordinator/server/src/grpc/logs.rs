@@ -123,6 +123,8 @@ struct AvailableLog {
     key: LogKey,
     node: Option<NodeId>,
     job_uid: String,
+    /// Whether the gang has lost its nodes, possibly before the replica had a log.
+    may_be_missing: bool,
 }
 
 /// The logs of a job at one point in time.
@@ -217,8 +219,11 @@ impl Logs {
                 container: None,
             },
         );
-        let forwarder =
-            LogForwarder { key: log.key, follow: self.request.follow, chunks: self.chunks.clone() };
+        let forwarder = LogForwarder {
+            key: log.key,
+            may_be_missing: log.may_be_missing || self.request.follow,
+            chunks: self.chunks.clone(),
+        };
         let ends = ends.clone();
         self.context.tasks.spawn(LOG, async move {
             let key = forwarder.key.clone();
@@ -240,7 +245,7 @@ async fn sleep_until(deadline: Option<Instant>) {
 /// Forwards one log to the client.
 struct LogForwarder {
     key: LogKey,
-    follow: bool,
+    may_be_missing: bool,
     chunks: ChunkSender,
 }
 
@@ -267,9 +272,8 @@ impl LogForwarder {
                     let _ = self.chunks.send(Ok(self.chunk(Vec::new(), true))).await;
                     return None;
                 }
-                // A rank that never started has no log. That is an error only if the client is
-                // not following.
-                Err(_) if self.follow => return Some(sent),
+                // A rank that never started has no log. That is no error while more may come.
+                Err(_) if self.may_be_missing => return Some(sent),
                 Err(error) => {
                     let message = format!("{}: {error}", self.key.0);
                     let _ = self.chunks.send(Err(Status::not_found(message))).await;
@@ -307,8 +311,9 @@ fn index_logs(
         let generation = if request.generation == 0 { latest } else { request.generation };
         (generation <= latest).then(|| AvailableLog {
             key: (job.gang.rank_name(id.rank), generation),
-            node: (generation == latest).then_some(replica.node),
+            node: (generation == latest).then(|| state.node_with_files(job, replica.node)),
             job_uid: job.uid.to_string(),
+            may_be_missing: false,
         })
     });
     logs.filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0))
@@ -337,8 +342,9 @@ fn available_logs(
     };
     let current = generation == gang.generation.0;
 
-    // A suspended job keeps its output. A client that follows it waits for the next generation.
-    let is_suspended = !request.follow && gang.phase == GangPhase::Released;
+    // A job that is suspended or queued again keeps its output. A client that follows it waits for
+    // the next generation.
+    let is_idle = !request.follow && matches!(gang.phase, GangPhase::Released | GangPhase::Waiting);
     let logs = job
         .gang
         .ranks()
@@ -355,11 +361,12 @@ fn available_logs(
                 Some(done) if current => done.fence.generation.0,
                 _ => generation,
             };
-            (generation > 0 && (ordered || !current || is_finished || is_suspended)).then(|| {
+            (generation > 0 && (ordered || !current || is_finished || is_idle)).then(|| {
                 AvailableLog {
                     key: (job.gang.rank_name(rank), generation),
-                    node: replica.map(|replica| replica.node),
+                    node: replica.map(|replica| state.node_with_files(job, replica.node)),
                     job_uid: job.uid.to_string(),
+                    may_be_missing: current && gang.phase == GangPhase::Waiting,
                 }
             })
         })

@@ -5,6 +5,7 @@ mod apply;
 mod changes;
 mod check_nodes;
 mod cluster_time;
+mod data;
 mod delete;
 mod explain;
 mod files;

@@ -19,6 +19,9 @@ pub(super) async fn cordon(
     request: wire::CordonNodeRequest,
 ) -> Result<wire::NodeReply, Status> {
     let name = request.name.clone();
+    if request.clear_faults {
+        crate::node_faults::clear(&context.driver, &context.calls, &name).await?;
+    }
     let body = Body::CordonNode(CordonNode { name: request.name, cordon: request.cordon });
     change(context, &name, false, &request.request_id, body).await
 }

@@ -1,15 +1,19 @@
-//! The `FollowPipelineRun` call: streams the progress of a pipeline run.
+//! The `FollowPipelineRun` and `LocateArtifacts` calls: the progress of a pipeline run, and where
+//! its artifacts are.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_apiserver::{Caller, LeaderView, job_summary, status_of};
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RUNS, RunState};
 use muster_model::{GangPhase, ObjectKey, Timestamp, Uid};
-use muster_pipelines::{TaskProgress, TaskState};
+use muster_pipelines::{StepFolder, TaskProgress, TaskState};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_sessions::FolderSurvey;
 use muster_state::State;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -52,6 +56,32 @@ pub(super) async fn follow(
         Ok::<(), Infallible>(())
     });
     Ok(ReceiverStream::new(stream))
+}
+
+pub(super) async fn locate_artifacts(
+    context: &ApiContext,
+    caller: &Caller,
+    request: wire::LocateArtifactsRequest,
+) -> Result<wire::LocateArtifactsReply, Status> {
+    let wire::LocateArtifactsRequest { namespace, run: name } = request;
+    let namespace = apply::namespace(&namespace)?;
+    ObjectType::named("pipelineruns")?.authorize(caller, "get", &name, Some(&namespace))?;
+    let key = ObjectKey { resource: RUNS.into(), namespace: namespace.to_string(), name };
+    let run = context.render(move |state| find_run(state, &key)).await??;
+
+    let outputs = run.progress.tasks.iter().flat_map(|task| task.outputs.artifacts.values());
+    let mut folders = BTreeMap::new();
+    for artifact in outputs.flatten().filter(|artifact| !artifact.no_file) {
+        folders
+            .extend(StepFolder::of_artifact(&artifact.uri).map(|folder| (&artifact.uri, folder)));
+    }
+
+    let state = Arc::clone(&context.driver.states().borrow());
+    let mut survey =
+        FolderSurvey::new(&context.calls, &state, namespace.as_str(), folders.values().copied());
+    survey.ask_all().await;
+    let places = folders.into_iter().map(|(uri, folder)| (uri.clone(), survey.place(folder)));
+    Ok(wire::LocateArtifactsReply { artifacts: places.collect() })
 }
 
 async fn send_progress(
@@ -104,10 +134,13 @@ async fn send_progress(
     }
 }
 
-fn progress(state: &State, leader: LeaderView<'_>, key: &ObjectKey) -> ProgressResult {
+fn find_run(state: &State, key: &ObjectKey) -> Result<RunProgress, Status> {
     let run = run_progress(state, key).map_err(|error| Status::internal(error.to_string()))?;
-    let run =
-        run.ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))?;
+    run.ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))
+}
+
+fn progress(state: &State, leader: LeaderView<'_>, key: &ObjectKey) -> ProgressResult {
+    let run = find_run(state, key)?;
     let RunProgress { spec, status, progress, .. } = &run;
     Ok(wire::PipelineRunProgress {
         state: status.state_after(spec.retries).as_str().into(),

@@ -146,7 +146,7 @@ impl Watcher {
     }
 
     async fn send_current(&mut self, object: wire::Object) -> Result<(), Status> {
-        if !self.is_wanted(&object) {
+        if !self.is_wanted(&object)? {
             return Ok(());
         }
         let previous = self.sent.insert(&object);
@@ -155,7 +155,7 @@ impl Watcher {
     }
 
     async fn send_deletion(&mut self, object: wire::Object) -> Result<(), Status> {
-        if !self.is_wanted(&object) || self.sent.remove(&object_key(&object)).is_none() {
+        if !self.is_wanted(&object)? || self.sent.remove(&object_key(&object)).is_none() {
             return Ok(());
         }
         self.send(Type::Deleted, Some(object)).await
@@ -166,12 +166,13 @@ impl Watcher {
         self.events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
     }
 
-    fn is_wanted(&self, object: &wire::Object) -> bool {
+    fn is_wanted(&self, object: &wire::Object) -> Result<bool, Status> {
         let wire::WatchRequest { namespace, name, job_uid, .. } = &self.request;
-        object.r#ref.as_ref().is_some_and(|reference| {
+        let is_named = object.r#ref.as_ref().is_some_and(|reference| {
             (namespace.is_empty() || reference.namespace == *namespace)
                 && (name.is_empty() || reference.name == *name)
-        }) && (job_uid.is_empty() || is_about(object, job_uid))
+        });
+        Ok(is_named && (job_uid.is_empty() || is_about(object, job_uid)?))
     }
 }
 
@@ -207,10 +208,13 @@ impl SentObject {
     /// Returns whether an object equals this one apart from its resource version.
     fn is_same(&self, object: &wire::Object) -> bool {
         match self {
-            Self::Whole(sent) => {
-                sent.json == object.json
-                    || without_version(&sent.json) == without_version(&object.json)
-            }
+            Self::Whole(sent) if sent.json == object.json => true,
+            Self::Whole(sent) => match (without_version(&sent.json), without_version(&object.json))
+            {
+                (Ok(sent), Ok(current)) => sent == current,
+                // The watcher gets the object, and reports it if it cannot parse it either.
+                _ => false,
+            },
             Self::Pod { digest: sent, .. } => *sent == digest(&object.json),
         }
     }
@@ -231,24 +235,53 @@ fn render(object: CachedObject) -> wire::Object {
 }
 
 /// Returns whether an event refers to the object with this uid.
-fn is_about(event: &wire::Object, uid: &str) -> bool {
-    let event: Value = serde_json::from_slice(&event.json).unwrap_or_default();
-    event["involvedObject"]["uid"] == uid
+fn is_about(event: &wire::Object, uid: &str) -> Result<bool, Status> {
+    let parsed: Value = serde_json::from_slice(&event.json).map_err(|error| {
+        let (namespace, name) = object_key(event);
+        Status::internal(format!(
+            "{namespace}/{name} is not valid JSON ({error}); delete it, or watch without a job"
+        ))
+    })?;
+    Ok(parsed["involvedObject"]["uid"] == uid)
 }
 
-fn without_version(json: &[u8]) -> Value {
-    let mut object: Value = serde_json::from_slice(json).unwrap_or_default();
-    object["metadata"]["resourceVersion"].take();
-    object
+fn without_version(json: &[u8]) -> serde_json::Result<Value> {
+    let mut object: Value = serde_json::from_slice(json)?;
+    if let Some(version) = object.pointer_mut("/metadata/resourceVersion") {
+        version.take();
+    }
+    Ok(object)
 }
 
 fn digest(json: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    without_version(json).hash(&mut hasher);
+    match without_version(json) {
+        Ok(object) => object.hash(&mut hasher),
+        Err(_) => json.hash(&mut hasher),
+    }
     hasher.finish()
 }
 
 fn object_key(object: &wire::Object) -> ObjectKey {
     let reference = object.r#ref.clone().unwrap_or_default();
     (reference.namespace, reference.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(json: &'static str) -> wire::Object {
+        wire::Object { json: json.into(), ..wire::Object::default() }
+    }
+
+    #[test]
+    fn json_that_does_not_parse_hides_no_change_and_no_event() {
+        let sent = SentObject::Whole(Box::new(object("{ one")));
+        assert!(!sent.is_same(&object("{ two")));
+        assert_ne!(digest(b"{ one"), digest(b"{ two"));
+
+        let error = is_about(&object("{ one"), "uid").unwrap_err();
+        assert!(error.message().contains("not valid JSON"), "{error}");
+    }
 }

@@ -20,6 +20,9 @@ use tonic::{Code, Response, Status};
 use tracing::{info, warn};
 use uuid::Uuid;
 
+use super::PeerContext;
+use super::membership::{Exclusion, PROBE_TIMEOUT};
+
 /// How long a joining member searches for the leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -151,15 +154,15 @@ fn with_root_cause(status: Status) -> Status {
 /// Records this member's address and version in the state, through whichever member is the leader.
 pub(crate) async fn announce(
     driver: Driver,
-    dialer: PeerDialer,
-    member: u64,
-    address: String,
+    context: PeerContext,
 ) -> Result<Infallible, DriverError> {
+    let member = context.member;
+    let address = context.address.clone();
     let version = env!("CARGO_PKG_VERSION");
     let request =
         wire::AnnounceRequest { member, address: address.clone(), version: version.into() };
     loop {
-        let role = find_leader(&driver, &dialer, &request).await?;
+        let role = find_leader(&driver, &context, &request).await?;
         let is_announced = driver.read_applied(|state| {
             let known = state.member(MemberId(member));
             known.is_some_and(|record| record.address == address && record.version == version)
@@ -178,9 +181,9 @@ pub(crate) async fn announce(
         } else {
             let leader =
                 role.leader.and_then(|leader| driver.members().borrow().get(&leader).cloned());
-            match leader.and_then(|leader| dialer.client(&leader).ok()) {
-                Some(mut client) => {
-                    let reply = client.announce(request.clone()).await;
+            match leader {
+                Some(leader) => {
+                    let reply = announce_to(&leader, &context, &request).await;
                     reply.err().map(|status| status.message().to_owned())
                 }
                 None => Some("the leader's address is not known yet".into()),
@@ -194,11 +197,28 @@ pub(crate) async fn announce(
     }
 }
 
+/// Sends the announcement to one member, and stops this one if it turns out to be a copy.
+async fn announce_to(
+    target: &str,
+    context: &PeerContext,
+    request: &wire::AnnounceRequest,
+) -> Result<(), Status> {
+    let mut client = context.dialer.client(target).map_err(invalid_address)?;
+    // The receiver first probes the old address.
+    let reply = timeout(PROBE_TIMEOUT + LEADER_TIMEOUT, client.announce(request.clone())).await;
+    let reply = reply.map_err(|_| Status::deadline_exceeded("the member does not respond"))??;
+
+    if let Some(address) = reply.into_inner().original_address {
+        let _ = context.exclusions.try_send(Exclusion::Copy { member: request.member, address });
+    }
+    Ok(())
+}
+
 /// Waits until a leader is known. A leader cannot reach a member that has moved, so meanwhile the
 /// announcement goes to all other members.
 async fn find_leader(
     driver: &Driver,
-    dialer: &PeerDialer,
+    context: &PeerContext,
     request: &wire::AnnounceRequest,
 ) -> Result<RoleView, DriverError> {
     let mut has_warned = false;
@@ -209,11 +229,8 @@ async fn find_leader(
 
         let mut others = driver.members().borrow().clone();
         let Some(recorded) = others.remove(&request.member) else { continue };
-        let clients = others.values().filter_map(|address| dialer.client(address).ok());
-        let calls = clients.map(|mut client| async move {
-            matches!(timeout(LEADER_TIMEOUT, client.announce(request.clone())).await, Ok(Ok(_)))
-        });
-        let is_accepted = join_all(calls).await.contains(&true);
+        let calls = others.values().map(|address| announce_to(address, context, request));
+        let is_accepted = join_all(calls).await.iter().any(Result::is_ok);
 
         if !is_accepted && recorded != request.address && !has_warned {
             has_warned = true;

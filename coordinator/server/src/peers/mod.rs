@@ -16,6 +16,7 @@
 mod disk_status;
 mod inbound;
 mod join;
+mod membership;
 mod sender;
 mod service;
 mod snapshot;
@@ -25,7 +26,9 @@ use muster_state::State;
 pub(crate) use disk_status::DiskStatus;
 pub(crate) use inbound::InboundStreams;
 pub(crate) use join::{Joined, announce, enrol, join};
-pub(crate) use sender::{Context as PeerContext, Superseded, run};
+pub use membership::MEMBERSHIP_TASK;
+pub(crate) use membership::{probe, stop_when_excluded};
+pub(crate) use sender::{Context as PeerContext, run};
 pub(crate) use service::PeerService;
 
 /// Returns the epoch, unless the state has no members yet: this member has not received it, or is

@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use super::disk_status::DiskStatus;
 use super::inbound::InboundStreams;
 use super::join::transport_cause;
+use super::membership::Exclusion;
 use super::{known_epoch, snapshot};
 
 /// A stream that has lasted this long was healthy, so the first reconnect after it is immediate.
@@ -46,6 +47,8 @@ const SNAPSHOT: TaskKind =
 pub(crate) struct Context {
     pub(crate) cluster: String,
     pub(crate) member: u64,
+    /// The `HOST:PORT` that this member advertises.
+    pub(crate) address: String,
     pub(crate) dialer: PeerDialer,
     pub(crate) inbox: PeerInbox,
     pub(crate) outbox: Outbox,
@@ -53,19 +56,11 @@ pub(crate) struct Context {
     pub(crate) disk_status: DiskStatus,
     pub(crate) snapshots: Snapshots,
     pub(crate) tasks: Tasks,
-    /// Cancelled when another member reports that this one is [`Superseded`].
-    pub(crate) superseded: CancellationToken,
+    /// Stops this member for good.
+    pub(crate) exclusions: mpsc::Sender<Exclusion>,
     /// Cancelled when the driver has ended.
     pub(crate) driver_stopped: CancellationToken,
 }
-
-/// The reason for which a member of a replaced cluster stops.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the cluster was restored or recovered without this member, whose state is out of date; start \
-     it with an empty --data-dir and --join"
-)]
-pub(crate) struct Superseded;
 
 /// Keeps one task for each peer of the address book, until the driver stops.
 pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, DriverError> {
@@ -213,7 +208,7 @@ impl Sender {
     fn stream_ended(&self, reply: Result<Response<wire::DeliverReply>, Status>) -> StreamEnd {
         match reply {
             Ok(reply) if reply.get_ref().superseded => {
-                self.context.superseded.cancel();
+                let _ = self.context.exclusions.try_send(Exclusion::Superseded);
                 StreamEnd::Closed
             }
             Ok(_) => StreamEnd::Broken(closed()),

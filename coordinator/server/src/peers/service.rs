@@ -12,9 +12,10 @@ use muster_state::{Accepted, AddMember, AnnounceMember, Body, State};
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::warn;
 
 use super::disk_status::DiskStatus;
-use super::{PeerContext, known_epoch, snapshot};
+use super::{PeerContext, known_epoch, probe, snapshot};
 use crate::grpc::request_id;
 use crate::routes::HttpApis;
 
@@ -38,6 +39,20 @@ impl PeerService {
     /// Returns the disk status of all members.
     pub(crate) fn disk_status(&self) -> DiskStatus {
         self.context.disk_status.clone()
+    }
+
+    /// Returns the recorded address of a member that announces another one, if a different process
+    /// still runs as that member there.
+    async fn find_original(&self, member: u64, announced: &str) -> Option<String> {
+        let address_of = |state: &State| Some(state.member(MemberId(member))?.address.clone());
+        let recorded = self.driver.read_applied(address_of)?;
+        if recorded == announced {
+            return None;
+        }
+
+        // Both addresses may lead to the same process.
+        let reply = probe(&self.context.dialer, &recorded, &self.context.cluster).await?;
+        (reply.member == member && reply.address != announced).then_some(recorded)
     }
 
     fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
@@ -82,7 +97,10 @@ impl wire::peers_server::Peers for PeerService {
         };
         self.check_cluster(&hello.cluster)?;
         if hello.epoch.is_some_and(|epoch| epoch < self.driver.read_applied(State::epoch)) {
-            return Ok(Response::new(wire::DeliverReply { superseded: true }));
+            return Ok(Response::new(wire::DeliverReply {
+                superseded: true,
+                ..wire::DeliverReply::default()
+            }));
         }
         // Member ids repeat if one backup is restored twice, and the two logs must not be mixed.
         if let Some(own) = self.driver.read_applied(known_epoch)
@@ -103,7 +121,11 @@ impl wire::peers_server::Peers for PeerService {
                 }
             };
             let Some(batch) = batch else {
-                return Ok(Response::new(wire::DeliverReply::default()));
+                return Ok(Response::new(wire::DeliverReply {
+                    superseded: false,
+                    member: self.context.member,
+                    address: self.context.address.clone(),
+                }));
             };
             self.context.disk_status.record(hello.from, batch.disk_full);
             if let Some(time) = batch.cluster_time_ms {
@@ -174,8 +196,13 @@ impl wire::peers_server::Peers for PeerService {
             return Err(Status::unavailable("this member is starting; try again"));
         }
 
+        if let Some(original) = self.find_original(member, &address).await {
+            warn!(member, original, copy = address, "refused a copy of a member's data directory");
+            return Ok(Response::new(wire::AnnounceReply { original_address: Some(original) }));
+        }
+
         let body = Body::AnnounceMember(AnnounceMember { id: MemberId(member), address, version });
         self.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
-        Ok(Response::new(wire::AnnounceReply {}))
+        Ok(Response::new(wire::AnnounceReply::default()))
     }
 }

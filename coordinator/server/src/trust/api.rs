@@ -65,7 +65,9 @@ impl TrustApi {
     }
 
     fn issue(&self, request: &[u8], subject: &Subject) -> Result<Vec<u8>, Status> {
-        self.trust()?.issue(request, subject).map_err(|error| invalid(format!("csr: {error}")))
+        let applied = self.driver.read_applied(State::applied);
+        let issued = self.trust()?.issue(request, subject, applied);
+        issued.map_err(|error| invalid(format!("csr: {error}")))
     }
 
     /// Returns the id of a node's agent.

@@ -1,5 +1,6 @@
 //! Decides whether an expired certificate may be renewed.
 
+use muster_apiserver::RevocationPoint;
 use muster_driver::Clock;
 use muster_model::Timestamp;
 use muster_state::State;
@@ -25,10 +26,11 @@ pub(super) fn check(state: &State, certificate: &ProvenCertificate) -> Result<()
         return Err(Refusal::NotAnAgent(subject.clone()));
     };
 
-    let revocation = state.tables().revocations.get(&subject.to_string());
-    // A certificate that was issued while the clock was ahead may be older than the revocation.
-    let issued = timestamp(certificate.issued);
-    if revocation.is_some_and(|revocation| issued < revocation.before || issued > Clock.wall()) {
+    let revocation = RevocationPoint::of(state, &subject.to_string());
+    // Without a log index, a certificate from the future may be older than the revocation.
+    let issued = certificate.issued;
+    let is_undatable = issued.log_index.is_none() && timestamp(issued.time) > Clock.wall();
+    if revocation.is_some_and(|revocation| revocation.covers(issued) || is_undatable) {
         return Err(Refusal::Revoked(subject.clone()));
     }
 
@@ -47,12 +49,15 @@ fn timestamp(unix_seconds: i64) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use muster_trust::Issuance;
+
     use super::*;
 
     #[test]
     fn a_member_or_an_unregistered_agent_is_refused() {
         let check = |subject| {
-            check(&State::default(), &ProvenCertificate { subject, issued: 0, expires: 1 })
+            let issued = Issuance::default();
+            check(&State::default(), &ProvenCertificate { subject, issued, expires: 1 })
         };
 
         assert!(matches!(check(Subject::Member { id: 1 }), Err(Refusal::NotAnAgent(_))));

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use muster_apiserver::OPERATOR_USER;
 use muster_driver::Clock;
+use muster_state::Index;
 use muster_trust::{
     Authority, AuthorityError, CsrError, FileError, Identity, IdentityError, KeyAndRequest, Subject,
 };
@@ -131,6 +132,17 @@ impl Trust {
         Ok(trust)
     }
 
+    /// Issues the identity of a member if the data directory has a certificate authority. Writes
+    /// nothing.
+    pub(crate) fn member_identity(
+        data: &Path,
+        cluster: &str,
+        member: u64,
+    ) -> Result<Option<Identity>, Error> {
+        let authority = Authority::load(&trust_directory(data), cluster)?;
+        authority.map(|authority| certify(&authority, &Subject::Member { id: member })).transpose()
+    }
+
     /// Returns this member's identity.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
@@ -145,23 +157,25 @@ impl Trust {
         certify(&self.authority, subject)
     }
 
-    /// Signs a certificate request, and returns the certificate in DER.
+    /// Signs a certificate request at an index of the log, and returns the certificate in DER.
     pub(crate) fn issue(
         &self,
         request: &[u8],
         subject: &Subject,
+        applied: Index,
     ) -> Result<Vec<u8>, AuthorityError> {
         // A certificate that is dated after cluster time would escape a later revocation. It still
         // expires by the clock, which may be the one that is right.
         let ahead_ms = Clock.large_offset().and_then(|offset| u64::try_from(offset).ok());
         let ahead = Duration::from_millis(ahead_ms.unwrap_or(0));
         let issued = SystemTime::now() - ahead;
-        self.authority.issue(request, subject, issued, ahead + CERTIFICATE_LIFETIME)
+        let lifetime = ahead + CERTIFICATE_LIFETIME;
+        self.authority.issue_at_index(request, subject, issued, lifetime, Some(applied.0))
     }
 
     fn write_operator(&self) -> Result<(), Error> {
         let operator = self.certify(&Subject::User { name: OPERATOR_USER.into() })?;
-        Ok(operator.store(&self.directory.join(OPERATOR_FILE))?)
+        Ok(operator.store_reserved(&self.directory.join(OPERATOR_FILE))?)
     }
 
     /// Renews the member's and the operator's certificates before they expire. Never returns.

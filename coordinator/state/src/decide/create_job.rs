@@ -8,6 +8,7 @@ use crate::accounts;
 use crate::command::CreateJob;
 use crate::dependencies;
 use crate::draft::Draft;
+use crate::health::GangHealth;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
@@ -157,5 +158,6 @@ fn initial_gang(phase: GangPhase, role_count: usize, now: Timestamp) -> Gang {
         placed_at: None,
         nomination: None,
         preemption: None,
+        health: GangHealth::default(),
     }
 }

@@ -1,10 +1,11 @@
 //! Starts further indexes of an array on the slots that the scheduler chose.
 
-use muster_model::{GangPhase, Placement, Reason, Wait};
+use muster_model::{GangPhase, Placement, Reason, RoleIndex, Wait};
 
 use super::schedule::room::{Reusable, check_room};
 use super::schedule::{current_gang, stale};
 use crate::command::Accepted;
+use crate::data::bind_data;
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::record::Gang;
@@ -36,6 +37,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
         return Err(stale(format!("the indexes of job {id} run in another queue or flavor")));
     }
     check_room(draft, spec, slots, &admission, Reusable::default())?;
+    bind_data(draft, id, std::iter::repeat(RoleIndex(0)), slots)?;
 
     draft.set_gang(id, Some(Gang { admission: Some(admission), nomination: None, ..gang }));
     lifecycle::array::start(draft, id, slots);

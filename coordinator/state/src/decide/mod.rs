@@ -11,6 +11,7 @@ mod extend_array;
 mod hardware;
 mod label_node;
 mod member_left;
+mod node_faults;
 mod node_members;
 mod object;
 mod preflight;
@@ -32,6 +33,7 @@ use muster_model::{JobId, MemberId, NodeId, Reason};
 
 use crate::change::Changes;
 use crate::command::{Accepted, Apply, Body, Command, Decision, Reply};
+use crate::data;
 use crate::draft::Draft;
 use crate::policy::Policy;
 use crate::quorum;
@@ -105,17 +107,20 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::PinCheckpoint(pin) => training::pin_checkpoint(draft, pin).map(|()| Accepted::Done),
         Body::PreflightFinished(preflight) => Ok(preflight::decide(draft, preflight)),
         Body::NodesMeasured(measured) => hardware::measured(draft, measured),
+        Body::NodeFaults(report) => node_faults::decide(draft, report),
         Body::NodeTopology(report) => hardware::topology(draft, report),
         Body::ChangeQuorum(change) => quorum::decide(draft, change),
         Body::Scale(scale) => routes::scale(draft, scale),
         Body::AnnounceGateway(announce) => routes::announce_gateway(draft, announce),
         Body::ArchiveJobs(jobs) => retention::archive(draft, jobs),
         Body::Expire(expire) => Ok(retention::expire(draft, expire)),
-        Body::Restore(taken) => Ok(restore::decide(draft, *taken)),
+        Body::Restore(command) => Ok(restore::decide(draft, *command)),
+        Body::SkipAccounts(id) => Ok(restore::skip_accounts(draft, *id)),
         Body::SetTime(time) => {
             draft.set_time(*time);
             Ok(Accepted::Done)
         }
+        Body::Data(command) => data::decide(draft, command),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

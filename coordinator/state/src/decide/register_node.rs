@@ -40,6 +40,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         cordoned: previous.as_ref().and_then(|node| node.cordoned),
         topology: previous.as_ref().and_then(|node| node.topology.clone()),
         all_reduces: previous.as_ref().map(|node| node.all_reduces.clone()).unwrap_or_default(),
+        faults: previous.as_ref().map(|node| node.faults.clone()).unwrap_or_default(),
         taints: previous.map(|node| node.taints).unwrap_or_default(),
         version: register.version.clone(),
         agent: register.agent.clone(),

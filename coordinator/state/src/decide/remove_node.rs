@@ -4,6 +4,7 @@
 use muster_model::{Exit, ExitStatus, Reason, ReplicaPhase};
 
 use crate::command::{Accepted, RemoveNode};
+use crate::data;
 use crate::draft::Draft;
 use crate::lifecycle;
 
@@ -14,7 +15,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, remove: &RemoveNode) -> Result<Accep
     if node.phase.is_ready() {
         return Err(Reason::NodeInUse { node: node.name.clone() });
     }
+    draft.remove_object_events(&node.event_key());
     draft.set_node(id, None);
+    data::forget_node(draft, id);
     let replicas: Vec<_> = draft.base.replicas_on(id).collect();
     for replica in replicas {
         // Handling the previous replica's loss may have moved this one to another node.

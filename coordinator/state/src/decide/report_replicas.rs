@@ -3,7 +3,7 @@
 //! orders correct it.
 
 use muster_model::{
-    ExitStatus, JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
+    Exit, ExitStatus, JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
 };
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
@@ -42,15 +42,9 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
             ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port }
         }
         Reported::Running => ReplicaPhase::Running { since: draft.now },
-        Reported::Exited(exit) => {
-            let mut exit = exit.clone();
-            exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
-            if let ExitStatus::StartFailed { cause, .. } = &mut exit.status {
-                // The message contains the same information, so the job's owner needs no warning.
-                cause.take_if(|_| !draft.supports(Feature::TypedCauses));
-            }
-            ReplicaPhase::Exited { exit, at: draft.now }
-        }
+        Reported::Exited(exit) => exited(draft, id, exit.clone(), None),
+        Reported::ExitedWithFault { exit, fault } => exited(draft, id, exit.clone(), Some(fault)),
+        Reported::Drain(fault) => return lifecycle::faults::vacate(draft, id, fault),
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
         // Shims and agents of 0.2 report outputs as metrics.
@@ -65,6 +59,26 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
 
     let phase = restore::evict_if_outdated(draft, id, phase);
     lifecycle::set_replica_phase(draft, id, phase);
+}
+
+fn exited(
+    draft: &mut Draft<'_>,
+    id: ReplicaId,
+    mut exit: Exit,
+    gpu_fault: Option<&str>,
+) -> ReplicaPhase {
+    exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
+    if let ExitStatus::StartFailed { cause, .. } = &mut exit.status {
+        // The message contains the same information, so the job's owner needs no warning.
+        cause.take_if(|_| !draft.supports(Feature::TypedCauses));
+    }
+    if let ExitStatus::Evicted { reason } = &exit.status
+        && !draft.supports(Feature::Evictions)
+    {
+        exit.status = ExitStatus::Unhealthy { reason: reason.clone() };
+    }
+    lifecycle::faults::match_exit(draft, id, &mut exit, gpu_fault);
+    ReplicaPhase::Exited { exit, at: draft.now }
 }
 
 /// Records a notice. Identical notices from several ranks are merged into one event, which names

@@ -59,8 +59,12 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         rank: first.and_then(|first| first.rank).unwrap_or(failure.rank),
         cause: messages::describe_failure(draft, job, failure),
         // For a program that has reported steps, repeated failures are detected by step instead of
-        // by message.
-        message: if has_steps { None } else { failure.message.clone() },
+        // by message. The message after a fault of a node says nothing about the program.
+        message: if has_steps || gang.health.fault.is_some() {
+            None
+        } else {
+            failure.message.clone()
+        },
         at: failed_at(draft, job),
         lasted: run_time(draft, job),
     };

@@ -45,6 +45,9 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     gang.rendezvous = None;
     gang.failure = None;
     gang.stop_grace = None;
+    gang.health.fault = None;
+    gang.health.is_vacating = false;
+    gang.health.leaving = None;
     gang.tally = vec![RoleTally::default(); spec.roles.len()];
 
     let fence = Fence { attempt: gang.attempt, generation: gang.generation };

@@ -4,9 +4,11 @@
 pub(crate) mod array;
 mod evict;
 mod failures;
+pub(crate) mod faults;
 mod finish;
 mod generation;
 mod kills;
+mod moves;
 mod placement;
 mod preempt;
 mod reopen;

@@ -5,7 +5,7 @@ use muster_model::{
 };
 
 use super::settle::settle;
-use super::{array, set_gang_phase, set_job_phase};
+use super::{array, repair, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::messages;
@@ -33,7 +33,15 @@ pub(super) fn is_usable(draft: &Draft<'_>, job: JobId) -> bool {
             .replica(id)
             .is_some_and(|replica| stays_succeeded(&draft.expect_job(job).gang, replica))
     };
-    draft.replica_ids(job).into_iter().all(|id| is_done(id) || may_stay(draft, id))
+    let is_overcommitted = |id| {
+        draft.replica(id).is_some_and(|replica| {
+            let role = draft.expect_job(job).gang.role(replica.role);
+            repair::is_overcommitted(draft, replica.node, role)
+        })
+    };
+    let is_ready = |id| is_done(id) || may_stay(draft, id) && !is_overcommitted(id);
+    draft.expect_gang(job).health.leaving.is_none()
+        && draft.replica_ids(job).into_iter().all(is_ready)
 }
 
 /// Starts a new attempt with the size of `spec`. The attempt's first generation replaces the

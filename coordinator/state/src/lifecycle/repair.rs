@@ -4,7 +4,7 @@
 //! A gang under repair is in the phase `Backoff`, without a failure. This needs nothing that a
 //! member of 0.2 cannot read, and a leader of 0.2 finishes the repair when the timer fires.
 
-use muster_model::{GangPhase, JobId, Millis, NodeId, RoleSpec, Slot};
+use muster_model::{GangPhase, JobId, Millis, NodeId, ResourceName, Resources, RoleSpec, Slot};
 
 use super::{placement, set_gang_phase};
 use crate::draft::Draft;
@@ -49,7 +49,9 @@ fn usable_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
         let replica = draft.replica(id)?;
         let is_paused = replica.survivor == Survivor::Paused;
         let stays = placement::may_stay(draft, id)
-            && (is_paused || !is_overcommitted(draft, replica.node, spec.role(replica.role)));
+            && (is_paused
+                || gang.health.leaving != Some(replica.node)
+                    && !is_overcommitted(draft, replica.node, spec.role(replica.role)));
         if is_paused && !stays {
             return None;
         }
@@ -83,12 +85,17 @@ fn usable_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
 
 /// Whether a node has more reserved than its capacity of a resource that the role needs, as after
 /// the loss of a GPU.
-fn is_overcommitted(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -> bool {
+pub(super) fn is_overcommitted(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -> bool {
     let reserved = draft.base.reserved(id);
+    let capacity = |name| draft.node(id).map_or(0, |node| node.capacity.get(name));
+    whole_request(role).iter().any(|(name, _)| capacity(name) < reserved.get(name))
+}
+
+/// Returns the request of a replica, in which a fraction of a GPU counts as a whole one.
+pub(super) fn whole_request(role: &RoleSpec) -> Resources {
     let mut request = role.pod.request();
     if role.gpu_share() > 0 {
-        request.set(muster_model::ResourceName::nvidia_gpu(), 1);
+        request.set(ResourceName::nvidia_gpu(), 1);
     }
-    let capacity = |name| draft.node(id).map_or(0, |node| node.capacity.get(name));
-    request.iter().any(|(name, _)| capacity(name) < reserved.get(name))
+    request
 }

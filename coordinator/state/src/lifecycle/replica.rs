@@ -7,7 +7,7 @@ use muster_model::{
 };
 
 use super::settle::settle;
-use super::{array, failures, finish, placement, set_condition, set_job_phase, stop};
+use super::{array, failures, faults, finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::messages;
@@ -143,7 +143,8 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     messages::rank_failed(draft, id, exit);
     let role = draft.replica(id).map(|replica| replica.role);
     let policy = role.map(|role| draft.expect_job(id.job).gang.role(role).restart);
-    let is_final = exit.status.is_permanent() || policy == Some(RestartPolicy::Never);
+    let is_permanent = exit.status.is_permanent() && !faults::excuses_failure(draft, id.job);
+    let is_final = is_permanent || policy == Some(RestartPolicy::Never);
     if is_final && !draft.expect_job(id.job).gang.is_service() {
         failures::record(draft, id.job);
         let message = messages::failure_is_final(draft, id.job);

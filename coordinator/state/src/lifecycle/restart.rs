@@ -5,7 +5,10 @@ use muster_model::{
     Streaks, Verdict,
 };
 
-use super::{failures, finish, generation, kills, set_condition, set_gang_phase, set_job_phase};
+use super::{
+    failures, faults, finish, generation, kills, moves, set_condition, set_gang_phase,
+    set_job_phase,
+};
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::{Failure, JobStatus, TimerKind};
@@ -19,12 +22,14 @@ const SERVICE_STABLE_AFTER: Millis = Millis(30_000);
 
 pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     failures::record(draft, job);
-    let gang = draft.expect_gang(job);
-    let failure =
-        gang.failure.clone().expect("a restart is considered only after a rank has failed");
-    let stable =
-        gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
-            || training::has_advanced(draft, job);
+    let failure = draft.expect_gang(job).failure.clone();
+    let failure = failure.expect("a restart is considered only after a rank has failed");
+    if faults::excuses_failure(draft, job) {
+        return faults::restart(draft, job, &failure);
+    }
+
+    let stable = was_stable(draft, job);
+    moves::after_failure(draft, job, &failure, stable);
     let mut status = draft.expect_status(job).clone();
     let failed_starts = status.program_streak;
     let streaks = Streaks { any: status.streak, program: status.program_streak };
@@ -37,7 +42,8 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
         let was_ready = replica.is_some_and(|replica| replica.serving);
         let has_failed_to_start = !was_ready && failure.status != ExitStatus::Lost;
         status.program_streak = failed_starts.saturating_add(has_failed_to_start.into());
-        if was_ready && gang.opened.is_some_and(|at| draft.now.since(at) >= SERVICE_STABLE_AFTER) {
+        let opened = draft.expect_gang(job).opened;
+        if was_ready && opened.is_some_and(|at| draft.now.since(at) >= SERVICE_STABLE_AFTER) {
             status.streak = 1;
         }
     } else if let Some(message) = fatal_message(draft, job, &failure, &status) {
@@ -53,6 +59,7 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     set_job_phase(draft, job, JobPhase::Restarting);
     let message = messages::restarting(draft, job, &failure, delay);
     set_condition(draft, job, ConditionType::Restarting, true, message);
+    moves::announce(draft, job);
     if delay.0 == 0 {
         generation::restart_now(draft, job);
     } else {
@@ -60,6 +67,13 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
         draft.set_timer(job, TimerKind::Backoff, until);
         set_gang_phase(draft, job, GangPhase::Backoff { until });
     }
+}
+
+/// Whether the current generation has run long enough, or come far enough, to end all streaks.
+pub(super) fn was_stable(draft: &Draft<'_>, job: JobId) -> bool {
+    let opened = draft.expect_gang(job).opened;
+    opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
+        || training::has_advanced(draft, job)
 }
 
 /// Returns the failure message if the job must fail instead of restarting.
@@ -81,7 +95,7 @@ fn fatal_message(
     if spec.role(role).restart.verdict_for(origin, &failure.status) == Verdict::Fail {
         return Some(messages::failure_is_final(draft, job));
     }
-    if training::repeats_fault(draft, job) {
+    if training::repeats_fault(draft, job) && !moves::is_first_move(draft, job) {
         return Some(messages::repeated_fault(draft, job, failure));
     }
     if let Some(runs) = kills::reached_limit(draft, job, failure, status) {
@@ -90,7 +104,8 @@ fn fatal_message(
     let history = RestartHistory {
         restarts: status.restarts,
         program_streak: status.program_streak,
-        repeats_at_startup: failures::fails_repeatedly_at_startup(status),
+        repeats_at_startup: failures::fails_repeatedly_at_startup(status)
+            && !moves::is_first_move(draft, job),
     };
     let limit = draft.policy.restarts.reached(spec.run_policy.backoff_limit, history)?;
     Some(messages::limit_reached(draft, job, failure, limit))

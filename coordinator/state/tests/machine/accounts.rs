@@ -72,22 +72,50 @@ fn no_two_namespaces_ever_have_the_same_id() {
     assert_eq!(id(&mut world, "b", "j4"), 2);
 }
 
+/// Restores a backup that is `age_minutes` old, at some minutes into 2027.
+fn restored_world(minutes: u64, age_minutes: u64) -> World {
+    let mut world = World::with_scheduler(&[64], "0.3.0");
+    world.now = muster_model::Timestamp(1_798_761_600_000 + minutes * 60_000);
+    let taken = muster_model::Timestamp(world.now.0 - age_minutes * 60_000);
+    let restore = muster_state::Restore { taken, after_epoch: 0 };
+    world.command(Body::Restore(restore)).into_result().unwrap();
+    world
+}
+
+fn new_ids(world: &mut World) -> [u32; 3] {
+    ["a", "b", "c"].map(|name| {
+        let job = submit(world, name, name);
+        account(world, job).unwrap().namespace_id
+    })
+}
+
 #[test]
 fn a_restore_reuses_no_id_of_the_old_cluster_or_of_an_earlier_restore() {
-    let mut ids = Vec::new();
-    for minutes_until_restore in [None, Some(0), Some(10)] {
-        let mut world = World::with_scheduler(&[64], "0.3.0");
-        if let Some(minutes) = minutes_until_restore {
-            let taken = world.now;
-            world.now = taken.plus(muster_model::Millis::from_secs(minutes * 60));
-            world.command(Body::Restore(taken)).into_result().unwrap();
-        }
-        for name in ["a", "b", "c"] {
-            let job = submit(&mut world, name, name);
-            ids.push(account(&world, job).unwrap().namespace_id);
-        }
-    }
+    let original = World::with_scheduler(&[64], "0.3.0");
+    let same_backup = restored_world(10, 40);
+    let equally_old_backup = restored_world(20, 30);
+    let worlds = [original, restored_world(0, 30), same_backup, equally_old_backup];
+
+    let ids: Vec<u32> = worlds.into_iter().flat_map(|mut world| new_ids(&mut world)).collect();
     assert!(ids.is_sorted_by(|earlier, later| earlier < later), "{ids:?}");
+}
+
+#[test]
+fn a_restore_with_a_wrong_clock_skips_the_ids_that_nodes_report() {
+    let [.., highest] = new_ids(&mut restored_world(1_000_000, 0));
+
+    let mut world = restored_world(0, 0);
+    for reported in [highest, NAMESPACE_IDS.start, NAMESPACE_IDS.end - 1, 0, u32::MAX] {
+        world.command(Body::SkipAccounts(reported)).into_result().unwrap();
+    }
+    let [next, ..] = new_ids(&mut world);
+    assert!(next > highest && next <= highest + 10_000, "{next} {highest}");
+}
+
+#[test]
+fn a_restore_whose_clock_is_far_ahead_leaves_ids() {
+    let [first, ..] = new_ids(&mut restored_world(u64::from(u32::MAX), 0));
+    assert!(NAMESPACE_IDS.end - first > 900_000, "{first}");
 }
 
 #[test]

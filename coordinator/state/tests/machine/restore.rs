@@ -1,7 +1,11 @@
 //! A restored state is behind its agents, and no job fails because of that.
 
+use muster_model::data::DataKind;
 use muster_model::{ConditionType, JobPhase, Millis, Rank, ReplicaId, RestartPolicy, RunPolicy};
-use muster_state::{Body, Reported};
+use muster_state::{
+    Body, DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, Place, Reported,
+    Restore,
+};
 
 use crate::world::{Shape, World};
 
@@ -10,7 +14,7 @@ const DAY: Millis = Millis(86_400_000);
 fn restore_a_day_later(world: &mut World) {
     let taken = world.now;
     world.now = taken.plus(DAY);
-    world.command(Body::Restore(taken)).into_result().unwrap();
+    world.command(Body::Restore(Restore { taken, after_epoch: 0 })).into_result().unwrap();
     world.advance(Millis(1));
 }
 
@@ -61,4 +65,60 @@ fn ids_and_attempts_that_agents_may_still_use_are_skipped() {
     assert!(new.0 > DAY.0);
     let attempts = [preparing, waiting, new].map(|job| world.state.gang(job).unwrap().attempt.0);
     assert_eq!(attempts, [1000, 1000, 1]);
+}
+
+#[test]
+fn a_restore_whose_clock_is_behind_a_known_epoch_gets_a_later_one() {
+    let mut ahead = World::with_scheduler(&[4], "0.3.0");
+    restore_a_day_later(&mut ahead);
+    let last_job = ahead.submit("job", &fragile());
+
+    let mut later = World::with_scheduler(&[4], "0.3.0");
+    let restore = Restore { taken: later.now, after_epoch: ahead.state.epoch() };
+    later.command(Body::Restore(restore)).into_result().unwrap();
+    assert!(later.state.epoch() > ahead.state.epoch());
+    assert!(later.submit("job", &fragile()) > last_job);
+}
+
+#[test]
+fn a_state_counts_as_recently_restored_for_thirty_days() {
+    let mut world = World::with_scheduler(&[4], "0.3.0");
+    assert!(!world.state.is_recently_restored(world.now));
+
+    restore_a_day_later(&mut world);
+    assert!(world.state.is_recently_restored(world.now.plus(Millis(29 * DAY.0))));
+    assert!(!world.state.is_recently_restored(world.now.plus(Millis(31 * DAY.0))));
+}
+
+#[test]
+fn a_restore_does_not_repeat_a_deletion_or_a_move_of_data() {
+    let mut world = World::with_scheduler(&[4], "0.4.0");
+    let node = *world.agents.keys().next().unwrap();
+    let claim = |name: &str, phase| DataUpdate {
+        key: DataKey {
+            kind: DataKind::Claim,
+            namespace: "team".into(),
+            name: name.into(),
+            place: Place::Node(node),
+        },
+        before: None,
+        after: Some(DataRecord {
+            node: "node".into(),
+            owner: None,
+            bytes: Some(1),
+            role: DataRole::Primary,
+            phase,
+            origin: None,
+            last_error: None,
+        }),
+    };
+    let moving = DataPhase::Moving { to: node, id: 1, copied: 0 };
+    let updates = vec![claim("deleted", DataPhase::Discarded), claim("moved", moving)];
+    world.command(Body::Data(Box::new(DataCommand::Update(updates)))).into_result().unwrap();
+    assert_eq!(world.state.tables().data.len(), 2);
+
+    restore_a_day_later(&mut world);
+    let records = world.state.tables().data.iter();
+    let phases: Vec<_> = records.map(|(key, record)| (key.name.as_str(), record.phase)).collect();
+    assert_eq!(phases, [("moved", DataPhase::Present)]);
 }

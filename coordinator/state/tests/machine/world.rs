@@ -49,7 +49,11 @@ pub(crate) struct World {
     pub(crate) effects: Vec<Effect>,
     /// The real scheduler. Without it, gangs are placed by first fit.
     planner: Option<Planner>,
+    /// Whether the scheduler may be refused, as when two jobs are the first users of a claim.
+    pub(crate) tolerates_stale_plans: bool,
     uids: u32,
+    /// Set once a node has lost capacity that was reserved.
+    pub(crate) has_lost_capacity: bool,
 }
 
 /// A test gang with the given numbers of masters and workers, each with one core.
@@ -176,7 +180,9 @@ impl World {
             agents: BTreeMap::new(),
             effects: Vec::new(),
             planner: None,
+            tolerates_stale_plans: false,
             uids: 0,
+            has_lost_capacity: false,
         }
     }
 
@@ -221,7 +227,13 @@ impl World {
         self.follower.apply(index, &copy);
         let checks = invariants::check(&self.state)
             .and_then(|()| invariants::check_step(&before, &self.state))
-            .and_then(|()| invariants::check_capacity(&self.state));
+            .and_then(|()| {
+                if self.has_lost_capacity {
+                    Ok(())
+                } else {
+                    invariants::check_capacity(&self.state)
+                }
+            });
         if let Err(violation) = checks {
             panic!("{violation}\nafter {command:?}\nchanges {:#?}", decision.changes);
         }
@@ -318,8 +330,10 @@ impl World {
     }
 
     fn expect_accepted(&mut self, action: Action) {
-        if let Err(reason) = self.schedule(action.clone()) {
-            panic!("{action:?} was refused: {reason}");
+        match self.schedule(action.clone()) {
+            Ok(_) => {}
+            Err(Reason::StalePlan { .. }) if self.tolerates_stale_plans => {}
+            Err(reason) => panic!("{action:?} was refused: {reason}"),
         }
     }
 

@@ -112,6 +112,23 @@ impl SegmentPool {
         }
     }
 
+    /// Tries again to fill the pool after a failure, if the disk has room now. Returns whether the
+    /// pool is full or can be filled.
+    pub(crate) fn refill(&self) -> bool {
+        if self.ready() >= SPARE_SEGMENTS {
+            return true;
+        }
+        if self.shared.lock().failed.is_none() {
+            return true;
+        }
+        if free_bytes(&self.shared.dir).unwrap_or(0) < self.shared.segment_bytes {
+            return false;
+        }
+        self.shared.lock().failed = None;
+        self.shared.changed.notify_all();
+        true
+    }
+
     /// Returns a segment that was not used.
     pub(crate) fn put_back(&self, spare: SpareSegment) {
         self.shared.lock().ready.push_front(spare);

@@ -245,7 +245,10 @@ impl AllReduces {
         confinement.paths.extend([links.to_owned(), fs::canonicalize(&self.environments)?]);
         let cards = GpuOffer::new(&self.machine.borrow(), Topology::default(), true).cards;
         let selected = gpus.keys().filter_map(|gpu| cards.get(gpu));
-        confinement.cards = selected.map(|card| card.minor).collect();
+        confinement.cards = match crate::machine::gpu_isolation_setting(&self.variables) {
+            Some(false) => (0..=u8::MAX.into()).collect(),
+            Some(true) | None => selected.map(|card| card.minor).collect(),
+        };
         Ok(confinement)
     }
 

@@ -1,5 +1,5 @@
-//! The artifacts that pipeline runs keep in a claim of their namespace, where users are isolated:
-//! `CLAIMS/NAMESPACE/pipeline-artifacts/PIPELINE/RUN/TASK/STEP`.
+//! Opens and deletes the artifacts of pipeline runs. Where users are isolated they are in a claim
+//! of their namespace: `CLAIMS/NAMESPACE/pipeline-artifacts/PIPELINE/RUN/TASK/STEP`.
 //!
 //! Jobs can write there, and the agent is root. So each directory is opened relative to its
 //! parent, and no link is followed.
@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use muster_proto::v1::ArtifactSweep;
@@ -17,11 +17,25 @@ use tracing::warn;
 const CLAIM: &str = "pipeline-artifacts";
 /// A file among the namespaces that holds the uid of the cluster that deletes artifacts there.
 const OWNER_FILE: &str = ".muster-artifacts";
+/// The same for a pipeline root.
+const ROOT_OWNER_FILE: &str = ".muster";
 /// The length of a run's uid.
 const UID_LEN: usize = 36;
 
 /// An opened directory.
-struct Directory(OwnedFd);
+pub(super) struct Directory(OwnedFd);
+
+impl From<OwnedFd> for Directory {
+    fn from(directory: OwnedFd) -> Self {
+        Self(directory)
+    }
+}
+
+impl AsFd for Directory {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
 
 impl Directory {
     fn open(path: &Path) -> io::Result<Self> {
@@ -30,13 +44,13 @@ impl Directory {
     }
 
     /// Opens something below it, without following a link.
-    fn child(&self, path: &str, flags: OFlags) -> Option<Self> {
+    fn child(&self, path: &str, flags: OFlags) -> io::Result<Self> {
         let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        rustix::fs::openat2(&self.0, path, flags, Mode::empty(), resolve).ok().map(Self)
+        Ok(Self(rustix::fs::openat2(&self.0, path, flags, Mode::empty(), resolve)?))
     }
 
-    fn path(&self) -> PathBuf {
+    pub(super) fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }
 
@@ -44,7 +58,7 @@ impl Directory {
         let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
         entries.filter_map(move |entry| {
             let name = entry.file_name().into_string().ok()?;
-            let directory = self.child(&name, OFlags::DIRECTORY)?;
+            let directory = self.child(&name, OFlags::DIRECTORY).ok()?;
             Some((name, directory))
         })
     }
@@ -54,38 +68,54 @@ impl Directory {
     }
 }
 
-/// Returns whether an artifact exists. `path` is `NAMESPACE/PATH`, with a path in the claim.
-pub(super) fn exists(claims: &Path, path: &str) -> bool {
-    let find = || {
-        let (namespace, rest) = path.split_once('/')?;
-        let claims = Directory::open(claims).ok()?;
-        let claim = claims.child(&format!("{namespace}/{CLAIM}"), OFlags::DIRECTORY)?;
-        claim.child(rest, OFlags::NOFOLLOW)
-    };
-    find().is_some()
+fn open_claim(claims: &Path, namespace: &str) -> io::Result<Directory> {
+    Directory::open(claims)?.child(&format!("{namespace}/{CLAIM}"), OFlags::DIRECTORY)
 }
 
-/// Deletes the artifacts of deleted runs, and returns the uids of the runs that still have some.
-pub(super) fn sweep(claims: &Path, sweep: &ArtifactSweep) -> Vec<String> {
-    let Ok(root) = Directory::open(claims) else { return Vec::new() };
+/// Opens a directory in a namespace's claim.
+pub(super) fn open_in_claim(claims: &Path, namespace: &str, path: &str) -> io::Result<Directory> {
+    open_claim(claims, namespace)?.child(path, OFlags::DIRECTORY)
+}
+
+/// Returns whether an artifact exists. `path` is `NAMESPACE/PATH`, with a path in the claim.
+pub(super) fn exists(claims: &Path, path: &str) -> bool {
+    let Some((namespace, rest)) = path.split_once('/') else { return false };
+    open_claim(claims, namespace).and_then(|claim| claim.child(rest, OFlags::NOFOLLOW)).is_ok()
+}
+
+/// Deletes the artifacts of deleted runs and their copies, and returns the uids of the runs that
+/// still have some.
+pub(super) fn sweep(claims: &Path, copies: &Path, sweep: &ArtifactSweep) -> Vec<String> {
+    let mut roots = Vec::new();
+    if let Ok(namespaces) = Directory::open(claims) {
+        let claim = |(_, namespace): (_, Directory)| namespace.child(CLAIM, OFlags::DIRECTORY).ok();
+        roots.extend(namespaces.subdirectories().filter_map(claim));
+        if !roots.is_empty() && !is_owner(&claims.join(OWNER_FILE), &sweep.cluster) {
+            roots.clear();
+        }
+    }
+    if let Ok(namespaces) = Directory::open(copies) {
+        roots.extend(namespaces.subdirectories().map(|(_, namespace)| namespace));
+    }
+    if sweep.root.starts_with('/')
+        && let Ok(root) = Directory::open(Path::new(&sweep.root))
+        && is_owner(&root.path().join(ROOT_OWNER_FILE), &sweep.cluster)
+    {
+        roots.push(root);
+    }
+
     let deleted: BTreeSet<&String> = sweep.deleted_runs.iter().collect();
     let kept: BTreeSet<&String> = sweep.kept_steps.iter().collect();
     let mut remaining = Vec::new();
-    for (_, namespace) in root.subdirectories() {
-        let Some(claim) = namespace.child(CLAIM, OFlags::DIRECTORY) else { continue };
-        if !is_owner(claims, &sweep.cluster) {
-            break;
-        }
-        for (_, pipeline) in claim.subdirectories() {
-            for (uid, run) in pipeline.subdirectories().filter(|(uid, _)| uid.len() == UID_LEN) {
-                if deleted.contains(&uid) {
-                    remove_steps(&run, &kept);
-                    if pipeline.remove_if_empty(&uid) {
-                        continue;
-                    }
+    for (_, pipeline) in roots.iter().flat_map(Directory::subdirectories) {
+        for (uid, run) in pipeline.subdirectories().filter(|(uid, _)| uid.len() == UID_LEN) {
+            if deleted.contains(&uid) {
+                remove_steps(&run, &kept);
+                if pipeline.remove_if_empty(&uid) {
+                    continue;
                 }
-                remaining.push(uid);
             }
+            remaining.push(uid);
         }
     }
     remaining
@@ -94,12 +124,8 @@ pub(super) fn sweep(claims: &Path, sweep: &ArtifactSweep) -> Vec<String> {
 fn remove_steps(run: &Directory, kept: &BTreeSet<&String>) {
     for (name, task) in run.subdirectories() {
         for (step, _) in task.subdirectories().filter(|(step, _)| !kept.contains(step)) {
-            match fs::remove_dir_all(task.path().join(&step)) {
-                // Another node that shares the claims may have been faster.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    warn!(task = name, step, %error, "cannot delete artifacts");
-                }
-                _ => {}
+            if let Err(error) = muster_folders::tree::remove(&task.path().join(&step)) {
+                warn!(task = name, step, %error, "cannot delete artifacts");
             }
         }
         run.remove_if_empty(&name);
@@ -107,13 +133,12 @@ fn remove_steps(run: &Directory, kept: &BTreeSet<&String>) {
 }
 
 /// Returns whether the artifacts belong to this cluster, and claims them if they have no owner yet.
-fn is_owner(claims: &Path, cluster: &str) -> bool {
-    let file = claims.join(OWNER_FILE);
-    if let Ok(mut created) = fs::File::create_new(&file) {
+fn is_owner(file: &Path, cluster: &str) -> bool {
+    if let Ok(mut created) = fs::File::create_new(file) {
         return io::Write::write_all(&mut created, cluster.as_bytes()).is_ok();
     }
-    fs::symlink_metadata(&file).is_ok_and(|found| found.is_file() && found.len() < 1024)
-        && fs::read(&file).is_ok_and(|owner| owner == cluster.as_bytes())
+    fs::symlink_metadata(file).is_ok_and(|found| found.is_file() && found.len() < 1024)
+        && fs::read(file).is_ok_and(|owner| owner == cluster.as_bytes())
 }
 
 #[cfg(test)]
@@ -136,10 +161,12 @@ mod tests {
             cluster: cluster.into(),
             deleted_runs: vec![run.clone(), reused.clone()],
             kept_steps: vec!["3".into()],
+            root: String::new(),
         };
 
-        let mut remaining = sweep(claims, &request("ours", &deleted));
-        sweep(claims, &request("another", &live));
+        let copies = claims.join("no-copies");
+        let mut remaining = sweep(claims, &copies, &request("ours", &deleted));
+        sweep(claims, &copies, &request("another", &live));
 
         remaining.sort();
         assert_eq!(remaining, [live.clone(), reused.clone()]);

@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::link::{Client, Link};
 use super::sent_folders::SentFolders;
+use super::step_folders::StepFolders;
 use super::tunnels::Tunnels;
 use super::{convert, exec, files, logs, port};
 use crate::runtime::Runtime;
@@ -47,6 +48,7 @@ pub(super) enum Rpc {
 pub(super) struct Calls {
     runtime: Arc<dyn Runtime>,
     folders: SentFolders,
+    steps: StepFolders,
     link: Link,
     tunnels: Tunnels,
     tasks: Tasks,
@@ -66,11 +68,12 @@ impl Calls {
     pub(super) fn new(
         runtime: Arc<dyn Runtime>,
         folders: SentFolders,
+        steps: StepFolders,
         link: Link,
         tunnels: Tunnels,
         tasks: Tasks,
     ) -> Self {
-        Self { runtime, folders, link, tunnels, tasks, uploads: BTreeMap::new() }
+        Self { runtime, folders, steps, link, tunnels, tasks, uploads: BTreeMap::new() }
     }
 
     /// Starts to serve a call.
@@ -84,7 +87,10 @@ impl Calls {
             }
             Some(Kind::Files(wanted)) => {
                 let folders = self.folders.clone();
-                self.upload(responder, |sender| files::send(wanted, runtime, folders, sender));
+                let steps = self.steps.clone();
+                self.upload(responder, |sender| {
+                    files::send(wanted, runtime, folders, steps, sender)
+                });
             }
             Some(Kind::Exec(exec)) => {
                 self.spawn(exec::serve(exec::connect_to_shim(&*runtime, exec.replica), responder));

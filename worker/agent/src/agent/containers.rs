@@ -9,6 +9,7 @@ use muster_model::annotations::{
     CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
 };
 use muster_shim::Failure;
+use muster_shim::machine::rights::{how_to_allow_mounts, is_root_of_container};
 
 use super::image_puller::{ImagePuller, RATE_LIMIT_BACKOFF, can_mount};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
@@ -106,6 +107,13 @@ impl Containers {
         })
     }
 
+    /// Whether an image may run in place of the environment that it maps to.
+    pub(super) fn may_prefer_image(&self, request: &ImageRequest<'_>) -> bool {
+        let own = PodOptions::new(request.annotations).runtime().ok().flatten();
+        own.unwrap_or(self.runtime) == RuntimeChoice::Auto
+            && (self.puller.is_some() || self.engine_for(request).is_some())
+    }
+
     fn engine_for(&self, request: &ImageRequest<'_>) -> Option<&Path> {
         request.allows_engine.then(|| self.engine_socket()).flatten()
     }
@@ -130,6 +138,15 @@ impl Containers {
         let Some(socket) = self.engine_for(request) else {
             if let Some(puller) = &self.puller {
                 return puller.fetch(request, &logins(), is_needed, progress);
+            }
+            if is_root_of_container() {
+                let reason = format!(
+                    "image {} cannot run on this node, which is itself a container; use the \
+                     programs that it has, name packages to install, or {}",
+                    request.image,
+                    how_to_allow_mounts()
+                );
+                return Err(ImageError { reason, permanent: true });
             }
             let tried: Vec<String> =
                 self.sockets.iter().map(|socket| socket.display().to_string()).collect();
@@ -197,9 +214,9 @@ impl Containers {
         let puller = self.puller.as_ref().ok_or_else(|| ImageError {
             reason: format!(
                 "image {} cannot be served on this node: an engine would leave its ports open to \
-                 everybody, and the agent may not mount images itself; run the agent as root, or \
-                 allow it user namespaces",
-                request.image
+                 everybody, and the agent may not mount images itself; {}",
+                request.image,
+                how_to_allow_mounts()
             ),
             permanent: true,
         })?;

@@ -96,7 +96,9 @@ fn exited(exit: &Exit) -> wire::Exited {
         ExitStatus::Code(code) => Status::Code(u32::from(*code)),
         ExitStatus::Signal(signal) => Status::Signal(u32::from(*signal)),
         ExitStatus::OutOfMemory => Status::OutOfMemory(true),
-        ExitStatus::Unhealthy { reason: why } => Status::Unhealthy(why.clone()),
+        ExitStatus::Unhealthy { reason } | ExitStatus::Evicted { reason } => {
+            Status::Unhealthy(reason.clone())
+        }
         ExitStatus::StartFailed { reason: why, permanent, cause } => {
             let cause = cause.clone().map(|cause| match cause {
                 StartFailure::HostPathMissing { volume, path } => {
@@ -119,9 +121,11 @@ fn exited(exit: &Exit) -> wire::Exited {
 
     wire::Exited {
         status: Some(status),
+        evicted: matches!(exit.status, ExitStatus::Evicted { .. }),
         after_stop: exit.after_stop,
         init_container: String::new(),
         message: exit.message.clone(),
+        fault: None,
     }
 }
 

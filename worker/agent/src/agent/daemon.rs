@@ -1,5 +1,6 @@
 //! The agent's main loop.
 
+mod faults;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::warn;
 
+use self::faults::Faults;
 use super::all_reduce::AllReduces;
 use super::calls::{Calls, Rpc};
 use super::config::Error as ConfigError;
@@ -32,6 +34,7 @@ use super::convert;
 use super::enrol;
 use super::environments::{Error as ImagesError, MappedImages, gpu_target};
 use super::gpus::GpuWatch;
+use super::health::InvalidHealthCheck;
 use super::identity::Identity;
 use super::leader_probe::{self, ProbeReply};
 use super::link::{InvalidAddress, Link, LinkEvent};
@@ -65,6 +68,9 @@ pub enum Error {
     /// The list of fatal XIDs is malformed.
     #[error(transparent)]
     Xids(#[from] machine::InvalidXids),
+    /// The owner's health check cannot be run.
+    #[error(transparent)]
+    HealthCheck(#[from] InvalidHealthCheck),
     /// The runtime cannot be opened.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
@@ -127,6 +133,7 @@ pub struct Agent {
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
     probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
     gpus: GpuWatch,
+    faults: Faults,
     /// When GPUs were last added or withdrawn.
     capacity_changed_at: Millis,
     /// Whether replicas are isolated from the GPUs of other jobs.
@@ -151,6 +158,7 @@ impl Agent {
     /// When the runtime fails. An unreachable coordinator is not an error.
     pub async fn run(mut self) -> Result<Infallible, Error> {
         let (link_sender, mut link_events) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
+        self.apply_initial_health().await;
         self.connect(link_sender);
         let mut heartbeat = tokio::time::interval(self.heartbeat_interval());
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -180,8 +188,11 @@ impl Agent {
                     let ProbeReply { round, address, answer } = reply;
                     self.lease_tracker().record_answer(round, &address, answer);
                 }
-                Ok(()) = self.gpus.machine.changed() => self.offer_gpus(),
-                Ok(()) = self.gpus.lost.changed() => self.withdraw_gpus(),
+                Ok(()) = self.gpus.machine.changed() => {
+                    self.apply_health().await;
+                    self.offer_gpus();
+                }
+                Ok(()) = self.faults.changes.changed() => self.apply_health().await,
                 _ = heartbeat.tick() => self.send_heartbeat().await,
                 _ = pulse.tick(), if self.watcher.is_some() => {
                     if !self.silent_replicas().is_empty() {
@@ -205,6 +216,7 @@ impl Agent {
     fn connect(&self, events: mpsc::Sender<LinkEvent>) {
         let link = self.link.clone();
         let hello = Arc::clone(&self.hello);
+        let known_cluster = self.identity.known_cluster();
         let data = self.data.clone();
         let runtime = Arc::clone(&self.runtime);
         let lease_tracker = Arc::clone(&self.lease_tracker);
@@ -213,9 +225,11 @@ impl Agent {
             let hello = move || {
                 let mut lease_tracker = lease_tracker.lock();
                 lease_tracker.announce_promise(promise, since_boot());
+                let cluster = known_cluster.lock().clone();
                 wire::Hello {
-                    cluster: Identity::cluster_in(&data),
-                    epoch: Some(Identity::epoch_in(&data)),
+                    cluster: cluster.uid,
+                    epoch: Some(cluster.epoch),
+                    highest_account: crate::runtime::highest_account(&data),
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
                     members: lease_tracker.members().to_vec(),
                     ..hello.lock().clone()
@@ -232,8 +246,7 @@ impl Agent {
         while let Some(RuntimeEvent { id, fence, kind }) = next {
             match kind {
                 EventKind::State(observation) => {
-                    let actions = self.replicas.apply_observation(id, fence, observation);
-                    reports.extend(self.perform(actions));
+                    reports.extend(self.observe((id, fence), observation))
                 }
                 EventKind::Update(update) => {
                     let action = self.replicas.apply_update(id, fence, update);
@@ -301,6 +314,9 @@ impl Agent {
             Some(wire::question::About::AllReduce(round)) => {
                 Arc::clone(&self.all_reduces).answer(question.number, round, session, &self.tasks);
             }
+            Some(wire::question::About::ClearFaults(_)) => {
+                self.clear_faults(question.number, session)
+            }
             _ => self.inspector.answer(question, session, &self.tasks),
         }
     }
@@ -340,7 +356,9 @@ impl Agent {
         }
         self.disk_full = is_full.unwrap_or(self.disk_full);
         let silent = self.silent_replicas();
-        let beat = wire::Heartbeat { number, hearing, lapses, heard, disk_full: is_full, silent };
+        let faults = self.faults.applied.faults_json();
+        let beat =
+            wire::Heartbeat { number, hearing, lapses, heard, disk_full: is_full, silent, faults };
         self.send(ToCoordinator::Heartbeat(beat)).await;
     }
 
@@ -355,18 +373,9 @@ impl Agent {
         for (name, value) in machine.labels {
             hello.labels.entry(name).or_insert(value);
         }
+        drop(hello);
+        self.withdraw_from_new_offer();
         // End the session, so that the next one announces the GPUs.
-        self.session = None;
-        self.capacity_changed_at = since_boot();
-    }
-
-    /// Removes lost GPUs from the node's capacity.
-    fn withdraw_gpus(&mut self) {
-        let lost = self.gpus.lost.borrow_and_update().clone();
-        for (resource, remaining) in self.runtime.withdraw_gpus(&lost) {
-            self.hello.lock().capacity.insert(resource.to_string(), remaining as u64);
-        }
-        // End the session, so that the next one announces the new capacity.
         self.session = None;
         self.capacity_changed_at = since_boot();
     }
@@ -441,9 +450,19 @@ impl Agent {
         if let Err(error) = self.identity.raise_epoch(welcome.epoch) {
             warn!(%error, "the cluster's epoch could not be stored");
         }
+
+        // The coordinator matches exits with the faults that it knows, so these come first.
+        if !self.faults.applied.findings.is_empty() {
+            self.send_heartbeat().await;
+        }
         let actions = self.replicas.reports();
-        let reports = self.perform(actions);
+        let mut reports = self.perform(actions);
+        reports.extend(self.vacate_broken_gpus());
         self.report(reports).await;
+        self.send_topology().await;
+    }
+
+    async fn send_topology(&mut self) {
         let topology = serde_json::json!(self.topology).to_string();
         self.send(ToCoordinator::Topology(topology.into())).await;
     }
@@ -472,16 +491,19 @@ impl Agent {
     }
 
     /// Passes actions to the runtime and returns the reports to send.
-    fn perform(&self, actions: Vec<Action>) -> Vec<wire::Report> {
+    fn perform(&mut self, actions: Vec<Action>) -> Vec<wire::Report> {
         let mut reports = Vec::new();
         for action in actions {
             match action {
                 Action::Prepare(spec) => self.runtime.prepare(*spec),
                 Action::Start(id, fence, context) => self.runtime.start(id, fence, context),
                 Action::Stop(id, fence, grace) => self.tunnels.drain_and_stop(id, fence, grace),
-                Action::Remove(id, fence) => self.runtime.remove(id, fence),
+                Action::Remove(id, fence) => {
+                    self.faults.forget((id, fence));
+                    self.runtime.remove(id, fence);
+                }
                 Action::Report(id, fence, observation) => {
-                    reports.push(convert::report(id, fence, &observation))
+                    reports.push(self.faults.report((id, fence), &observation));
                 }
                 Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {
                     reports.push(convert::update(

@@ -166,7 +166,7 @@ async fn load_or_join(
     }
 
     let identity = join(members, token, subject).await?;
-    identity.store(path).map_err(identity_error)?;
+    identity.store_reserved(path).map_err(identity_error)?;
     Ok(identity)
 }
 
@@ -330,7 +330,7 @@ pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Infa
 /// certificate can be renewed at the next start.
 fn install(identity: &Identity, renewed: &Identity, path: &Path) -> Result<(), Error> {
     identity.replace(renewed).map_err(identity_error)?;
-    match identity.store(path) {
+    match identity.store_reserved(path) {
         Ok(()) => info!("renewed the agent's certificate"),
         Err(error) => warn!(%error, "renewed the agent's certificate, but cannot store it"),
     }

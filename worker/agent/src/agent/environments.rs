@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use muster_environments::{
     BuildContext, Environment, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu,
-    ImageMap, MapError, Phase, Target, Version,
+    ImageMap, MapError, Phase, Resolution, Target, Version,
 };
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
@@ -15,6 +15,7 @@ use tracing::warn;
 use super::caches::NodeCaches;
 use super::containers::{Containers, RunFrom};
 use super::sent_folders::SentFolders;
+use super::step_inputs::StepInputs;
 use crate::machine::Machine;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
 
@@ -76,6 +77,7 @@ pub struct MappedImages {
     containers: Containers,
     folders: Option<SentFolders>,
     caches: Option<NodeCaches>,
+    inputs: Option<StepInputs>,
 }
 
 impl MappedImages {
@@ -90,7 +92,8 @@ impl MappedImages {
         };
         let store = EnvironmentStore::open(&options.root)?;
         let gpu = Mutex::new(gpu);
-        Ok(Self { map, store, gpu, containers: Containers::none(), folders: None, caches: None })
+        let containers = Containers::none();
+        Ok(Self { map, store, gpu, containers, folders: None, caches: None, inputs: None })
     }
 
     /// Changes the GPU for which environments are built from now on.
@@ -102,6 +105,11 @@ impl MappedImages {
     #[must_use]
     pub(super) fn on_node(self, folders: SentFolders, caches: NodeCaches) -> Self {
         Self { folders: Some(folders), caches: Some(caches), ..self }
+    }
+
+    /// Lets pipeline steps get their inputs from other nodes.
+    pub(super) fn with_inputs(self, inputs: StepInputs) -> Self {
+        Self { inputs: Some(inputs), ..self }
     }
 
     /// Builds each environment under an account of its own.
@@ -119,6 +127,10 @@ impl MappedImages {
 impl Images for MappedImages {
     fn peer(&self, address: &str) -> Option<std::sync::Arc<dyn muster_blobs::Source>> {
         Some(self.folders.as_ref()?.agent(address))
+    }
+
+    fn inputs(&self) -> Option<&dyn crate::runtime::Inputs> {
+        Some(self.inputs.as_ref()?)
     }
 
     fn enforce_budget(&self) {
@@ -217,7 +229,18 @@ impl MappedImages {
         let resolved =
             self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
-        let selected = self.containers.select_source(request, warning.is_some())?;
+        let mut selected = self.containers.select_source(request, warning.is_some())?;
+
+        let lacks_libraries = selected == RunFrom::Environment
+            && wishes.environment.is_none()
+            && *self.gpu.lock() != Gpu::None
+            && self.map.approximates_nvidia_image(image);
+        if lacks_libraries
+            && wishes.packages.is_empty()
+            && self.containers.may_prefer_image(request)
+        {
+            selected = RunFrom::ImageIfPossible;
+        }
 
         if selected != RunFrom::Environment {
             let is_mapped = warning.is_none();
@@ -228,12 +251,34 @@ impl MappedImages {
                 Err(error) if is_mapped && request.has_command && request.has_script => {
                     error.reason
                 }
+                Err(error) if lacks_libraries => error.reason,
                 Err(error) => return Err(error),
             };
             let fallback = "the environment that stands for the image is used".to_owned();
             warning = Some(format!("{text}; {}", warning.unwrap_or(fallback)));
         }
 
+        if lacks_libraries {
+            let text = format!(
+                "an environment stands for image {image}, without NVIDIA's further libraries such \
+                 as Transformer Engine"
+            );
+            warning = Some(warning.map_or(text.clone(), |earlier| format!("{earlier}; {text}")));
+        }
+
+        self.provide(request, Resolution { warning, ..resolved }, progress)
+    }
+
+    /// Finds or builds the environment that an image maps to.
+    fn provide(
+        &self,
+        request: &ImageRequest<'_>,
+        resolved: Resolution,
+        progress: &mut dyn FnMut(String),
+    ) -> Result<ExecutionEnvironment, ImageError> {
+        let ImageRequest { image, annotations, .. } = *request;
+        let origin = PodOptions::new(annotations).origin();
+        let mut warning = resolved.warning;
         match resolved.target {
             Target::None => Ok(ExecutionEnvironment {
                 description: "the machine's own environment".into(),

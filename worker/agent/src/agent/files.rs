@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use super::logs;
 use super::sent_folders::SentFolders;
+use super::step_folders::StepFolders;
 use crate::runtime::{Runtime, WorkingFolder};
 
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -26,6 +27,7 @@ pub(super) async fn send(
     call: wire::FilesCall,
     runtime: Arc<dyn Runtime>,
     folders: SentFolders,
+    steps: StepFolders,
     outputs: mpsc::Sender<Output>,
 ) -> io::Result<()> {
     let wanted = call.files.unwrap_or_default();
@@ -36,9 +38,12 @@ pub(super) async fn send(
             runtime.claims_folder(&query, &namespace)?
         }
         None if wanted.in_trial_folder => runtime.trial_folder(&query)?,
-        None => runtime
-            .working_folder(&query, Path::new(&wanted.directory))
-            .map_err(io::Error::other)?,
+        None => match &call.step_folder {
+            Some(step_folder) => steps.for_download(step_folder, &*runtime)?,
+            None => runtime
+                .working_folder(&query, Path::new(&wanted.directory))
+                .map_err(io::Error::other)?,
+        },
     };
     let archiving = tokio::task::spawn_blocking(move || {
         let sent = folder.sent.as_ref().and_then(|name| folders.list(name));

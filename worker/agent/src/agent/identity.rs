@@ -7,10 +7,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_agent_core::FencingPromise;
-use muster_disk::{Durability, write_atomic_private};
+use muster_disk::{Durability, write_reserved};
 use muster_model::Millis;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const ID_BYTES: usize = 16;
@@ -57,6 +59,17 @@ pub(super) struct FencingAgreement {
 pub(super) struct Identity {
     path: PathBuf,
     stored: IdentityFile,
+    /// Whether the last write failed, so that the file lacks a change.
+    is_dirty: bool,
+    known_cluster: Arc<Mutex<KnownCluster>>,
+}
+
+/// The cluster that the agent belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KnownCluster {
+    /// Empty until the agent has joined one.
+    pub(super) uid: String,
+    pub(super) epoch: u64,
 }
 
 /// Makes the agent of a data directory the one that has registered its node, unless it has already
@@ -82,14 +95,16 @@ impl Identity {
     /// because an agent with a new id could not claim its node name.
     pub(super) fn load(data: &Path) -> io::Result<Self> {
         let path = data.join("identity.json");
-        let stored = match fs::read(&path) {
+        let stored: IdentityFile = match fs::read(&path) {
             Ok(bytes) => {
                 serde_json::from_slice(&bytes).map_err(|error| damaged_error(&path, &error))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => IdentityFile::default(),
             Err(error) => return Err(error),
         };
-        let mut identity = Self { path, stored };
+        let known = KnownCluster { uid: stored.cluster.clone(), epoch: stored.epoch };
+        let known_cluster = Arc::new(Mutex::new(known));
+        let mut identity = Self { path, stored, is_dirty: false, known_cluster };
         if identity.stored.agent.is_empty() {
             identity.stored.agent = generate_id()?;
             identity.store()?;
@@ -97,19 +112,9 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Reads the cluster's uid from the identity file. Returns an empty string if it is unknown.
-    pub(super) fn cluster_in(data: &Path) -> String {
-        Self::stored_in(data).cluster
-    }
-
-    /// Reads the cluster's epoch from the identity file. Returns 0 if it is unknown.
-    pub(super) fn epoch_in(data: &Path) -> u64 {
-        Self::stored_in(data).epoch
-    }
-
-    fn stored_in(data: &Path) -> IdentityFile {
-        let read = fs::read(data.join("identity.json")).ok();
-        read.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    /// Returns a handle to the cluster that the agent knows now, whatever becomes of the file.
+    pub(super) fn known_cluster(&self) -> Arc<Mutex<KnownCluster>> {
+        Arc::clone(&self.known_cluster)
     }
 
     /// The agent's id.
@@ -119,10 +124,11 @@ impl Identity {
 
     /// Stores the cluster's uid.
     pub(super) fn set_cluster(&mut self, cluster: &str) -> io::Result<()> {
-        if self.stored.cluster == cluster {
+        if self.stored.cluster == cluster && !self.is_dirty {
             return Ok(());
         }
         cluster.clone_into(&mut self.stored.cluster);
+        cluster.clone_into(&mut self.known_cluster.lock().uid);
         self.store()
     }
 
@@ -132,6 +138,7 @@ impl Identity {
             return Ok(());
         }
         self.stored.epoch = epoch;
+        self.known_cluster.lock().epoch = epoch;
         self.store()
     }
 
@@ -163,7 +170,7 @@ impl Identity {
     }
 
     fn set_agreement(&mut self, agreed: FencingAgreement) -> io::Result<()> {
-        if self.stored.agreed == agreed {
+        if self.stored.agreed == agreed && !self.is_dirty {
             return Ok(());
         }
         self.stored.agreed = agreed;
@@ -203,8 +210,11 @@ impl Identity {
         self.store().map(|()| key)
     }
 
-    fn store(&self) -> io::Result<()> {
-        write_atomic_private(&self.path, &serde_json::to_vec(&self.stored)?, Durability::Synced)
+    fn store(&mut self) -> io::Result<()> {
+        self.is_dirty = true;
+        write_reserved(&self.path, &serde_json::to_vec(&self.stored)?, Durability::Synced)?;
+        self.is_dirty = false;
+        Ok(())
     }
 }
 
@@ -231,10 +241,10 @@ mod tests {
     fn the_cluster_and_the_agents_own_id_are_remembered() {
         let folder = tempfile::tempdir().unwrap();
         let mut identity = Identity::load(folder.path()).unwrap();
-        assert_eq!(Identity::cluster_in(folder.path()), "");
+        assert_eq!(identity.known_cluster().lock().uid, "");
         assert_eq!(identity.agent().len(), 2 * ID_BYTES);
         identity.set_cluster("c-1").unwrap();
-        assert_eq!(Identity::cluster_in(folder.path()), "c-1");
+        assert_eq!(Identity::load(folder.path()).unwrap().known_cluster().lock().uid, "c-1");
         assert_eq!(Identity::load(folder.path()).unwrap().agent(), identity.agent());
     }
 
@@ -251,6 +261,30 @@ mod tests {
         assert_eq!((reloaded.agreed(), reloaded.witness_port()), (expected, Some(7)));
         identity.set_promise(FencingPromise::Nothing).unwrap();
         assert_eq!(Identity::load(folder.path()).unwrap().agreed().0, FencingPromise::Nothing);
+    }
+
+    #[test]
+    fn a_running_agent_keeps_its_cluster_and_epoch_when_the_file_is_damaged() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = Identity::load(folder.path()).unwrap();
+        let known = identity.known_cluster();
+        identity.set_cluster("c-1").unwrap();
+        identity.raise_epoch(3).unwrap();
+
+        fs::write(folder.path().join("identity.json"), "").unwrap();
+        assert_eq!(*known.lock(), KnownCluster { uid: "c-1".into(), epoch: 3 });
+    }
+
+    #[test]
+    fn a_change_that_could_not_be_stored_is_stored_when_it_is_repeated() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = Identity::load(folder.path()).unwrap();
+        fs::remove_dir_all(folder.path()).unwrap();
+        identity.set_members(vec!["a:1".into()]).unwrap_err();
+
+        fs::create_dir(folder.path()).unwrap();
+        identity.set_members(vec!["a:1".into()]).unwrap();
+        assert_eq!(Identity::load(folder.path()).unwrap().agreed().1, ["a:1"]);
     }
 
     #[test]

@@ -15,6 +15,8 @@ use muster_shim::machine::clock::since_boot;
 use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
+use super::data::NodeData;
+use super::step_folders::StepFolders;
 use super::{artifacts, convert};
 use crate::machine::{self, GpuActivity, GpuMonitor};
 use crate::runtime::{ProcessUsage, Runtime};
@@ -32,6 +34,8 @@ pub(super) struct NodeInspector {
     isolates_users: bool,
     /// The directory of the node's claims.
     claims: PathBuf,
+    steps: StepFolders,
+    data: Arc<NodeData>,
 }
 
 impl NodeInspector {
@@ -40,8 +44,10 @@ impl NodeInspector {
         runtime: Arc<dyn Runtime>,
         isolates_users: bool,
         claims: PathBuf,
+        steps: StepFolders,
+        data: Arc<NodeData>,
     ) -> Self {
-        Self { gpus, runtime, isolates_users, claims }
+        Self { gpus, runtime, isolates_users, claims, steps, data }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -52,20 +58,40 @@ impl NodeInspector {
         tasks: &Tasks,
     ) {
         let inspector = self.clone();
+        // A call that never returns must not keep open a session that the agent has ended.
+        let session = session.downgrade();
+        let spawner = tasks.clone();
         tasks.spawn(ANSWER, async move {
+            let mut copy_error = String::new();
+            if let Some(question::About::CopyStep(transfer)) = &question.about
+                && let Err(error) = inspector.steps.keep_copy(transfer).await
+            {
+                copy_error = error.to_string();
+            }
+
             // Calls to the GPU driver or the file system may block.
             let inspect = move || match question.about? {
                 question::About::Usage(_) => Some(answer::What::Usage(inspector.measure())),
                 question::About::Stacks(job) => {
                     Some(answer::What::Stacks(inspector.stacks(JobId(job))))
                 }
-                question::About::AllReduce(_) => None,
+                question::About::AllReduce(_) | question::About::ClearFaults(_) => None,
                 question::About::Artifact(path) => {
                     Some(answer::What::HasFile(artifacts::exists(&inspector.claims, &path)))
                 }
                 question::About::ArtifactSweep(sweep) => {
-                    let uids = artifacts::sweep(&inspector.claims, &sweep);
+                    let uids = inspector.steps.sweep(&sweep);
                     Some(answer::What::StoredRuns(wire::StoredRuns { uids }))
+                }
+                question::About::StepFolders(wire::StepFolders { namespace, paths }) => {
+                    Some(answer::What::StepFolders(inspector.steps.states(&namespace, &paths)))
+                }
+                question::About::CopyStep(_) => Some(answer::What::CopyError(copy_error)),
+                question::About::Inventory(wanted) => {
+                    inspector.data.inventory(&wanted).map(answer::What::Inventory)
+                }
+                question::About::Transfer(request) => {
+                    Some(answer::What::Transfer(inspector.data.transfer(request, &spawner)))
                 }
                 question::About::File(path) => {
                     // Root must not tell users which other files exist.
@@ -75,7 +101,9 @@ impl NodeInspector {
                 }
             };
 
-            if let Ok(Some(what)) = tokio::task::spawn_blocking(inspect).await {
+            if let Ok(Some(what)) = tokio::task::spawn_blocking(inspect).await
+                && let Some(session) = session.upgrade()
+            {
                 let answer = wire::Answer { number: question.number, what: Some(what) };
                 let _ = session.send(wire::AgentMessage { body: Some(Body::Answer(answer)) }).await;
             }

@@ -40,18 +40,19 @@ impl Witness for WitnessService {
     }
 }
 
-/// Rejects all peers except the agents of this cluster.
+/// Rejects all peers except the agents of this cluster, and its members, which take sent folders
+/// back after a restore.
 fn check_peer(request: Request<()>) -> Result<Request<()>, Status> {
     let peer = request.extensions().get::<Peer>();
-    let is_cluster_agent = peer.is_some_and(|peer| match &peer.subject {
-        Some(subject) => matches!(subject, Subject::Agent { .. }),
+    let is_in_cluster = peer.is_some_and(|peer| match &peer.subject {
+        Some(subject) => matches!(subject, Subject::Agent { .. } | Subject::Member { .. }),
         // A plain-text listener is only ever bound to loopback.
         None => !peer.is_tls,
     });
-    if is_cluster_agent {
+    if is_in_cluster {
         return Ok(request);
     }
-    Err(Status::permission_denied("only agents of this cluster may use this service"))
+    Err(Status::permission_denied("only agents and members of this cluster may use this service"))
 }
 
 /// A listener that is bound but not yet serving.
@@ -108,7 +109,7 @@ impl PeerListener {
         }
     }
 
-    /// Starts serving. Every service on this listener is for the agents of the cluster only.
+    /// Starts serving. Every service on this listener is for the cluster's own machines only.
     pub(super) fn open(
         self,
         lease_tracker: &SharedLeaseTracker,

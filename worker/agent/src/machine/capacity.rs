@@ -15,6 +15,7 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use thiserror::Error;
 
+use super::extended;
 use super::gpu::{self, Gpu};
 use super::gpu_offer::by_resource;
 use super::overrides::Overrides;
@@ -84,7 +85,8 @@ impl Machine {
 /// When `/proc` or the file system cannot be read.
 pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
     let gpu::DetectedGpus { gpus, driver, needs_uuids } = gpu::detect();
-    let mut detected = Resources::new()
+    let sysfs = std::env::var_os("MUSTER_SYSFS").unwrap_or_else(|| "/sys".into());
+    let mut detected = extended::detect(Path::new(&sysfs))
         .with("cpu", millicores())
         .with("memory", memory()?)
         .with("ephemeral-storage", storage(data)?);
@@ -96,6 +98,9 @@ pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
     let mut labels = labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice));
     if capacity.get(&ResourceName::nvidia_gpu()) > 0 {
         labels.insert(GPU_SHARING.into(), "true".into());
+    }
+    if let Some(clique) = gpu::clique(&gpus) {
+        labels.insert("nvidia.com/gpu.clique".into(), clique);
     }
     Ok(Machine {
         capacity,

@@ -10,7 +10,7 @@ use nvml_wrapper::structs::device::CudaComputeCapability;
 use nvml_wrapper::{Device, Nvml};
 use tracing::{info, warn};
 
-use super::gpu_health::{Fault, check_card, check_fabric};
+use super::gpu_health::{Fault, check_card, check_fabric, clique_of};
 
 /// One GPU, or one slice of a partitioned card (MIG).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,12 +109,6 @@ pub(super) fn detect() -> DetectedGpus {
     DetectedGpus { gpus, driver: driver.ok(), needs_uuids }
 }
 
-/// Whether the driver has a usable GPU. Unlike [`detect`], this logs nothing.
-pub(crate) fn has_usable_gpus() -> bool {
-    let cards = init_nvml().and_then(|library| read_cards(&library));
-    cards.is_ok_and(|cards| !usable(cards).is_empty())
-}
-
 /// Returns the GPUs of the healthy cards. While a card waits for the fabric there are none, so that
 /// the cards of a board are offered together.
 fn usable(cards: Vec<CardGpus>) -> Vec<Gpu> {
@@ -139,6 +133,24 @@ pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
     })
 }
 
+/// Returns the NVLink clique that all of these GPUs are in. Nodes with the same one share NVLink.
+pub(super) fn clique(gpus: &[Gpu]) -> Option<String> {
+    let library = gpus.first().and_then(|_| load_nvml())?;
+    let mut cliques = gpus.iter().map(|gpu| clique_of(&library.device_by_index(gpu.card).ok()?));
+    let first = cliques.next()??;
+    cliques.all(|other| other.as_ref() == Some(&first)).then_some(first)
+}
+
+/// Returns the indices of the cards of whose memory more than a tenth is in use.
+pub(crate) fn busy_cards() -> Vec<u32> {
+    let Some(library) = load_nvml() else { return Vec::new() };
+    let is_busy = |card: &u32| {
+        let memory = library.device_by_index(*card).and_then(|device| device.memory_info());
+        memory.is_ok_and(|memory| memory.used > memory.total / 10)
+    };
+    (0..library.device_count().unwrap_or(0)).filter(is_busy).collect()
+}
+
 /// The GPUs of one card, or why it cannot be used.
 pub(super) type CardGpus = Result<Vec<Gpu>, Fault>;
 
@@ -159,7 +171,7 @@ pub(super) fn load_nvml() -> Option<Nvml> {
 }
 
 /// Describes a card, or its slices if it is in MIG mode.
-fn read_card(library: &Nvml, card: u32) -> CardGpus {
+pub(super) fn read_card(library: &Nvml, card: u32) -> CardGpus {
     let device = library.device_by_index(card)?;
     check_card(&device)?;
     check_fabric(&device)?;

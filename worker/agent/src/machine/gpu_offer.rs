@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use muster_agent_core::launch::value_of;
 use muster_model::{ResourceName, Resources, Topology};
 use muster_shim::record::Card;
 
 use super::capacity::Machine;
 use super::gpu::{self, Gpu};
+
+/// The variable with which a job names the GPUs that it would rather have, by index or UUID.
+pub const PREFERRED_GPUS_VARIABLE: &str = "MUSTER_PREFERRED_GPUS";
 
 /// The first driver whose CUDA shows a process several MIG slices.
 const FIRST_MULTI_SLICE_DRIVER: u32 = 570;
@@ -39,6 +43,15 @@ impl GpuOffer {
             topology,
             cards: if is_isolated { gpu::cards(&machine.gpus) } else { BTreeMap::new() },
         }
+    }
+}
+
+/// Returns whether the agent's variables turn the isolation of GPUs on or off.
+pub(crate) fn gpu_isolation_setting(variables: &[(String, String)]) -> Option<bool> {
+    match value_of(variables, "MUSTER_ISOLATE_GPUS")? {
+        "1" | "true" => Some(true),
+        "0" | "false" => Some(false),
+        _ => None,
     }
 }
 

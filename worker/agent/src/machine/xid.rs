@@ -8,7 +8,6 @@ use nvml_wrapper::{Device, EventSet};
 use thiserror::Error;
 use tracing::{info, warn};
 
-use super::gpu::Gpu;
 use super::gpu_health::GpuMonitor;
 
 /// The XIDs after which NVIDIA's catalog prescribes a reset of the card or the node. 109 is left
@@ -46,9 +45,15 @@ impl FatalXids {
     }
 }
 
+/// An XID after which a card is no longer offered.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FatalXid {
+    pub(crate) card: u32,
+    pub(crate) xid: u64,
+}
+
 /// Collects the XIDs that cards report after the monitor was created.
 pub(crate) struct XidMonitor {
-    gpus: Vec<Gpu>,
     fatal: FatalXids,
     by_card: BTreeMap<u32, EventSet<'static>>,
 }
@@ -62,12 +67,13 @@ impl XidMonitor {
             Some((card, set.ok()?))
         };
         let by_card = monitor.cards.iter().filter_map(watch).collect();
-        Self { gpus: monitor.gpus.clone(), fatal, by_card }
+        Self { fatal, by_card }
     }
 
-    /// Returns the indices of the GPUs whose card has reported a fatal XID since the last call.
-    pub(crate) fn broken(&self) -> BTreeSet<u32> {
-        let mut broken = BTreeSet::new();
+    /// Returns the fatal XIDs since the last call. Others, such as those that a program causes with
+    /// an illegal address, are only logged.
+    pub(crate) fn poll(&self) -> Vec<FatalXid> {
+        let mut fatal = Vec::new();
         for (card, set) in &self.by_card {
             let events = std::iter::from_fn(|| set.wait(0).ok()).take(MAX_EVENTS_PER_POLL);
             let xids = events.filter_map(|event| match event.event_data? {
@@ -77,12 +83,11 @@ impl XidMonitor {
             for xid in xids.collect::<BTreeSet<u64>>() {
                 warn!(card, xid, "the driver reports an error of a GPU");
                 if self.fatal.0.contains(&xid) {
-                    let card_gpus = self.gpus.iter().filter(|gpu| gpu.card == *card);
-                    broken.extend(card_gpus.map(|gpu| gpu.index));
+                    fatal.push(FatalXid { card: *card, xid });
                 }
             }
         }
-        broken
+        fatal
     }
 }
 

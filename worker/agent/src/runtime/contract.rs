@@ -63,8 +63,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// Replaces the GPUs that may be allocated.
     fn offer_gpus(&self, offer: GpuOffer);
 
-    /// Stops allocating the `lost` GPUs. Returns the number of remaining GPUs of each resource.
+    /// Allocates all offered GPUs but the `lost` ones from now on. Returns the number of remaining
+    /// GPUs of each resource.
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize>;
+
+    /// Returns the GPUs that a replica holds, from before it is ready until it exits.
+    fn gpus(&self, _id: ReplicaId, _fence: Fence) -> Vec<u32> {
+        Vec::new()
+    }
 
     /// Deletes the logs of a job.
     fn forget_logs(&self, job: &Uid);

@@ -69,6 +69,11 @@ pub trait Images: Send + Sync + 'static {
         None
     }
 
+    /// Returns what brings the inputs of pipeline steps to this node.
+    fn inputs(&self) -> Option<&dyn super::Inputs> {
+        None
+    }
+
     /// Evicts from the node's caches until they are within their budget. Blocks.
     fn enforce_budget(&self) {}
 }

@@ -10,6 +10,9 @@ mod config;
 mod devices;
 mod directory;
 mod folder;
+mod gpu_access;
+mod index_hint;
+mod inputs;
 mod isolation;
 mod models;
 mod orphans;
@@ -20,6 +23,7 @@ mod shared;
 mod shim_link;
 mod stacks;
 mod standby;
+mod storage_limits;
 mod sweep;
 mod torn;
 mod trial_folder;
@@ -40,13 +44,14 @@ use muster_privileges::Account;
 use muster_service::Tasks;
 use muster_shim::record::{self, LAUNCH_FILE, Launch};
 
+pub(crate) use self::config::CLAIMS;
 use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime, WorkingFolder};
 use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
 use crate::machine::GpuOffer;
 pub use adopt::Error;
 pub use config::{Config, ShimCommand};
-pub(crate) use directory::ACCOUNTS_DIR;
+pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
 pub(crate) use models::MODELS_DIR;
 pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
@@ -114,16 +119,15 @@ impl Runtime for ProcessRuntime {
     }
 
     fn offer_gpus(&self, offer: GpuOffer) {
-        self.shared.devices().offer = offer;
+        self.shared.devices().set_offer(offer);
     }
 
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
-        // A replica on a lost GPU would hang or fail, and its gang with it.
-        let holders = self.shared.devices().holders(lost);
-        for (id, fence) in holders {
-            self.stop(id, fence, Millis(0));
-        }
         self.shared.devices().withdraw(lost)
+    }
+
+    fn gpus(&self, id: ReplicaId, fence: Fence) -> Vec<u32> {
+        self.shared.devices().held_by((id, fence))
     }
 
     fn forget_logs(&self, job: &Uid) {

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_model::ExitStatus;
+use muster_shim::record::{EXIT_FILE, EXIT_SPARE_FILE};
 use muster_tests::skip;
 
 use crate::lab::Lab;
-use crate::replica::{replica, script};
+use crate::replica::{at_rank, generation_context, replica, script};
 
 struct SmallDisk(PathBuf);
 
@@ -47,6 +48,18 @@ async fn a_replica_that_ends_on_a_full_disk_ended_as_it_did() {
     );
     let spec = replica(&lab.job, script("main", &fill));
     assert_eq!(node.run(&spec).await, ExitStatus::Code(3));
+    assert!(node.directory(&spec).join(EXIT_FILE).exists());
+    node.remove(&spec);
+    fs::remove_file(&ballast).expect("it is there");
+
+    // A record that does not fit into its reserved space has to wait for room.
+    let spec = at_rank(spec, 2);
+    node.runtime.prepare(spec.clone());
+    node.ready(&spec).await;
+    let spare = node.directory(&spec).join(EXIT_SPARE_FILE);
+    fs::File::create(spare).expect("it can be emptied");
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
+    assert_eq!(node.exit(&spec).await.status, ExitStatus::Code(3));
     // The shim is still retrying to write the exit record when the next agent starts.
     node.close().await;
     fs::remove_file(&ballast).expect("it is there");

@@ -1,6 +1,6 @@
 //! The limits that control groups enforce, and how violations are reported.
 
-use muster_model::{ExitStatus, Resources};
+use muster_model::{ExitStatus, HostPathKind, Resources, Volume, VolumeSource};
 use muster_tests::skip;
 
 use crate::lab::Lab;
@@ -122,5 +122,27 @@ async fn limits_that_cannot_be_enforced_are_reported_once_for_each_job() {
         events.iter().filter(notice).count()
     };
     assert_eq!((notices(&free), notices(&first), notices(&second)), (0, 1, 0));
+    node.finish(&lab).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_counts_as_ephemeral_storage_and_a_shared_tmp_is_warned_about() {
+    let lab = Lab::new();
+    let mut node = lab.open().await;
+    let mut chatty = script("main", "seq 100000; exec sleep 1000");
+    chatty.limits = Resources::new().with("ephemeral-storage", 500 << 10);
+    let mut spec = replica(&lab.job, chatty);
+    let source = VolumeSource::HostPath { path: "/tmp".into(), kind: HostPathKind::Directory };
+    spec.role.pod.volumes.push(Volume { name: "tmp".into(), source });
+
+    node.start(&spec).await;
+    let notice = node.notice(&spec).await;
+    assert!(notice.contains("does not cover /tmp"), "{notice}");
+
+    let exit = node.exit(&spec).await;
+    let ExitStatus::Evicted { reason } = &exit.status else { panic!("{exit:?}") };
+    assert!(reason.contains("ephemeral-storage limit of 500Ki"), "{reason}");
+    assert!(!exit.after_stop);
+    node.remove(&spec);
     node.finish(&lab).await;
 }

@@ -43,6 +43,7 @@ impl Options {
             data: self.data.clone(),
             claims: self.data.join("claims"),
             model_variables: Vec::new(),
+            private_indexes: Vec::new(),
             shim: ShimCommand { program: self.shim.clone(), arguments: vec!["shim".into()] },
             node: NodeFacts {
                 name: "node-a".into(),
@@ -67,6 +68,7 @@ impl Options {
             cgroups: CgroupOptions { disabled: !self.cgroups, parent: None },
             stop_timeout: Duration::from_millis(self.stop_timeout),
             isolates_users: self.isolates_users,
+            leaves_gpus_open: false,
         }
     }
 }

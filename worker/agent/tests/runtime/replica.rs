@@ -90,6 +90,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        claims: Default::default(),
         metrics: None,
         account: Some(JobAccount {
             namespace_id: NAMESPACE_ID,

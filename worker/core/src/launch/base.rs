@@ -5,7 +5,8 @@
 //! * **portable**, passed to every container: who and where (`HOME USER LOGNAME SHELL LANG LANGUAGE
 //!   LC_* TZ TMPDIR TERM`), how to reach the network (`*_PROXY` in both cases, `SSL_CERT_FILE
 //!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS
-//!   GIT_SSL_CAINFO`), how ranks reach each other (`NCCL_* FI_* UCX_* GLOO_SOCKET_IFNAME
+//!   GIT_SSL_CAINFO`), how ranks reach each other (`NCCL_* OFI_NCCL_* NVSHMEM_* OMPI_MCA_*
+//!   RCCL_* HSA_* FI_* UCX_* GLOO_SOCKET_IFNAME
 //!   TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all run in the machine's own network), and
 //!   where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME HF_HUB_CACHE
 //!   TRANSFORMERS_CACHE`);
@@ -19,6 +20,8 @@
 //! without the credentials in them.
 //!
 //! `PATH` is treated by [`path_of`].
+
+use std::fmt;
 
 const PORTABLE_VARIABLES: &[&str] = &[
     "HOME",
@@ -54,6 +57,11 @@ const PORTABLE_VARIABLES: &[&str] = &[
     "HF_HUB_CACHE",
     "TRANSFORMERS_CACHE",
     "NCCL_*",
+    "OFI_NCCL_*",
+    "NVSHMEM_*",
+    "OMPI_MCA_*",
+    "RCCL_*",
+    "HSA_*",
     "FI_*",
     "UCX_*",
     "GLOO_SOCKET_IFNAME",
@@ -96,6 +104,11 @@ const NETWORK_VARIABLES: &[&str] = &[
     "all_proxy",
     "no_proxy",
     "NCCL_*",
+    "OFI_NCCL_*",
+    "NVSHMEM_*",
+    "OMPI_MCA_*",
+    "RCCL_*",
+    "HSA_*",
     "FI_*",
     "UCX_*",
     "GLOO_SOCKET_IFNAME",
@@ -139,16 +152,68 @@ pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
 fn index_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     let mut variables = Vec::new();
     for (name, value) in pick(agent, INDEX_VARIABLES) {
-        let urls: Option<Vec<String>> = value.split_whitespace().map(without_credentials).collect();
-        if let Some(urls) = urls {
+        if let Some(urls) = public_urls(&value) {
             variables.push((name, urls.join(" ")));
         }
     }
     variables
 }
 
+/// A variable with a package index that jobs do not get as the agent has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrivateIndex {
+    pub variable: String,
+    /// Whether jobs do not get the variable at all, rather than without its credentials.
+    pub is_withheld: bool,
+}
+
+impl fmt::Display for PrivateIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let variable = &self.variable;
+        if self.is_withheld {
+            write!(f, "jobs do not get the node's {variable}, because it may contain a token")?;
+        } else {
+            write!(f, "jobs get the node's {variable} without its credentials, so the index may ")?;
+            f.write_str("refuse them with 401")?;
+        }
+        write!(f, "; to install packages in a job, set {variable} from a Secret, or use --packages")
+    }
+}
+
+/// Returns the agent's package indexes whose credentials are kept from jobs.
+pub fn private_indexes(agent: &[(String, String)]) -> Vec<PrivateIndex> {
+    let mut indexes = Vec::new();
+    for (variable, value) in pick(agent, INDEX_VARIABLES) {
+        let urls = public_urls(&value);
+        if !urls.as_ref().is_some_and(|urls| urls.iter().eq(value.split_whitespace())) {
+            indexes.push(PrivateIndex { variable, is_withheld: urls.is_none() });
+        }
+    }
+    indexes
+}
+
+fn public_urls(list: &str) -> Option<Vec<String>> {
+    list.split_whitespace().map(without_credentials).collect()
+}
+
+/// Whether a segment of a URL's path may be a token. Only short segments and lowercase words with a
+/// few digits, such as `wheels-cu128`, are known not to be one.
+fn may_be_token(segment: &str) -> bool {
+    const MIN_TOKEN_LEN: usize = 12;
+    const MAX_WORD_LEN: usize = 14;
+    const MAX_DIGITS: usize = 4;
+
+    let is_word = |word: &str| {
+        let number = word.trim_start_matches(|c: char| c.is_ascii_lowercase());
+        word.len() <= MAX_WORD_LEN && number.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    let digits = segment.bytes().filter(u8::is_ascii_digit).count();
+    let is_plain = digits <= MAX_DIGITS && segment.split(['-', '_', '.', '+']).all(is_word);
+    segment.len() >= MIN_TOKEN_LEN && !is_plain
+}
+
 /// Removes the user, the password and the query from a URL. Returns `None` if an `@` may belong to
-/// the query, or may end a password that contains a space.
+/// the query, or may end a password that contains a space, or if the path may contain a token.
 fn without_credentials(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));
     // A password may contain unescaped delimiters, so everything up to the last `@` is dropped.
@@ -158,6 +223,9 @@ fn without_credentials(url: &str) -> Option<String> {
     }
 
     let location = location.split(['?', '#']).next().unwrap_or_default();
+    if location.split('/').skip(1).any(may_be_token) {
+        return None;
+    }
     Some(format!("{scheme}{location}"))
 }
 
@@ -236,6 +304,26 @@ mod tests {
             let agent = [("PIP_INDEX_URL".to_owned(), given.to_owned())];
             assert_eq!(portable_variables(&agent), []);
         }
+    }
+
+    #[test]
+    fn an_index_with_a_token_in_its_path_is_withheld_and_reported() {
+        let agent = |path: &str| [("PIP_INDEX_URL".to_owned(), format!("https://mirror/{path}"))];
+        for path in [
+            "Xk3fPq9LmT2a/lab/python/simple/",
+            "t/ab-0b7e6f3a-12cd-4e5f-8a9b-c0d1e2f3a4b5/simple",
+            "9f86d081884c7d659a2feaa0c55ad015/simple",
+            "qwhzkfmvnbxcrtpl/simple",
+        ] {
+            assert_eq!(portable_variables(&agent(path)), []);
+            let expected = PrivateIndex { variable: "PIP_INDEX_URL".into(), is_withheld: true };
+            assert_eq!(private_indexes(&agent(path)), [expected]);
+        }
+        for path in ["artifactory/api/pypi/python-remote/simple", "root/wheels-cu128/+simple/"] {
+            assert_eq!(portable_variables(&agent(path)), agent(path));
+            assert_eq!(private_indexes(&agent(path)), []);
+        }
+        assert!(!private_indexes(&agent("simple?key=1"))[0].is_withheld);
     }
 
     #[test]

@@ -54,6 +54,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        claims: Default::default(),
         metrics: None,
         account: None,
         submit_dir: None,

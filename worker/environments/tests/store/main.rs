@@ -3,6 +3,7 @@
 
 mod builds;
 mod bytecode;
+mod drivers;
 mod inventory;
 mod kill;
 mod layers;

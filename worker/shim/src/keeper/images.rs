@@ -13,13 +13,11 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 use crate::failure::Failure;
 use crate::mounts::overlay;
-use crate::record::Launch;
+use crate::record::{Launch, OVERLAYS_DIR};
 use crate::remote_shell::AGENT_SOCKET;
 
 /// The mount points of the images, in the replica's directory.
 const ROOTS_DIR: &str = "roots";
-/// What the containers write to their images. Only root may enter it.
-const OVERLAYS_DIR: &str = "overlays";
 
 /// Directories in which the shim creates mount points and links for the network and the GPU driver.
 const SYSTEM_DIRS: [&str; 6] = ["/etc", "/run", "/tmp", "/usr/bin", "/usr/lib", "/usr/lib64"];

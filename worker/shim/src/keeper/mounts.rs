@@ -9,7 +9,7 @@ use muster_privileges::bind;
 use nix::mount::{MsFlags, mount};
 
 use crate::mounts::{enter_mount_namespace, names_shared_memory};
-use crate::record::{Isolation, Launch};
+use crate::record::{GpuIsolation, Isolation, Launch};
 use crate::termination_log;
 
 /// Holds a directory for each account, which is that account's `/dev/shm`.
@@ -38,7 +38,12 @@ pub(super) fn confine(
     // Linux knows this spelling since 5.8. Before that, the option would apply to the host as well.
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let _ = mount(Some("proc"), "/proc", Some("proc"), flags, Some("hidepid=invisible"));
-    isolation.confinement.enter_namespace()
+    match launch.gpu_isolation {
+        GpuIsolation::Mounts => isolation.confinement.enter_namespace(),
+        GpuIsolation::DeviceCgroup | GpuIsolation::Off => {
+            isolation.confinement.enter_namespace_with_all_cards().map(|()| Vec::new())
+        }
+    }
 }
 
 /// Adds the ids that no database knows to the replica's `/etc/passwd` and `/etc/group`, because

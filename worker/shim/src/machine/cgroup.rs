@@ -119,10 +119,13 @@ impl Cgroups {
             (false, true) => "cpu limits are",
             (false, false) => "cpu and memory limits are",
         };
-        Some(format!(
-            "{subject} not enforced on this node: its agent cannot write control groups; run it as \
-             root, or under systemd with Delegate=yes"
-        ))
+        let reason = if super::rights::is_root_of_container() {
+            "it is a container, whose control groups cannot be changed"
+        } else {
+            "its agent cannot write control groups; run it as root, or under systemd with \
+             Delegate=yes"
+        };
+        Some(format!("{subject} not enforced on this node: {reason}"))
     }
 
     /// Creates the groups of a replica, one for each container.

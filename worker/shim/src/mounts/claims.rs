@@ -5,6 +5,7 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use muster_model::data::ARTIFACT_CLAIM;
 use rustix::fs::statfs;
 
 use crate::failure::Failure;
@@ -47,6 +48,17 @@ pub(super) fn directory(
 
     let path = root.join(launch.spec.job.namespace.as_str()).join(claim);
     let is_new = !path.exists();
+    let recorded = launch.spec.claims.get(claim);
+    if is_new && recorded.is_some_and(|copy| copy.must_exist) {
+        return Err(Failure::transient(format!(
+            "the files of PersistentVolumeClaim {claim} are missing from {} on node {node}: mount \
+             or restore that directory, or stop this job and accept their loss with `muster disk \
+             delete claim/{claim} --node {node} -n {}`",
+            path.display(),
+            launch.spec.job.namespace,
+        )));
+    }
+
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
     if is_new && launch.isolation.is_some() {
         // The accounts of a namespace share its claims. Another one may have created this claim.
@@ -61,7 +73,9 @@ pub(super) fn directory(
         ))
     })?;
 
-    let notice = (!launch.spec.only_node && !is_shared(&path)).then(|| {
+    // Without a record, the coordinator has not chosen this node for the claim.
+    let may_differ = claim != ARTIFACT_CLAIM && recorded.is_none_or(|copy| copy.is_extra);
+    let notice = (may_differ && !launch.spec.only_node && !is_shared(&path)).then(|| {
         format!(
             "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \
              known to be shared: on other nodes it holds other files; start the agents with \

@@ -1,4 +1,4 @@
-//! Hides the GPUs of other jobs by remounting their device files so that they cannot be opened.
+//! Hides the GPUs of other jobs from a replica that has no keeper.
 //!
 //! All GPUs of the gang on this node stay accessible, because NCCL reaches its peers' memory
 //! through them.
@@ -8,11 +8,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use nix::mount::{MsFlags, mount};
+use muster_privileges::device_cgroup::Cards;
+use muster_privileges::devices;
 
-use super::{Namespaces, table};
+use super::Namespaces;
 use crate::machine::processes;
-use crate::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
+use crate::record::{self, GpuIsolation, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
 
 impl Namespaces {
     /// Blocks access to the GPUs of other jobs, and returns whether that was possible. Must be
@@ -23,17 +24,21 @@ impl Namespaces {
         launch: &mut Launch,
         directory: &Path,
     ) -> io::Result<bool> {
-        let first = launch.spec.role.pod.init_containers.len();
-        // Container engines isolate GPUs themselves.
-        let containers = (first..launch.containers.len())
-            .filter(|index| launch.containers[*index].engine.is_none());
-        if containers.clone().any(|index| self.of(index).is_none()) {
-            return Ok(false);
-        }
         let gpus = gang_gpus(launch, directory.parent().unwrap_or(directory))?;
         let open = launch.minors(&gpus);
-        for index in containers {
-            self.within(index, || close_all_but(&open))??;
+        if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
+            launch.groups.allow_cards(Cards::Only(&open))?;
+        } else {
+            let first = launch.spec.role.pod.init_containers.len();
+            // Container engines isolate GPUs themselves.
+            let containers = (first..launch.containers.len())
+                .filter(|index| launch.containers[*index].engine.is_none());
+            if containers.clone().any(|index| self.of(index).is_none()) {
+                return Ok(false);
+            }
+            for index in containers {
+                self.within(index, || devices::close_all_but(&open))??;
+            }
         }
         number_cards(launch, &gpus);
         Ok(true)
@@ -78,16 +83,4 @@ fn holds_gpus(directory: &Path, other: &Launch, launch: &Launch) -> bool {
     // The job could delete its exit record, but cannot change the record of its shim.
     let shim = record::read::<ShimProcess>(directory, SHIM_FILE).ok().flatten();
     shim.is_some_and(|shim| processes::start_ticks(shim.pid) == Some(shim.started))
-}
-
-fn close_all_but(open: &[u32]) -> io::Result<()> {
-    for path in fs::read_dir("/dev")?.flatten().map(|entry| entry.path()) {
-        let minor = path.to_str().and_then(|path| path.strip_prefix("/dev/nvidia")?.parse().ok());
-        if minor.is_some_and(|minor| !open.contains(&minor)) {
-            // The file must stay, because the driver's libraries would recreate a missing one.
-            mount(Some(&path), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-            table::restrict(&path, MsFlags::MS_NODEV)?;
-        }
-    }
-    Ok(())
 }

@@ -1,5 +1,5 @@
 //! Private copies of the directories that host processes would otherwise share: `/tmp`, `/dev/shm`
-//! and `/workspace`.
+//! and `/workspace`, and `/var/tmp` where users are isolated.
 //!
 //! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
 //! stay visible, such as working directories, data, caches and sockets. Ranks of a gang keep the
@@ -17,13 +17,19 @@ use nix::mount::{MsFlags, mount};
 
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
-use crate::record::Launch;
+use crate::record::{Launch, MOUNTS_DIR};
 use crate::termination_log;
 
 const TMP_DIR: &str = "/tmp";
+const VAR_TMP_DIR: &str = "/var/tmp";
 const SHARED_MEMORY: &str = "/dev/shm";
 /// The working directory of many images.
 const WORKSPACE_DIR: &str = "/workspace";
+
+/// The folder in [`MOUNTS_DIR`] with the contents of the private directories.
+pub(super) const SCRATCH_DIR: &str = "own";
+/// The folder in [`SCRATCH_DIR`] that is mounted at `/tmp`.
+const OWN_TMP_DIR: &str = "tmp";
 
 /// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
 const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
@@ -34,6 +40,7 @@ pub(crate) struct Scratch {
     /// The replica's launch record as text, which is searched for paths that must stay visible.
     launch_text: String,
     has_own_tmp: bool,
+    has_own_var_tmp: bool,
     has_own_memory: bool,
     pub(super) needs_workspace: bool,
     /// The replica's own file for [`termination_log::DEFAULT_PATH`], if the replica mentions that
@@ -51,6 +58,9 @@ impl Scratch {
         let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE_DIR));
         Self {
             has_own_tmp: !is_host_mounted(launch, TMP_DIR),
+            has_own_var_tmp: launch.isolation.is_some()
+                && !is_host_mounted(launch, VAR_TMP_DIR)
+                && fs::symlink_metadata(VAR_TMP_DIR).is_ok_and(|found| found.is_dir()),
             has_own_memory: launch.spec.gang_size == 1 && !is_host_mounted(launch, SHARED_MEMORY),
             needs_workspace: !is_mounted
                 && launch_text.contains(WORKSPACE_DIR)
@@ -78,7 +88,10 @@ impl Scratch {
         }
 
         if self.has_own_tmp {
-            self.cover(TMP_DIR, &folder.join("tmp"), &mut table)?;
+            self.cover(TMP_DIR, &folder.join(OWN_TMP_DIR), &mut table)?;
+        }
+        if self.has_own_var_tmp {
+            self.cover(VAR_TMP_DIR, &folder.join("var-tmp"), &mut table)?;
         }
         if self.needs_workspace {
             let own = create(&folder.join("workspace"), 0o777)?;
@@ -117,6 +130,11 @@ impl Scratch {
         }
         Ok(())
     }
+}
+
+/// Whether the replica in `directory` has got a `/tmp` of its own.
+pub fn has_own_tmp(directory: &Path) -> bool {
+    directory.join(MOUNTS_DIR).join(SCRATCH_DIR).join(OWN_TMP_DIR).exists()
 }
 
 /// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.

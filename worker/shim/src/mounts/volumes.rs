@@ -17,6 +17,7 @@ use muster_agent_core::launch::projected_files;
 use muster_model::{HostPathKind, StartFailure, VolumeMount, VolumeSource};
 use nix::mount::{MsFlags, mount};
 
+use super::gang_memory::GangMemory;
 use super::{Need, claims, projected, source};
 use crate::failure::Failure;
 use crate::record::Launch;
@@ -33,6 +34,8 @@ pub(crate) struct Volumes {
     copy_on_write: BTreeMap<String, PathBuf>,
     /// How many such directories have been handed out.
     private_views: AtomicUsize,
+    /// The name of the memory volume that the gang shares on this node, and its directory.
+    gang_memory: Option<(String, GangMemory)>,
 }
 
 /// The location of a volume.
@@ -115,7 +118,38 @@ impl Volumes {
         }
 
         volumes.check_inputs(&launch.spec.role.pod)?;
+        notices.extend(volumes.share_memory(launch));
         Ok(volumes)
+    }
+
+    /// Shares a memory volume at the main container's `/dev/shm` with the gang, if NCCL needs that.
+    /// Returns a notice if it is not possible.
+    fn share_memory(&mut self, launch: &Launch) -> Option<String> {
+        let mut mounts = launch.spec.role.pod.main_container().mounts.iter();
+        let mount = mounts.find(|mount| Path::new(&mount.path) == Path::new(SHARED_MEMORY))?;
+        if !matches!(self.root(mount), Ok(Root::Memory { .. })) || !GangMemory::is_wanted(launch) {
+            return None;
+        }
+        match GangMemory::join(launch) {
+            Ok(memory) => {
+                self.gang_memory = Some((mount.volume.clone(), memory));
+                None
+            }
+            Err(error) => Some(format!(
+                "NCCL will use neither NVLink nor shared memory between the replicas on node {}, \
+                 because they cannot share volume {}: {error}",
+                launch.node.name, mount.volume
+            )),
+        }
+    }
+
+    /// Returns where the content of a mount is on the host, unless it is in memory.
+    pub(super) fn location(&self, mount: &VolumeMount) -> Option<PathBuf> {
+        let (Root::Disk(root) | Root::Files(root) | Root::Host(root)) = self.root(mount).ok()?
+        else {
+            return None;
+        };
+        Some(root.join(&mount.sub_path).components().collect())
     }
 
     fn root(&self, mount: &VolumeMount) -> Result<&Root, Failure> {
@@ -181,6 +215,15 @@ impl Volumes {
             let Root::Memory { at, limit } = root else {
                 continue;
             };
+            if let Some((shared, memory)) = &self.gang_memory
+                && shared == name
+            {
+                muster_privileges::bind(&memory.path, at).map_err(|error| {
+                    Failure::transient(format!("cannot mount the memory of volume {name}: {error}"))
+                })?;
+                continue;
+            }
+
             let options = match limit {
                 Some(bytes) => format!("mode=1777,size={bytes}"),
                 None => "mode=1777".to_owned(),

@@ -92,8 +92,7 @@ fn read_list(process: &Process, file: &str) -> Option<Vec<String>> {
 
 fn python_command(process: &Process) -> Option<Vec<String>> {
     let command = read_list(process, "cmdline")?;
-    let version = command.first()?.rsplit('/').next()?.strip_prefix("python")?;
-    version.chars().all(|letter| letter.is_ascii_digit() || letter == '.').then_some(command)
+    crate::program::is_python(command.first()?).then_some(command)
 }
 
 fn describe(

@@ -23,7 +23,7 @@ use crate::program::{ProcessContext, inputs};
 use crate::record::{self, CONTAINERS_DIR, EnginePlan, FILES_DIR, HOSTS_FILE, TRAINING_DIR};
 use crate::remote_shell::RemoteShell;
 use crate::spawn::{self, Input, SpawnOptions, Started};
-use crate::{termination_log, training};
+use crate::{nccl_config, termination_log, training};
 
 /// A monitor among the shim's children.
 #[derive(Debug)]
@@ -108,6 +108,10 @@ impl Supervisor {
         }
 
         binds.push(training::bind(&self.directory));
+        // An engine refuses two mounts at one path.
+        let mut nccl = nccl_config::binds(&self.launch.node.portable);
+        nccl.retain(|file| binds.iter().all(|bind| bind.target != file.target));
+        binds.extend(nccl);
         binds.extend(self.launch.reports.iter().map(|reports| Bind {
             source: reports.folder.clone(),
             target: reports.folder.clone(),

@@ -20,10 +20,11 @@ use crate::log_error;
 use crate::log_line::Tags;
 use crate::monitor::Bind;
 use crate::mounts::{self, CommonMounts, Namespaces, Scratch};
+use crate::nccl_config;
 use crate::ports::FreePort;
 use crate::program::{self, Container, ProcessContext, Program};
 use crate::protocol::Stage;
-use crate::record::{REPORTS_DIR, WORK_DIR};
+use crate::record::{GpuIsolation, REPORTS_DIR, WORK_DIR};
 use crate::signals::parse_signal;
 use crate::spawn::{self, Input, SpawnOptions, SpawnStage, Started};
 use crate::standby::{PortUse, preferred_port};
@@ -115,7 +116,7 @@ impl Supervisor {
     }
 
     fn make_namespaces(&mut self) -> Result<Namespaces, Failure> {
-        if self.keeper.is_some() {
+        if self.keeper.is_some() || self.launch.gpu_isolation == GpuIsolation::DeviceCgroup {
             // Init containers can open only the replica's own cards.
             let gpus = self.launch.gpus();
             mounts::number_cards(&mut self.launch, &gpus);
@@ -163,6 +164,11 @@ impl Supervisor {
                 .chain(image::security_context_notice(launch)),
         );
 
+        // The innermost mount comes last, and takes precedence.
+        for relocation in namespaces.relocations.iter().rev() {
+            relocation.apply(&mut self.launch.spec.role.pod);
+        }
+
         if let Some(driver) = &driver {
             self.install_driver(driver, &namespaces).map_err(|error| {
                 Failure::transient(format!("cannot enter the mount namespace: {error}"))
@@ -184,7 +190,7 @@ impl Supervisor {
     }
 
     /// Returns the additional host mounts for containers that have an image as their root: the
-    /// remote shell and the Python module. Also sets the matching variables.
+    /// remote shell, the Python module and NCCL's files. Also sets the matching variables.
     fn tools_for_images(&mut self) -> Result<Vec<Bind>, Failure> {
         let shell = self.remote_shell()?;
         for plan in &mut self.launch.containers {
@@ -193,7 +199,8 @@ impl Supervisor {
                 image.variables.push(((*name).into(), value.clone()));
             }
         }
-        Ok([shell.binds, vec![training::bind(&self.directory)]].concat())
+        let nccl = nccl_config::binds(&self.launch.node.portable);
+        Ok([shell.binds, vec![training::bind(&self.directory)], nccl].concat())
     }
 
     /// Starts the next init container, or marks the replica ready if none is left.
@@ -203,7 +210,10 @@ impl Supervisor {
         };
         let init_containers = &self.launch.spec.role.pod.init_containers;
         let Some(next) = init_containers.get(started) else {
-            return self.become_ready();
+            if !self.start_gpu_probe() {
+                self.become_ready();
+            }
+            return;
         };
         let step =
             format!("init container {} ({} of {})", next.name, started + 1, init_containers.len());
@@ -215,7 +225,7 @@ impl Supervisor {
         }
     }
 
-    fn become_ready(&mut self) {
+    pub(super) fn become_ready(&mut self) {
         let checked = self.check_programs().and_then(|()| self.reserve_ports());
         let (store_port, free_port) = match checked {
             Ok(ports) => ports,

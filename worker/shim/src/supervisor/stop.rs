@@ -12,7 +12,7 @@ use crate::children::{ChildKind, ExitedChild};
 use crate::failure::Failure;
 use crate::log_error;
 use crate::protocol::Stage;
-use crate::record::{self, EXIT_FILE, ExitRecord, MOUNTS_DIR};
+use crate::record::{self, ExitRecord, MOUNTS_DIR};
 use crate::termination_log;
 
 /// How often a failed write of the exit status is retried.
@@ -26,6 +26,7 @@ impl Supervisor {
             ChildKind::Init => self.init_ended(ended),
             ChildKind::Main => self.main_ended(ended),
             ChildKind::Probe => self.command_ended(ended),
+            ChildKind::GpuProbe => self.gpu_probe_ended(ended),
             ChildKind::Sidecar if self.phase == Phase::Running => {
                 let name = &self.container(ended.container).spec.name;
                 let text = format!(
@@ -242,7 +243,7 @@ impl Supervisor {
 
         let exit = Exit { status, after_stop: self.stop_requested, message };
         let record = ExitRecord { exit: exit.clone(), metrics, outputs };
-        let mut written = record::write(&self.directory, EXIT_FILE, &record);
+        let mut written = record::write_exit(&self.directory, &record);
         self.control.stage(Stage::Exited(exit.clone()));
         if let Err(error) = &written {
             log_error(format_args!("cannot write how the replica ended ({exit:?}): {error}"));
@@ -265,7 +266,7 @@ impl Supervisor {
             let _ = poll(&mut watched, Some(&WRITE_RETRY_INTERVAL));
             drop(watched);
             self.control.read();
-            written = record::write(&self.directory, EXIT_FILE, &record);
+            written = record::write_exit(&self.directory, &record);
         }
     }
 }

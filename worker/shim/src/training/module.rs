@@ -134,6 +134,11 @@ impl ModuleCopy {
     }
 }
 
+/// Whether a command starts Muster's server for notebooks.
+pub(crate) fn is_notebook(command: &[String]) -> bool {
+    command.iter().any(|word| word == NOTEBOOK_PACKAGE)
+}
+
 /// Creates the directory with the module and the socket. The replica's directory keeps other host
 /// users out.
 pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixListener> {
@@ -142,7 +147,7 @@ pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixLi
     if !package.exists() {
         write_package(&package, &MODULE_SOURCES)?;
     }
-    if command.iter().any(|word| word == NOTEBOOK_PACKAGE) {
+    if is_notebook(command) {
         write_package(&folder.join(NOTEBOOK_PACKAGE), &NOTEBOOK_SOURCES)?;
     }
     set_mode(&folder, 0o755)?;

@@ -62,7 +62,6 @@ fn what_is_not_acted_on_is_named_once() {
             ("C.lifecycle", json!({"preStop": {"exec": {"command": ["a"]}}})),
             ("C.restartPolicy", json!("Always")),
             ("C.ports", json!([{"containerPort": 1, "hostPort": 1}])),
-            ("W.volumes.0", json!({"name": "c", "emptyDir": {"sizeLimit": "1Gi"}})),
             (
                 "spec.runPolicy.schedulingPolicy",
                 json!({"minAvailable": 1, "minResources": {"cpu": 1}, "scheduleTimeoutSeconds": 9}),
@@ -84,7 +83,6 @@ fn what_is_not_acted_on_is_named_once() {
     spec.runPolicy.schedulingPolicy.minResources: accepted, but not acted on; Muster always places the whole gang or nothing
     spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds: accepted, but not acted on; use activeDeadlineSeconds
     spec.elasticPolicy.metrics: accepted, but not acted on; the gang grows to Worker.replicas when there is room
-    spec.pytorchReplicaSpecs.Worker.template.spec.volumes[0].emptyDir.sizeLimit: accepted, but not acted on; the limit applies only to volumes in memory
     spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].restartPolicy: accepted, but not acted on; use the replica's restartPolicy
     ");
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
+use crate::template_copies::{MAX_ACTIVE_BYTES, MAX_TOTAL_BYTES, describe_limit, max_copies};
 
 /// The fields that can change.
 const EDITABLE: [&str; 3] = ["parallelTrialCount", "maxTrialCount", "maxFailedTrialCount"];
@@ -31,6 +32,8 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
         }
     }
 
+    check_template_copies(spec, findings);
+
     // Otherwise the experiment would run without a budget.
     let is_mistyped = |name: &&str| {
         let name = name.to_ascii_lowercase();
@@ -46,6 +49,22 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
     let policy = spec.field("resumePolicy");
     if let Some(text) = policy.nonempty().filter(|text| !POLICIES.contains(text)) {
         findings.not_supported(policy.path(), text, &POLICIES);
+    }
+}
+
+/// Warns about counts that the size of the template does not allow.
+fn check_template_copies(spec: &JsonCursor<'_>, findings: &mut Findings) {
+    let Some(template) = spec.field("trialTemplate").field("trialSpec").value() else { return };
+    let bytes = template.to_string().len();
+    for (field, limit, copies) in [
+        ("parallelTrialCount", MAX_ACTIVE_BYTES, "parallel trials"),
+        ("maxTrialCount", MAX_TOTAL_BYTES, "trials"),
+    ] {
+        let count = spec.field(field);
+        if count.int().is_some_and(|count| count > max_copies(limit, bytes) as i64) {
+            let reason = describe_limit(limit, bytes, copies);
+            findings.note(count.path(), format!("will not be reached: {reason}"));
+        }
     }
 }
 

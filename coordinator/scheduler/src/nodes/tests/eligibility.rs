@@ -35,6 +35,18 @@ fn cordoned_and_tainted_nodes_are_not_used_unless_the_taint_is_tolerated() {
 }
 
 #[test]
+fn a_preferred_node_is_used_while_it_has_room() {
+    let roomy = node(1, cpu(4));
+    let rules = NodeRules { preferred_node: Some(roomy.name.to_string()), ..NodeRules::default() };
+    let avoided = tainted(node(2, cpu(2)), "gpu", TaintEffect::PreferNoSchedule);
+    let mut nodes = cluster([node(0, cpu(2)), roomy, avoided]);
+
+    assert_eq!(nodes.start(&workers(2, rules.clone())), [1, 1]);
+    assert_eq!(nodes.start(&workers(2, rules.clone())), [1, 1]);
+    assert_eq!(nodes.start(&workers(2, rules)), [0, 0]);
+}
+
+#[test]
 fn avoided_nodes_are_used_only_when_nothing_else_fits_and_then_as_little_as_possible() {
     let start = |replicas, rules| {
         let avoided = tainted(node(0, cpu(4)), "gpu", TaintEffect::PreferNoSchedule);

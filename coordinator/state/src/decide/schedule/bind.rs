@@ -5,6 +5,7 @@ use muster_model::{Content, GangPhase, JobId, JobPhase, Placement, Rank, Reason,
 use super::room::{Reusable, check_room};
 use super::{check_under_repair, current_gang, stale};
 use crate::command::Accepted;
+use crate::data::bind_data;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -38,6 +39,7 @@ pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accep
     let reusable = Reusable { has_local_checkpoints, ..Reusable::default() };
     check_room(draft, &spec, slots, &placement.admission, reusable)?;
     let contents = contents(draft, id)?;
+    bind_data(draft, id, ranks.iter().map(|(_, role, _)| *role), slots)?;
 
     let fence = lifecycle::next_attempt(draft, id, spec);
     for ((rank, role, _), slot) in ranks.into_iter().zip(slots) {
@@ -74,8 +76,10 @@ pub(super) fn rebind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
         return Err(stale(format!("a surviving replica of job {id} cannot change its node")));
     }
     let reusable = Reusable { repaired: Some(id), ..Reusable::default() };
-    check_room(draft, &spec.resized(size), slots, &placement.admission, reusable)?;
+    let spec = spec.resized(size);
+    check_room(draft, &spec, slots, &placement.admission, reusable)?;
     let contents = contents(draft, id)?;
+    bind_data(draft, id, spec.ranks().map(|(_, role, _)| role), slots)?;
 
     if draft.supports(Feature::Scheduling) {
         let admission = Some(placement.admission.clone());

@@ -12,11 +12,13 @@ use muster_model::{ISOLATION_LABEL, Millis, Topology};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
+use muster_shim::nccl_config;
 use muster_trust::{Credentials, Identity as Certificate};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
+use super::faults::Faults;
 use super::{Agent, EVENT_CHANNEL_CAPACITY, Error, INITIAL_LEASE};
 use crate::agent::all_reduce::AllReduces;
 use crate::agent::blobs::local_images;
@@ -25,15 +27,20 @@ use crate::agent::calls::Calls;
 use crate::agent::config::{Config, CutOff};
 use crate::agent::containers::{Containers, NO_CONTAINERS};
 use crate::agent::convert;
+use crate::agent::data::{Layout, NodeData};
 use crate::agent::enrol;
 use crate::agent::environments::{MappedImages, gpu_target};
 use crate::agent::exec;
 use crate::agent::gpus::{GpuSettings, GpuWatch};
+use crate::agent::health::{HealthScript, Source};
 use crate::agent::identity::Identity;
 use crate::agent::image_puller::{ImagePuller, images_folder};
 use crate::agent::lighthouse;
 use crate::agent::link::Link;
 use crate::agent::sent_folders::SentFolders;
+use crate::agent::step_folders::StepFolders;
+use crate::agent::step_inputs::StepInputs;
+use crate::agent::trees::TreeSource;
 use crate::agent::tunnels::Tunnels;
 use crate::agent::usage::NodeInspector;
 use crate::agent::watcher::Watcher;
@@ -52,8 +59,7 @@ impl Agent {
     /// Detects the machine's resources, opens the runtime and adopts running replicas.
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
-        let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
-        let fatal_xids = FatalXids::with_changes(xid_changes)?;
+        let checks = HealthChecks::of(&config)?;
         std::fs::create_dir_all(&config.data)
             .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
 
@@ -66,13 +72,14 @@ impl Agent {
         add_labels(&mut machine, &config, &containers);
 
         let link = Link::new(&config.coordinator, credentials)?;
-        let (folders, images) = open_caches(&config, &machine, &link, containers, &tasks)?;
+        let steps = step_folders(&config, &machine, &link)?;
+        let (folders, images) = open_caches(&config, &machine, &link, containers, &steps, &tasks)?;
 
         let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
         let topology = machine::topology(&machine.gpus, &sysfs);
         let variables = replica_variables(&config, &address, &topology);
-        let isolates_gpus = config.isolates_users
-            || matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
+        let isolates_gpus =
+            machine::gpu_isolation_setting(&variables).unwrap_or(config.isolates_users);
 
         let mut runtime_config = runtime_config(&config, &address, &machine, &variables);
         runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
@@ -87,16 +94,30 @@ impl Agent {
 
         let promise = config.promise();
         let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
+        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
+        let data = node_data(&config, &claims, &folders, &link);
+        let trees = TreeSource {
+            steps: steps.clone(),
+            data: Arc::clone(&data),
+            runtime: Arc::clone(&runtime),
+        };
         let mut peer_address = String::new();
         if let Some(listener) =
             bind_peer_listener(&config, &address, &mut identity, certificate.as_ref()).await?
         {
-            peer_address.clone_from(&listener.address);
-            listener.open(&lease_tracker, blob_service(&config, &folders, &tasks)?, &tasks);
+            if matches!(promise, FencingPromise::StopAfter(_)) {
+                peer_address.clone_from(&listener.address);
+            }
+            let mut blobs = blob_service(&config, &folders, &tasks)?;
+            // Without TLS, every local user could connect.
+            if certificate.is_some() {
+                steps.announce(listener.address.clone());
+                blobs.trees = Some(Arc::new(trees));
+            }
+            listener.open(&lease_tracker, blobs, &tasks);
         }
         let watcher = bind_watcher(&config, &peer_address, &mut identity)?;
 
-        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
         exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
         lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
@@ -111,25 +132,36 @@ impl Agent {
             ..hello(&config, address, &machine)
         };
 
-        let data = config.data.clone();
-        let overrides = config.overrides.clone();
-        let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
+        let gpus = checks.start(&config, machine, sysfs.clone(), &tasks).await;
         let all_reduces = all_reduces(&config, &hello.address, variables, &gpus, &runtime);
 
         let node = config.node_name.to_string();
         let credentials = link.credentials().clone();
         let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
-        let calls =
-            Calls::new(Arc::clone(&runtime), folders, link.clone(), tunnels.clone(), tasks.clone());
+        let calls = Calls::new(
+            Arc::clone(&runtime),
+            folders,
+            steps.clone(),
+            link.clone(),
+            tunnels.clone(),
+            tasks.clone(),
+        );
         let monitor = Arc::clone(&gpus.monitor);
-        let inspector =
-            NodeInspector::new(monitor, Arc::clone(&runtime), config.isolates_users, claims);
+        let inspector = NodeInspector::new(
+            monitor,
+            Arc::clone(&runtime),
+            config.isolates_users,
+            claims,
+            steps,
+            data,
+        );
 
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
             calls,
             tunnels,
             inspector,
+            faults: Faults::new(&gpus.health),
             gpus,
             capacity_changed_at: Millis(0),
             isolates_gpus,
@@ -157,6 +189,42 @@ impl Agent {
             leases: BTreeMap::new(),
             probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
         })
+    }
+}
+
+/// The owner's settings for the checks of the node's health.
+struct HealthChecks {
+    fatal_xids: FatalXids,
+    script: Option<HealthScript>,
+}
+
+impl HealthChecks {
+    fn of(config: &Config) -> Result<Self, Error> {
+        let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
+        let fatal_xids = FatalXids::with_changes(xid_changes)?;
+        Ok(Self { fatal_xids, script: HealthScript::from_variables(&config.variables)? })
+    }
+
+    async fn start(
+        self,
+        config: &Config,
+        machine: Machine,
+        sysfs: PathBuf,
+        tasks: &Tasks,
+    ) -> GpuWatch {
+        let settings = GpuSettings {
+            data: config.data.clone(),
+            overrides: config.overrides.clone(),
+            fatal_xids: self.fatal_xids,
+            sysfs,
+            variables: config.variables.clone(),
+        };
+        let gpus = GpuWatch::start(machine, settings, tasks).await;
+        match self.script {
+            Some(script) => script.start(gpus.health.clone(), tasks),
+            None => gpus.health.set(Source::Script, None),
+        }
+        gpus
     }
 }
 
@@ -190,19 +258,49 @@ fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
     }
 }
 
+fn step_folders(config: &Config, machine: &Machine, link: &Link) -> Result<StepFolders, Error> {
+    let data = std::fs::canonicalize(&config.data)
+        .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
+    let claims = config.claims.clone().unwrap_or_else(|| data.join(crate::runtime::CLAIMS));
+    let credentials = link.credentials().clone();
+    Ok(StepFolders::new(&data, claims, config.isolates_users, machine.boot_id.clone(), credentials))
+}
+
+fn node_caches(config: &Config) -> NodeCaches {
+    NodeCaches {
+        data: config.data.clone(),
+        environments: config.environments.root.clone(),
+        budget: config.disk_budget,
+    }
+}
+
+fn node_data(
+    config: &Config,
+    claims: &std::path::Path,
+    folders: &SentFolders,
+    link: &Link,
+) -> Arc<NodeData> {
+    let folders = folders.clone();
+    let layout = Layout {
+        node: config.node_name.to_string(),
+        caches: node_caches(config),
+        claims: claims.to_owned(),
+        isolates_users: config.isolates_users,
+        find_list: Box::new(move |name| folders.list(name)),
+    };
+    NodeData::new(layout, link.credentials().clone())
+}
+
 /// Opens the node's folders and environments, and trims its caches in the background.
 fn open_caches(
     config: &Config,
     machine: &Machine,
     link: &Link,
     containers: Containers,
+    steps: &StepFolders,
     tasks: &Tasks,
 ) -> Result<(SentFolders, Arc<MappedImages>), Error> {
-    let caches = NodeCaches {
-        data: config.data.clone(),
-        environments: config.environments.root.clone(),
-        budget: config.disk_budget,
-    };
+    let caches = node_caches(config);
     caches.save();
 
     let folders = SentFolders::new(caches.clone(), link.clone());
@@ -211,6 +309,7 @@ fn open_caches(
         images.confine_installers();
     }
 
+    let images = images.with_inputs(StepInputs { folders: steps.clone(), link: link.clone() });
     let images =
         Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
     // This also removes partial builds and deletions left by a killed agent.
@@ -225,7 +324,7 @@ fn replica_variables(config: &Config, address: &str, topology: &Topology) -> Vec
     let mut variables = config.variables.clone();
     for (name, value) in machine::network_variables(address, topology) {
         // A value set by the operator takes precedence.
-        if value_of(&variables, name).is_none() {
+        if value_of(&variables, name).is_none() && !nccl_config::sets(&variables, name) {
             variables.push((name.into(), value));
         }
     }
@@ -281,14 +380,17 @@ fn restore_lease_tracker(
     Ok(Arc::new(Mutex::new(lease_tracker)))
 }
 
-/// Binds the listener for other agents and stores its port. Only a self-fencing agent has one.
+/// Binds the listener for other agents and stores its port. An agent that does not fence itself is
+/// no witness, and listens only if it can serve its files to other machines.
 async fn bind_peer_listener(
     config: &Config,
     address: &str,
     identity: &mut Identity,
     certificate: Option<&Certificate>,
 ) -> Result<Option<PeerListener>, Error> {
-    if !matches!(config.promise(), FencingPromise::StopAfter(_)) {
+    let is_routable = address.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_loopback());
+    let serves_files = is_routable && certificate.is_some();
+    if !serves_files && !matches!(config.promise(), FencingPromise::StopAfter(_)) {
         return Ok(None);
     }
 
@@ -313,6 +415,7 @@ fn blob_service(
         folders: Some(folders.source()?),
         images: Some(images),
         models: Some(Arc::new(models)),
+        trees: None,
     })
 }
 
@@ -365,7 +468,7 @@ fn all_reduces(
         environments: config.environments.root.clone(),
         variables,
         machine: gpus.machine.clone(),
-        lost_gpus: gpus.lost.clone(),
+        lost_gpus: gpus.health.broken_gpus(),
         runtime: Arc::clone(runtime),
         isolates_users: config.isolates_users,
         active: Mutex::default(),
@@ -398,6 +501,7 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
         members: Vec::new(),
         serves_calls: true,
         epoch: None,
+        highest_account: None,
     }
 }
 

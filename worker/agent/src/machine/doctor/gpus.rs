@@ -1,23 +1,22 @@
 //! Checks NVIDIA's driver, its cards, and the libraries of CUDA and NCCL.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use muster_nccl::Libraries;
 use nvml_wrapper::error::NvmlError;
 
 use super::{Check, Finding};
+use crate::machine::cuda::start_cuda;
 use crate::machine::gpu::{CardGpus, init_nvml, read_cards};
-use crate::machine::gpu_health::Fault;
-use crate::machine::topology::{entries, read_text};
+use crate::machine::gpu_health::{Fault, has_nvidia_card};
 
 const DRIVER: Check = Check("driver");
 const GPU: Check = Check("gpu");
 const CUDA: Check = Check("cuda");
 const NCCL: Check = Check("nccl");
 
-const NVIDIA_VENDOR_ID: &str = "0x10de";
-/// The prefix of the PCI classes of display and 3D controllers.
-const DISPLAY_CLASS: &str = "0x03";
+const DEVICE_FILES: [&str; 2] = ["nvidiactl", "nvidia-uvm"];
 
 pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
     let found = init_nvml().and_then(|nvml| Ok((read_cards(&nvml)?, nvml.sys_driver_version())));
@@ -35,13 +34,18 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
     findings.extend(cards.iter().enumerate().map(|(index, card)| check_card(index, card)));
     let Libraries { cuda, nccl } = Libraries::load(&[], environments);
     findings.push(match cuda {
-        Ok(library) => CUDA.ok(format!("the driver supports CUDA up to {}", library.version)),
+        Ok(library) => match start_cuda(&[]) {
+            None => CUDA.ok(format!("the driver supports CUDA up to {}", library.version)),
+            Some(fault) => CUDA.problem(fault.to_string(), fault.fix()),
+        },
         Err(error) => CUDA.problem(
             error.to_string(),
             "Install the driver's libcuda.so.1, and remove the toolkit's stubs from \
              LD_LIBRARY_PATH.",
         ),
     });
+
+    findings.extend(check_device_files(Path::new("/dev")));
 
     findings.push(match nccl {
         Ok(library) => NCCL.ok(format!("NCCL {} at {}", library.version, library.path.display())),
@@ -53,6 +57,31 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
     });
 
     findings
+}
+
+/// Checks that other accounts than this one can open the files that CUDA needs.
+fn check_device_files(dev: &Path) -> Option<Finding> {
+    // WSL2 has none of them.
+    if !dev.join(DEVICE_FILES[0]).exists() {
+        return None;
+    }
+    for path in DEVICE_FILES.map(|name| dev.join(name)) {
+        let Ok(file) = path.metadata() else {
+            return Some(CUDA.problem(
+                format!("{} does not exist, and jobs cannot create it", path.display()),
+                "Run `nvidia-modprobe -u -c 0` as root. An agent that runs as root does so when \
+                 it starts.",
+            ));
+        };
+        if file.mode() & 0o006 != 0o006 {
+            return Some(CUDA.warning(
+                format!("only its owner and the group {} may open {}", file.gid(), path.display()),
+                "Add the accounts of jobs to that group, or load the driver with \
+                 NVreg_DeviceFileMode=0666.",
+            ));
+        }
+    }
+    None
 }
 
 fn without_driver(error: &NvmlError, has_card: bool) -> Finding {
@@ -71,13 +100,6 @@ fn without_driver(error: &NvmlError, has_card: bool) -> Finding {
              in `dmesg`.",
         ),
     }
-}
-
-fn has_nvidia_card(sysfs: &Path) -> bool {
-    entries(&sysfs.join("bus/pci/devices")).iter().any(|device| {
-        read_text(device, "vendor").is_some_and(|vendor| vendor == NVIDIA_VENDOR_ID)
-            && read_text(device, "class").is_some_and(|class| class.starts_with(DISPLAY_CLASS))
-    })
 }
 
 fn check_card(index: usize, card: &CardGpus) -> Finding {
@@ -101,5 +123,28 @@ fn check_card(index: usize, card: &CardGpus) -> Finding {
             "Reset the card with `nvidia-smi --gpu-reset`, or reboot; `dmesg` shows its Xid \
              errors.",
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::super::Status;
+    use super::*;
+
+    #[test]
+    fn device_files_must_exist_and_be_open_to_other_accounts() {
+        let dev = tempfile::tempdir().unwrap();
+        let status_with = |name: &str, mode: u32| {
+            fs::write(dev.path().join(name), "").unwrap();
+            fs::set_permissions(dev.path().join(name), Permissions::from_mode(mode)).unwrap();
+            check_device_files(dev.path()).map(|finding| finding.status)
+        };
+        assert_eq!(status_with("dxg", 0o666), None);
+        assert_eq!(status_with("nvidiactl", 0o666), Some(Status::Problem));
+        assert_eq!(status_with("nvidia-uvm", 0o660), Some(Status::Warning));
+        assert_eq!(status_with("nvidia-uvm", 0o666), None);
     }
 }

@@ -2,6 +2,7 @@
 
 use muster_disk::human_size;
 use muster_shim::machine::cgroup::{Cgroups, Options};
+use muster_shim::machine::rights::is_root_of_container;
 use rustix::process::{Resource, getrlimit};
 
 use super::{Check, Finding};
@@ -20,8 +21,8 @@ const MIN_SHARED_MEMORY_BYTES: u64 = 1 << 30;
 
 pub(super) fn check(has_rdma: bool) -> [Finding; 4] {
     [
-        check_memlock(getrlimit(Resource::Memlock).current, has_rdma),
-        // The shim raises the soft limit to the hard one.
+        // The shim raises the soft limits to the hard ones.
+        check_memlock(getrlimit(Resource::Memlock).maximum, has_rdma),
         check_open_files(getrlimit(Resource::Nofile).maximum),
         check_shared_memory(),
         check_cgroups(),
@@ -80,6 +81,10 @@ fn check_cgroups() -> Finding {
     cgroups.remove_unused();
     match cgroups.missing_limits() {
         None => CGROUPS.ok("cpu and memory limits are enforced"),
+        Some(_) if is_root_of_container() => CGROUPS.warning(
+            "this is a container, in which the limits of jobs are not enforced",
+            "Keep the jobs' requests within the container's own limits.",
+        ),
         Some(_) => CGROUPS.warning(
             "this user cannot create control groups that limit both cpu and memory",
             "Run the agent as root, or under systemd with Delegate=yes.",

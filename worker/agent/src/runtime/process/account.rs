@@ -25,8 +25,8 @@ pub(super) struct ReplicaAccount {
     pub(super) allows_root: bool,
     /// What the job's owner should know about the choice.
     pub(super) notices: Vec<String>,
-    /// The folders in the cache of models that the replica uses.
-    pub(super) model_paths: Vec<std::path::PathBuf>,
+    /// The models, and the copies of input artifacts, that the replica uses.
+    pub(super) cached_paths: Vec<std::path::PathBuf>,
 }
 
 /// Returns the account that a replica runs as, or `None` if that is the agent's user.
@@ -141,7 +141,7 @@ pub(super) fn choose(
         namespace_group,
         allows_root,
         notices,
-        model_paths: Vec::new(),
+        cached_paths: Vec::new(),
     }))
 }
 

@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
 use super::directory;
+use super::gpu_access;
 use super::replica::{self, Origin};
 use super::shared::Shared;
 use super::shim_link::ShimLink;
@@ -280,6 +281,7 @@ fn adopt_live(
         Stage::Preparing { .. } | Stage::Exited(_) => None,
     };
     shared.devices().restore((spec.id, spec.fence), launch.gpus(), spec.shared_gpu);
+    gpu_access::adopt(&launch);
     let last_state = state.clone();
     replica::spawn(shared, Origin::Live { launch, link, last_state });
     AdoptedReplica { spec, state, updates: Vec::new() }

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_agent_core::launch::{NodeFacts, host_variables, portable_variables};
+use muster_agent_core::launch::{
+    NodeFacts, PrivateIndex, host_variables, portable_variables, private_indexes,
+};
 
-use crate::machine::{CgroupOptions, GpuOffer, Machine};
+use crate::machine::{CgroupOptions, GpuOffer, Machine, gpu_isolation_setting};
 
 const MAX_LOG_FILE_BYTES: u64 = 64 << 20;
 
 /// The default directory for claims, relative to the data directory.
-pub(super) const CLAIMS: &str = "claims";
+pub(crate) const CLAIMS: &str = "claims";
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -26,6 +28,8 @@ pub struct Config {
     pub claims: PathBuf,
     /// The agent's variables that say how storage is reached.
     pub model_variables: Vec<(String, String)>,
+    /// The agent's package indexes whose credentials replicas do not get.
+    pub private_indexes: Vec<PrivateIndex>,
     /// How a shim is started.
     pub shim: ShimCommand,
     /// What the node adds to every container's environment. Its facts about GPUs come from `gpus`.
@@ -42,6 +46,8 @@ pub struct Config {
     pub stop_timeout: Duration,
     /// Whether each replica runs as its job's account. This needs root.
     pub isolates_users: bool,
+    /// Whether even confined replicas can open the GPUs of other jobs.
+    pub leaves_gpus_open: bool,
 }
 
 /// The command that starts a shim. The replica's directory is appended as the last argument.
@@ -78,6 +84,7 @@ impl Config {
             claims: data.join(CLAIMS),
             data,
             model_variables: muster_models::node_variables(environment),
+            private_indexes: private_indexes(environment),
             shim: ShimCommand::own(),
             node: NodeFacts {
                 name: name.to_owned(),
@@ -96,6 +103,7 @@ impl Config {
             cgroups: CgroupOptions::default(),
             stop_timeout: STOP_TIMEOUT,
             isolates_users: false,
+            leaves_gpus_open: gpu_isolation_setting(environment) == Some(false),
         }
     }
 }

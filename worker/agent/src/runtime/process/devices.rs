@@ -13,9 +13,20 @@ use crate::machine::GpuOffer;
 /// The indices of a replica's devices, by resource.
 pub(super) type Allocation = BTreeMap<ResourceName, Vec<u32>>;
 
+/// Which of the free devices a replica would rather have.
+#[derive(Debug, Default)]
+pub(super) struct Preference {
+    /// Those that its user has named.
+    pub(super) named: Vec<u32>,
+    /// Those to avoid, because some program uses their memory.
+    pub(super) busy: Vec<u32>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Devices {
     pub(super) offer: GpuOffer,
+    /// The indices of `offer` before any were withdrawn.
+    all_indices: BTreeMap<ResourceName, Vec<u32>>,
     held: BTreeMap<Key, Vec<u32>>,
     /// The numbers that the scheduler gave to the GPUs of replicas with a fraction of one.
     shared: BTreeMap<Key, u16>,
@@ -23,7 +34,12 @@ pub(super) struct Devices {
 
 impl Devices {
     pub(super) fn new(offer: GpuOffer) -> Self {
-        Self { offer, ..Self::default() }
+        Self { all_indices: offer.indices.clone(), offer, ..Self::default() }
+    }
+
+    pub(super) fn set_offer(&mut self, offer: GpuOffer) {
+        self.all_indices.clone_from(&offer.indices);
+        self.offer = offer;
     }
 
     /// Allocates the `needed` number of devices of each resource to a replica, or none at all.
@@ -31,11 +47,12 @@ impl Devices {
         &mut self,
         key: Key,
         needed: &BTreeMap<ResourceName, usize>,
+        preference: &Preference,
     ) -> Result<Allocation, Failure> {
         self.free(key);
         let mut allocation = Allocation::new();
         for (resource, count) in needed {
-            allocation.insert(resource.clone(), self.choose(key, resource, *count)?);
+            allocation.insert(resource.clone(), self.choose(key, resource, *count, preference)?);
         }
         self.restore(key, allocation.values().flatten().copied().collect(), None);
         Ok(allocation)
@@ -43,7 +60,12 @@ impl Devices {
 
     /// Allocates the GPU that the replicas with this number share. The first of them takes a free
     /// one.
-    pub(super) fn share(&mut self, key: Key, number: u16) -> Result<Allocation, Failure> {
+    pub(super) fn share(
+        &mut self,
+        key: Key,
+        number: u16,
+        preference: &Preference,
+    ) -> Result<Allocation, Failure> {
         self.free(key);
         let resource = ResourceName::nvidia_gpu();
         let usable: &[u32] = self.offer.indices.get(&resource).map_or(&[], Vec::as_slice);
@@ -51,7 +73,7 @@ impl Devices {
         let mut in_use = sharers.filter_map(|(sharer, _)| self.held.get(sharer)).flatten();
         let device = match in_use.find(|index| usable.contains(index)) {
             Some(index) => vec![*index],
-            None => self.choose(key, &resource, 1)?,
+            None => self.choose(key, &resource, 1, preference)?,
         };
         self.restore(key, device.clone(), Some(number));
         Ok([(resource, device)].into())
@@ -87,15 +109,27 @@ impl Devices {
     }
 
     /// Chooses free devices that are close to each other and to those of the replica's gang.
-    fn choose(&self, key: Key, resource: &ResourceName, count: usize) -> Result<Vec<u32>, Failure> {
+    fn choose(
+        &self,
+        key: Key,
+        resource: &ResourceName,
+        count: usize,
+        preference: &Preference,
+    ) -> Result<Vec<u32>, Failure> {
         let usable: &[u32] = self.offer.indices.get(resource).map_or(&[], Vec::as_slice);
         let free = |index: &&u32| !self.held.values().any(|held| held.contains(index));
         let free: Vec<u32> = usable.iter().filter(free).copied().collect();
         let gang = self.held.iter().filter(|((id, _), _)| id.job == key.0.job);
         let near: Vec<u32> = gang.flat_map(|(_, held)| held).copied().collect();
-        if free.len() >= count {
-            return Ok(self.offer.topology.closest(&free, count, &near));
+
+        let named = free.iter().copied().filter(|index| preference.named.contains(index)).collect();
+        let idle = free.iter().copied().filter(|index| !preference.busy.contains(index)).collect();
+        for candidates in [&named, &idle, &free] {
+            if candidates.len() >= count {
+                return Ok(self.offer.topology.closest(candidates, count, &near));
+            }
         }
+
         let held: Vec<String> = self
             .held
             .iter()
@@ -109,10 +143,12 @@ impl Devices {
         )))
     }
 
-    /// Stops allocating the `lost` devices. Returns how many devices of each resource remain.
+    /// Allocates all devices but the `lost` ones from now on. Returns how many of each resource
+    /// remain.
     pub(super) fn withdraw(&mut self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
         // CUDA does not count a lost card, so the indices after it shift.
         self.offer.needs_uuids = true;
+        self.offer.indices.clone_from(&self.all_indices);
         for indices in self.offer.indices.values_mut() {
             indices.retain(|index| !lost.contains(index));
         }
@@ -173,7 +209,11 @@ mod tests {
     }
 
     fn allocate(devices: &mut Devices, rank: u32, count: usize) -> Result<Vec<u32>, Failure> {
-        let allocation = devices.allocate(key(rank), &[(ResourceName::nvidia_gpu(), count)].into());
+        let allocation = devices.allocate(
+            key(rank),
+            &[(ResourceName::nvidia_gpu(), count)].into(),
+            &Preference::default(),
+        );
         Ok(allocation?.into_values().flatten().collect())
     }
 
@@ -191,13 +231,17 @@ mod tests {
         devices.free(key(2));
         assert_eq!(devices.withdraw(&[1].into())[&ResourceName::nvidia_gpu()], 3);
         assert_eq!(allocate(&mut devices, 3, 2), Ok(vec![0, 3]));
+        devices.withdraw(&BTreeSet::new());
+        assert_eq!(allocate(&mut devices, 4, 1), Ok(vec![1]));
     }
 
     #[test]
     fn replicas_with_one_number_share_a_device_until_the_last_one_ends() {
         let mut devices = offering(vec![0, 1, 2]);
         let share = |devices: &mut Devices, rank, number| {
-            devices.share(key(rank), number).unwrap()[&ResourceName::nvidia_gpu()].clone()
+            devices.share(key(rank), number, &Preference::default()).unwrap()
+                [&ResourceName::nvidia_gpu()]
+                .clone()
         };
         devices.restore(key(0), vec![1], Some(7));
         assert_eq!(share(&mut devices, 1, 7), [1]);

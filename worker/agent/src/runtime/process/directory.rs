@@ -25,7 +25,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-use muster_model::{Generation, LaunchSpec, Uid};
+use muster_model::{Generation, LaunchSpec, NAMESPACE_IDS, Uid};
 use muster_shim::machine::socket;
 use muster_shim::record::{CONTROL_SOCKET, EXEC_SOCKET};
 use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, openat};
@@ -34,6 +34,14 @@ use super::config::CLAIMS;
 
 /// Exists only if an agent has isolated users with this data directory.
 pub(crate) const ACCOUNTS_DIR: &str = "accounts";
+const HOMES_DIR: &str = "homes";
+
+/// Returns the highest id of a namespace's account that has a home in a data directory.
+pub(crate) fn highest_account(data: &Path) -> Option<u32> {
+    let homes = fs::read_dir(data.join(HOMES_DIR)).ok()?.flatten();
+    let ids = homes.filter_map(|home| home.file_name().to_str()?.parse().ok());
+    ids.filter(|id| NAMESPACE_IDS.contains(id)).max()
+}
 
 #[derive(Debug, Clone)]
 pub(super) struct DataDirectory(PathBuf);
@@ -106,7 +114,7 @@ impl DataDirectory {
     }
 
     pub(super) fn home_of(&self, uid: u32) -> PathBuf {
-        self.0.join("homes").join(uid.to_string())
+        self.0.join(HOMES_DIR).join(uid.to_string())
     }
 
     pub(super) fn log(&self, job: &Uid, short_name: &str, generation: Generation) -> PathBuf {

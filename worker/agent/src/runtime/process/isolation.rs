@@ -71,7 +71,7 @@ pub(super) fn plan(
         data.logs_of(&spec.job_uid),
         data.copies_of(&spec.job_uid),
     ];
-    paths.extend_from_slice(&chosen.model_paths);
+    paths.extend_from_slice(&chosen.cached_paths);
     paths.extend(Some(data.trial_folder_of(&spec.job_uid)).filter(|folder| folder.exists()));
 
     let agent_path = |name| value_of(&launch.node.agent, name).map(Path::new);

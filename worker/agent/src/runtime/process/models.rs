@@ -78,7 +78,7 @@ pub(super) async fn provide(
         shared.emit(key, EventKind::Notice { text }).await;
     }
     if let Some(chosen) = chosen {
-        chosen.model_paths = provided.paths;
+        chosen.cached_paths = provided.paths;
     }
 
     Ok((spec, provided.leases))

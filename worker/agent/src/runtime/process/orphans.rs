@@ -1,7 +1,7 @@
 //! Keeps files that no job accounts for, so that an admin can take what is needed from them.
 
 use std::convert::Infallible;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,11 @@ use super::sweep;
 pub(crate) const ORPHANS_DIR: &str = "orphaned";
 
 const ORPHAN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The file in each folder whose length is the number of minutes that agents have run with the
+/// folder. A clock can be wrong by years, and a length can be changed on a full disk.
+const AGE_FILE: &str = ".age";
 
 const EXPIRY_TASK: TaskKind =
     TaskKind { name: "orphan-expiry", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -37,28 +41,51 @@ pub(super) fn start_expiry(shared: &Shared) {
 }
 
 async fn expire_periodically(root: PathBuf) -> Result<(), Infallible> {
+    let reported = root.clone();
+    let _ = tokio::task::spawn_blocking(move || report(&reported)).await;
     loop {
-        // Wait first, because the clock of a machine that has just started may be wrong.
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let root = root.clone();
-        let _ = tokio::task::spawn_blocking(move || expire(&root, SystemTime::now())).await;
+        let _ = tokio::task::spawn_blocking(move || expire(&root, EXPIRY_INTERVAL)).await;
     }
 }
 
-fn expire(root: &Path, now: SystemTime) {
-    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) else {
-            continue;
-        };
-        if now.duration_since(modified).unwrap_or_default() < ORPHAN_RETENTION {
-            continue;
-        }
+/// Logs the size of the folders. They have no limit, because they may be the only copy of results.
+fn report(root: &Path) {
+    let bytes = muster_disk::usage(root);
+    if bytes > 0 {
+        let size = muster_disk::human_size(bytes);
+        warn!(path = %root.display(), %size, "orphaned files take up space; delete those that \
+            nobody needs");
+    }
+}
 
+/// Adds `elapsed` to the age of each folder, and deletes those that are old enough.
+fn expire(root: &Path, elapsed: Duration) {
+    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let path = entry.path();
-        match sweep::remove_directory(&path) {
-            Ok(()) => info!(path = %path.display(), "deleted orphaned files after 30 days"),
-            Err(error) => warn!(path = %path.display(), %error, "cannot delete orphaned files"),
+        if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            continue;
         }
+        match add_age(&path, elapsed) {
+            Ok(age) if age >= ORPHAN_RETENTION => delete(&path),
+            Ok(_) => {}
+            Err(error) => warn!(path = %path.display(), %error, "orphaned files cannot expire"),
+        }
+    }
+}
+
+fn add_age(folder: &Path, elapsed: Duration) -> io::Result<Duration> {
+    let file = File::options().append(true).create(true).open(folder.join(AGE_FILE))?;
+    let minutes = file.metadata()?.len() + elapsed.as_secs() / 60;
+    file.set_len(minutes)?;
+    Ok(Duration::from_secs(minutes.saturating_mul(60)))
+}
+
+fn delete(folder: &Path) {
+    match sweep::remove_directory(folder) {
+        Ok(()) => info!(path = %folder.display(), "deleted orphaned files after 30 days"),
+        Err(error) => warn!(path = %folder.display(), %error, "cannot delete orphaned files"),
     }
 }
 
@@ -67,16 +94,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orphaned_files_are_deleted_only_after_the_retention() {
+    fn orphaned_files_expire_by_elapsed_time_and_not_by_their_date() {
         let temporary = tempfile::tempdir().unwrap();
         let data = DataDirectory::open(temporary.path()).unwrap();
         let folder = create_folder(&data, "job").unwrap();
         let root = data.path().join(ORPHANS_DIR);
 
-        expire(&root, UNIX_EPOCH);
-        expire(&root, SystemTime::now() + ORPHAN_RETENTION - EXPIRY_INTERVAL);
+        // This is how the folder looks after the clock has stepped ahead.
+        File::open(&folder).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        expire(&root, EXPIRY_INTERVAL);
+        expire(&root, ORPHAN_RETENTION - 2 * EXPIRY_INTERVAL);
         assert!(folder.exists());
-        expire(&root, SystemTime::now() + ORPHAN_RETENTION + EXPIRY_INTERVAL);
+        expire(&root, EXPIRY_INTERVAL);
         assert!(!folder.exists());
     }
 }

@@ -18,7 +18,8 @@ use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::machine::cgroup::{Cgroups, Limits};
 use muster_shim::machine::random;
 use muster_shim::record::{
-    self, ContainerPlan, ImagePlan, LAUNCH_FILE, LAYERS_DIR, Launch, LogPlan, SHIM_LOG,
+    self, ContainerPlan, GpuIsolation, ImagePlan, LAUNCH_FILE, LAYERS_DIR, Launch, LogPlan,
+    SHIM_LOG,
 };
 use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
@@ -26,6 +27,7 @@ use tokio::sync::oneshot;
 use super::account::ReplicaAccount;
 use super::devices::Allocation;
 use super::directory;
+use super::gpu_access;
 use super::isolation;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
@@ -70,7 +72,7 @@ pub(super) struct Request {
 }
 
 /// The containers of a pod, in the order of their plans.
-fn containers(pod: &PodSpec) -> impl Iterator<Item = &ContainerSpec> {
+pub(super) fn containers(pod: &PodSpec) -> impl Iterator<Item = &ContainerSpec> {
     pod.init_containers.iter().chain(&pod.containers)
 }
 
@@ -361,6 +363,8 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
         environments: users_of(&environments),
         groups,
         cards,
+        gpu_isolation: GpuIsolation::Off,
+        probes_gpus: false,
         log: LogPlan { file: log, limit: shared.config.log_limit },
         claims: shared.config.claims.clone(),
         isolation: None,
@@ -368,6 +372,8 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
         standby_after: None,
         spec,
     };
+    launch.gpu_isolation = gpu_access::isolate(shared, &launch, account.map(|account| account.uid));
+    gpu_access::plan(shared, &mut launch, &environments);
     if let Some(chosen) = chosen {
         isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
     }

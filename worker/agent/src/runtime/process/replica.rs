@@ -20,12 +20,15 @@ use tracing::warn;
 use super::account::{self, ReplicaAccount};
 use super::directory::{self, connect};
 use super::folder;
+use super::gpu_access;
+use super::index_hint;
 use super::models;
 use super::prepare::{self, Environments, Purpose, StartedShim};
 use super::set_aside;
 use super::shared::{Handle, Key, NextStart, Orders, Shared};
 use super::shim_link::ShimLink;
 use super::standby;
+use super::storage_limits::StorageLimits;
 use super::sweep;
 use super::trial_folder;
 use crate::runtime::contract::EventKind;
@@ -187,6 +190,8 @@ impl Replica {
             let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
             let (spec, leases) =
                 models::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
+            let spec =
+                super::inputs::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =
                 prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
             for text in environments.values().filter_map(|found| found.warning.clone()) {
@@ -217,9 +222,11 @@ impl Replica {
             return Ok(Some((started, start_permit)));
         }
 
+        let count = gpus.values().sum::<usize>().max(spec.shared_gpu.is_some().into());
+        let preference = gpu_access::preference(&self.shared, &spec.role.pod, count).await;
         let gpus = match spec.shared_gpu {
-            Some(number) => self.shared.devices().share(self.key, number)?,
-            None => self.shared.devices().allocate(self.key, &gpus)?,
+            Some(number) => self.shared.devices().share(self.key, number, &preference)?,
+            None => self.shared.devices().allocate(self.key, &gpus, &preference)?,
         };
         standby::clear_gpus(&self.shared, self.key).await;
 
@@ -265,12 +272,51 @@ impl Replica {
         }
     }
 
+    /// Waits until the replica has exited. Kills it if it exceeds a limit of its storage.
+    async fn follow(&mut self, mut shim: SupervisedShim, link: ShimLink) -> Exit {
+        let limits = StorageLimits::of(&shim.launch, &self.path);
+        let shared = Arc::clone(&self.shared);
+        let key = self.key;
+        let mut eviction = None;
+
+        let evict = async {
+            let reason = limits.exceeded().await;
+            shared.order(key, |orders| {
+                // A replica that is stopping anyway keeps its grace period to save its work.
+                if orders.stop.is_none() {
+                    orders.stop_within(Millis(0));
+                    eviction = Some(reason);
+                }
+            });
+            std::future::pending().await
+        };
+        let exit = tokio::select! {
+            exit = self.wait_for_shim(&mut shim, link) => exit,
+            never = evict => never,
+        };
+
+        // A replica that has ended by itself in the meantime keeps its status.
+        if let Some(reason) = eviction
+            && exit.after_stop
+        {
+            let status = ExitStatus::Evicted { reason };
+            return Exit { status, after_stop: false, message: None };
+        }
+
+        let has_failed = !exit.status.is_success() && !exit.after_stop;
+        let indexes = &shared.config.private_indexes;
+        if has_failed && let Some(text) = index_hint::explain_failure(indexes, &shim.launch) {
+            shared.emit(key, EventKind::Notice { text }).await;
+        }
+        exit
+    }
+
     /// Communicates with the shim until the replica has exited.
-    async fn follow(&mut self, mut shim: SupervisedShim, mut link: ShimLink) -> Exit {
+    async fn wait_for_shim(&mut self, shim: &mut SupervisedShim, mut link: ShimLink) -> Exit {
         let readiness = self.shared.standbys.initial_readiness(&shim.launch);
         self.shared.set_next_start(self.key, NextStart { readiness, standby_shim: None });
         loop {
-            let reported_exit = self.run_connection(&mut shim, &mut link).await;
+            let reported_exit = self.run_connection(shim, &mut link).await;
             // A confined job can write the record itself, so that counts only after a sweep.
             let recorded_exit =
                 || if shim.launch.isolation.is_none() { self.recorded_exit() } else { None };
@@ -278,8 +324,8 @@ impl Replica {
                 // The report need not wait while the kernel takes the shim's namespaces apart. But
                 // only the end of a keeper proves that a confined job's processes are gone.
                 match shim.launch.isolation {
-                    None => self.exiting_shim = shim.child,
-                    Some(_) => reap(shim.child).await,
+                    None => self.exiting_shim = shim.child.take(),
+                    Some(_) => reap(shim.child.take()).await,
                 }
                 return exit;
             }
@@ -303,7 +349,7 @@ impl Replica {
 
         let was_stop_ordered = self.orders.borrow().stop.is_some();
         let swept = sweep::sweep(&self.path, &shim.launch, was_stop_ordered).await;
-        reap(shim.child).await;
+        reap(shim.child.take()).await;
         if let Some(text) = prepare::last_error(&self.path) {
             warn!(
                 replica = %self.key.0,
@@ -449,6 +495,11 @@ impl Replica {
         // A new connection repeats the last state, which must not be reported twice.
         if shim.last_state.as_ref() != Some(&observation) {
             shim.last_state = Some(observation.clone());
+            if observation == Observation::Running
+                && let Some(gap) = StorageLimits::of(&shim.launch, &self.path).gap(&shim.launch)
+            {
+                self.shared.emit(self.key, EventKind::Notice { text: gap.to_owned() }).await;
+            }
             self.shared.observe(self.key, observation).await;
         }
 

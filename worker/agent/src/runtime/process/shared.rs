@@ -142,6 +142,10 @@ impl Shared {
             directory::create_private(&path).map_err(|source| Error::Directory { path, source })?;
         }
 
+        for index in &config.private_indexes {
+            warn!("{index}");
+        }
+
         let agent = format!("{:016x}", fingerprint(data.path().as_os_str().as_encoded_bytes()));
         let cgroups = Cgroups::open(&config.cgroups, &agent);
         if let Some(warning) = cgroups.missing_limits() {

@@ -49,6 +49,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        claims: Default::default(),
         metrics: None,
         account: None,
         submit_dir: None,

@@ -10,6 +10,8 @@ use std::io;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
 
+use muster_privileges::device_cgroup::{self, Cards};
+
 use super::{Cgroups, Tree, TreeKind, children, enable_controller};
 
 const ACCOUNT_PREFIX: &str = "account-";
@@ -56,6 +58,17 @@ impl Cgroups {
         }
         chown(tree.dir.join("cgroup.procs"), Some(uid), None)?;
         Ok(Some(helpers))
+    }
+
+    /// Closes all GPU cards in an account's groups, except in those of replicas that have a rule of
+    /// their own. Otherwise the account could reach them by moving a process out of its replica.
+    ///
+    /// # Errors
+    /// When there is no v2 tree, or the kernel refuses.
+    pub fn close_cards_of_account(&self, uid: u32) -> io::Result<()> {
+        let account = self.of_account(uid);
+        let tree = account.unified().ok_or(io::ErrorKind::Unsupported)?;
+        device_cgroup::allow(&tree.dir, Cards::Only(&[]))
     }
 
     /// Removes the groups of the accounts that run nothing.

@@ -7,6 +7,7 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use muster_model::{ContainerSpec, ResourceName};
+use muster_privileges::device_cgroup::{self, Cards};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
@@ -147,6 +148,15 @@ impl Groups {
             }
         }
         Ok(())
+    }
+
+    /// Sets the GPU cards that the replica's processes can open.
+    ///
+    /// # Errors
+    /// When there is no v2 tree, or the kernel refuses.
+    pub fn allow_cards(&self, cards: Cards<'_>) -> io::Result<()> {
+        let unified = self.trees.iter().find(|tree| matches!(tree.kind, TreeKind::Unified { .. }));
+        device_cgroup::allow(&unified.ok_or(io::ErrorKind::Unsupported)?.dir, cards)
     }
 
     /// How a process joins a container's groups.

@@ -1,0 +1,63 @@
+//! The flags of `muster disk`.
+
+use clap::{Args, Subcommand};
+
+use crate::args::Output;
+
+/// `muster disk`
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Disk {
+    #[command(subcommand)]
+    pub(crate) command: Option<DiskCommand>,
+    /// Show the data on all nodes, also on a machine that has caches of its own.
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Show only the data on this node. Can be repeated.
+    #[arg(long = "node", value_name = "NAME")]
+    pub(crate) nodes: Vec<String>,
+    /// Show only the data of this team or namespace. [default: all that you may view]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) team: Option<String>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The subcommands of `muster disk`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DiskCommand {
+    /// Move the files of a claim that is not in use to another node. Its jobs then run there.
+    Move(Move),
+    /// Permanently delete the files of a claim or of the team's home, or accept that they are lost.
+    Delete(Delete),
+}
+
+/// `muster disk move`
+#[derive(Debug, Args)]
+pub(crate) struct Move {
+    /// What to move, as `muster disk -o wide` names it, such as claim/NAME.
+    pub(crate) data: String,
+    /// The node that has it. Needed only if several have a copy.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// The node to move it to. [default: the one with the most free space]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) to: Option<String>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// `muster disk delete`
+#[derive(Debug, Args)]
+pub(crate) struct Delete {
+    /// What to delete, as `muster disk -o wide` names it: claim/NAME or home.
+    pub(crate) data: String,
+    /// The node whose copy is deleted. Needed only if several have one.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// Delete the copies on all nodes.
+    #[arg(long, conflicts_with = "node")]
+    pub(crate) all_nodes: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}

@@ -1,0 +1,53 @@
+//! The caches on this machine, their sizes and their budgets.
+
+use muster_disk::{BudgetUsage, human_size};
+use serde_json::{Value, json};
+
+use crate::args::{Format, Global};
+use crate::connect::data_dir;
+use crate::exit::Failure;
+use crate::output::{TextTable, line, print_rows, print_value};
+use crate::startup::node_options::{node_caches, unreadable_data_dir};
+
+pub(super) fn print(global: &Global, format: Format) -> Result<(), Failure> {
+    let data = data_dir(global)?;
+    let mut budgets = node_caches(&data)?.usage();
+    budgets.extend(
+        muster_coordinator::disk_usage(&data)
+            .map_err(|error| unreadable_data_dir(&data, &error))?,
+    );
+    match format {
+        Format::Json | Format::Yaml => print_value(&budgets.iter().map(to_json).collect(), format)?,
+        Format::Name => {
+            budgets.iter().flat_map(|budget| &budget.caches).for_each(|cache| line(cache.name))
+        }
+        Format::Table | Format::Wide => {
+            let header = vec!["CACHE", "SIZE", "BUDGET", "PATH"];
+            print_rows(&TextTable { header, rows: budgets.iter().flat_map(to_rows).collect() });
+        }
+    }
+    Ok(())
+}
+
+/// One row for each cache, followed by a total if several caches share the budget.
+fn to_rows(budget: &BudgetUsage) -> Vec<Vec<String>> {
+    let limit = budget.limit.map_or_else(|| "none".to_owned(), human_size);
+    let is_shared = budget.caches.len() > 1;
+    let rows = budget.caches.iter().map(|cache| {
+        let limit = if is_shared { "shared".to_owned() } else { limit.clone() };
+        vec![cache.name.to_owned(), human_size(cache.size), limit, cache.path.display().to_string()]
+    });
+    let total = vec!["(total)".to_owned(), human_size(budget.size()), limit.clone(), String::new()];
+    rows.chain(is_shared.then_some(total)).collect()
+}
+
+fn to_json(budget: &BudgetUsage) -> Value {
+    let caches = budget.caches.iter().map(|cache| {
+        json!({
+            "name": cache.name,
+            "size": cache.size,
+            "path": cache.path.to_string_lossy(),
+        })
+    });
+    json!({"budget": budget.limit, "size": budget.size(), "caches": caches.collect::<Value>()})
+}

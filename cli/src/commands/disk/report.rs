@@ -1,0 +1,190 @@
+//! Shows the data on the nodes of a cluster.
+
+use std::collections::BTreeMap;
+
+use muster_client::api;
+use muster_disk::human_size;
+use muster_model::data::DataKind;
+use serde_json::{Value, json};
+
+use crate::args::Format;
+use crate::cluster::data::{self, State};
+use crate::exit::Failure;
+use crate::output::{TextTable, line, print_message, print_rows, print_value};
+
+/// The columns of sizes, and the kinds of data that each of them sums.
+const COLUMNS: [(&str, &[DataKind]); 8] = [
+    ("HOMES", &[DataKind::Home]),
+    ("CLAIMS", &[DataKind::Claim]),
+    ("OUTPUTS", &[DataKind::Outputs]),
+    ("ARTIFACTS", &[DataKind::Artifacts, DataKind::ArtifactCopies]),
+    ("MODELS", &[DataKind::Model]),
+    ("LOGS", &[DataKind::Logs]),
+    ("CACHES", &[DataKind::Folders, DataKind::Cache]),
+    ("TOTAL", &DataKind::ALL),
+];
+
+pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), Failure> {
+    match format {
+        Format::Json | Format::Yaml => print_value(&to_json(listing), format)?,
+        Format::Name => {
+            for item in &listing.items {
+                line(data::name(item));
+            }
+        }
+        Format::Table => print_rows(&summary(listing)),
+        Format::Wide => print_rows(&details(listing)),
+    }
+
+    for node in listing.nodes.iter().filter(|node| !node.problem.is_empty()) {
+        print_message(format!(
+            "warning: the numbers of node {} may be outdated or incomplete: {}",
+            node.name, node.problem
+        ));
+    }
+    let missing = listing.items.iter().filter(|item| item.state() == State::Missing);
+    let missing: Vec<api::DataItem> = missing.cloned().collect();
+    if !missing.is_empty() {
+        print_message(format!(
+            "warning: this data is missing; `muster disk delete NAME --node NODE` accepts its \
+             loss:\n{}",
+            data::lines(&missing)
+        ));
+    }
+    Ok(())
+}
+
+/// One row for each node and team.
+fn summary(listing: &api::ListDataReply) -> TextTable {
+    let mut groups: BTreeMap<(&str, &str), Vec<&api::DataItem>> = BTreeMap::new();
+    for item in &listing.items {
+        groups.entry((data::place(item), data::namespace(item))).or_default().push(item);
+    }
+    let free: BTreeMap<&str, u64> =
+        listing.nodes.iter().filter_map(|node| Some((&*node.name, node.available?))).collect();
+
+    let mut header = vec!["NODE", "TEAM"];
+    header.extend(COLUMNS.map(|(title, _)| title));
+    header.extend((!free.is_empty()).then_some("FREE"));
+
+    let mut rows = Vec::new();
+    for ((node, team), items) in groups {
+        let mut row = vec![node.to_owned(), or_dash(team)];
+        for (_, kinds) in COLUMNS {
+            let is_counted =
+                |item: &&api::DataItem| data::kind(item).is_some_and(|kind| kinds.contains(&kind));
+            row.push(sum(&items.iter().copied().filter(is_counted).collect::<Vec<_>>()));
+        }
+        if !free.is_empty() {
+            row.push(free.get(node).map_or_else(|| "-".to_owned(), |bytes| human_size(*bytes)));
+        }
+        rows.push(row);
+    }
+    TextTable { header, rows }
+}
+
+/// Formats the size of some items. What is missing or not measured does not count as empty.
+fn sum(items: &[&api::DataItem]) -> String {
+    let present = items.iter().filter(|item| item.state() != State::Missing);
+    let sizes: Vec<Option<u64>> = present.map(|item| item.bytes).collect();
+    let known = human_size(sizes.iter().flatten().sum());
+    if items.is_empty() {
+        "-".to_owned()
+    } else if sizes.is_empty() {
+        "missing".to_owned()
+    } else if sizes.iter().all(Option::is_none) {
+        "unknown".to_owned()
+    } else if sizes.contains(&None) {
+        format!("> {known}")
+    } else {
+        known
+    }
+}
+
+/// One row for each item.
+fn details(listing: &api::ListDataReply) -> TextTable {
+    let row = |item: &api::DataItem| {
+        vec![
+            data::place(item).to_owned(),
+            or_dash(data::namespace(item)),
+            data::name(item),
+            or_dash(&item.owner),
+            data::size(item),
+            status(item),
+        ]
+    };
+    let mut rows: Vec<Vec<String>> = listing.items.iter().map(row).collect();
+    rows.sort();
+    TextTable { header: vec!["NODE", "TEAM", "DATA", "OWNER", "SIZE", "STATUS"], rows }
+}
+
+fn status(item: &api::DataItem) -> String {
+    let mut words = vec![data::state_name(item).to_owned()];
+    if item.state() == State::Moving {
+        words = vec![format!("moving to {}", item.target)];
+    } else if !item.target.is_empty() {
+        words.push(format!("also on {}", item.target));
+    }
+    if item.is_secondary {
+        words.push("jobs use another copy".into());
+    } else if item.is_only_copy {
+        words.push("only copy".into());
+    }
+    words.join(", ")
+}
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+}
+
+/// One element for each node, with the fields of a budget of this machine and some more.
+fn to_json(listing: &api::ListDataReply) -> Value {
+    let mut places: BTreeMap<&str, Vec<&api::DataItem>> =
+        listing.nodes.iter().map(|node| (&*node.name, Vec::new())).collect();
+    for item in &listing.items {
+        places.entry(&item.node).or_default().push(item);
+    }
+
+    let place = |(name, items): (&str, Vec<&api::DataItem>)| {
+        let node = listing.nodes.iter().find(|node| node.name == name);
+        let present = items.iter().filter(|item| item.state() != State::Missing);
+        let size: u64 = present.filter_map(|item| item.bytes).sum();
+        let (caches, others): (Vec<&api::DataItem>, Vec<&api::DataItem>) =
+            items.into_iter().partition(|item| data::kind(item) == Some(DataKind::Cache));
+        let caches = caches.iter().map(|item| json!({"name": item.label, "size": item.bytes}));
+        json!({
+            "node": (!name.is_empty()).then_some(name),
+            "problem": node.map(|node| &node.problem).filter(|problem| !problem.is_empty()),
+            "capacity": node.and_then(|node| node.capacity),
+            "available": node.and_then(|node| node.available),
+            "budget": null,
+            "size": size,
+            "caches": caches.collect::<Value>(),
+            "data": others.into_iter().map(data::to_json).collect::<Value>(),
+        })
+    };
+    places.into_iter().map(place).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_and_unmeasured_data_is_not_shown_as_empty() {
+        let item = |bytes, state: State| api::DataItem {
+            bytes,
+            state: state.into(),
+            ..api::DataItem::default()
+        };
+        let present = item(Some(2_000), State::Present);
+        let unmeasured = item(None, State::Present);
+        let missing = item(Some(5_000), State::Missing);
+
+        assert_eq!(sum(&[]), "-");
+        assert_eq!(sum(&[&missing]), "missing");
+        assert_eq!(sum(&[&unmeasured]), "unknown");
+        assert_eq!(sum(&[&present, &unmeasured]), "> 2.0 kB");
+        assert_eq!(sum(&[&present, &present, &missing]), "4.0 kB");
+    }
+}

@@ -1,0 +1,119 @@
+//! The data that exists only on nodes which are drained or removed.
+
+use std::process::ExitCode;
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+use serde_json::{Value, json};
+
+use super::args::Remove;
+use crate::args::Format;
+use crate::cluster::data;
+use crate::exit::Failure;
+use crate::output::{StatusBar, line, print_message, print_value};
+
+/// What has become of the only copies on some nodes.
+#[derive(Debug, Default)]
+pub(super) struct OnlyCopies {
+    remaining: Vec<api::DataItem>,
+    moved: Vec<api::DataItem>,
+}
+
+impl OnlyCopies {
+    /// Finds the only copies. It does not fail, because commands must go on without them.
+    pub(super) async fn find(client: &Client, nodes: &[String]) -> Self {
+        match data::list(client, nodes, true).await {
+            Ok(listing) => {
+                for node in listing.nodes.iter().filter(|node| !node.problem.is_empty()) {
+                    print_message(format!(
+                        "node {} may have more data than is known: {}",
+                        node.name, node.problem
+                    ));
+                }
+                Self { remaining: select(listing, nodes), moved: Vec::new() }
+            }
+            // A coordinator of an older version keeps no records.
+            Err(error) if error.is_unimplemented() => Self::default(),
+            Err(error) => {
+                print_message(format!("warning: the data on the nodes is unknown: {error}"));
+                Self::default()
+            }
+        }
+    }
+
+    /// Moves the only copies from cordoned nodes to `target`, or to those with the most free space.
+    pub(super) async fn relocate(
+        client: &Client,
+        nodes: &[String],
+        target: Option<&String>,
+        status_bar: &StatusBar,
+    ) -> Result<Self, Failure> {
+        let listing = data::list(client, &[], true).await?;
+        let is_unknown =
+            |node: &&api::NodeDisk| nodes.contains(&node.name) && !node.problem.is_empty();
+        if let Some(api::NodeDisk { name, problem, .. }) = listing.nodes.iter().find(is_unknown) {
+            let message = format!("the data of node {name} cannot be moved: {problem}");
+            return Err(Failure::refused(ErrorCode::DATA_REFUSED, message));
+        }
+
+        let targets = target.map_or_else(|| data::by_free_space(&listing), |to| vec![to.clone()]);
+        let moved = data::move_all(client, select(listing, nodes), &targets, status_bar).await?;
+        Ok(Self { remaining: Vec::new(), moved })
+    }
+
+    /// Lists the remaining copies below a heading, if there are any.
+    pub(super) fn warn(&self, heading: &str) {
+        if !self.remaining.is_empty() {
+            print_message(format!("warning: {heading}:\n{}", data::lines(&self.remaining)));
+        }
+    }
+
+    /// Adds `onlyCopies` and `movedData` of one node to a JSON object.
+    pub(super) fn add_to(&self, node: &str, object: &mut Value) {
+        for (field, items) in [("onlyCopies", &self.remaining), ("movedData", &self.moved)] {
+            object[field] =
+                items.iter().filter(|item| item.node == node).map(data::to_json).collect();
+        }
+    }
+}
+
+fn select(listing: api::ListDataReply, nodes: &[String]) -> Vec<api::DataItem> {
+    let mut items = listing.items;
+    items.retain(|item| item.is_only_copy && nodes.contains(&item.node));
+    // The copy that jobs follow must get a node first, because it cannot go into a subdirectory.
+    items.sort_by_key(|item| item.is_secondary);
+    items
+}
+
+/// `muster nodes remove`
+pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, Failure> {
+    let name = &args.name;
+    let nodes = std::slice::from_ref(name);
+    let mut copies = OnlyCopies::find(client, nodes).await;
+    if args.data.move_data && !copies.remaining.is_empty() {
+        client.cordon_node(name, true).await?;
+        let target = args.data.to.as_ref();
+        copies = OnlyCopies::relocate(client, nodes, target, &StatusBar::new()).await?;
+        print_message(format!("node/{name} is cordoned, and its data has been moved"));
+    }
+
+    if let Err(error) = client.remove_node(name).await {
+        copies.warn("only this node has the following data, which --move-data moves");
+        return Err(error.into());
+    }
+    copies.warn(
+        "only this node had the following data. It is missing until the machine joins again, or \
+         until `muster disk delete` accepts its loss",
+    );
+
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            let mut removed = json!({"name": name});
+            copies.add_to(name, &mut removed);
+            print_value(&removed, format)?;
+        }
+        Format::Name => line(format!("node/{name}")),
+        Format::Table | Format::Wide => line(format!("node/{name} removed")),
+    }
+    Ok(ExitCode::SUCCESS)
+}

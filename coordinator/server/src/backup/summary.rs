@@ -1,0 +1,120 @@
+//! What a restored state holds, and what it lacks.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use muster_controllers::ended_at;
+use muster_driver::Clock;
+use muster_folders::Store;
+use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::pipelines::RUNS;
+use muster_model::Timestamp;
+use muster_state::{DataKey, DataPhase, DataRecord, State, Token, TokenPurpose};
+
+use super::format::Header;
+use crate::caches::FOLDERS_DIRECTORY;
+use crate::folders::{self, FolderUsers};
+
+/// A summary of a restored backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restored {
+    /// The path or the URL of the backup, unless the state is the member's own.
+    pub source: Option<PathBuf>,
+    /// The cluster's uid.
+    pub cluster: String,
+    /// The epoch with which the cluster continues.
+    pub epoch: u64,
+    /// The index of the last log entry that the backup includes.
+    pub index: u64,
+    /// The time of the backup, in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    /// The number of jobs.
+    pub jobs: usize,
+    /// The number of nodes.
+    pub nodes: usize,
+    /// The jobs that had not finished, as `KIND NAMESPACE/NAME`. They run again, even if they have
+    /// finished since the backup.
+    pub unfinished: Vec<String>,
+    /// The experiments that had not finished, as `NAMESPACE/NAME`. They repeat the trials that
+    /// began after the backup.
+    pub unfinished_experiments: Vec<String>,
+    /// The same for pipeline runs and their steps.
+    pub unfinished_runs: Vec<String>,
+    /// The id of the cluster's only member.
+    pub member: u64,
+    /// The tokens that are valid, even if they have been removed or used up since the backup.
+    pub tokens: Vec<String>,
+    /// What needs a sent model or folder that the data directory lacks.
+    pub missing_folders: FolderUsers,
+    /// The claims, homes, outputs and artifacts that were already lost in the restored state.
+    pub lost_data: Vec<String>,
+    /// The nodes that have the others, which are in no backup.
+    pub nodes_with_data: Vec<String>,
+    /// Whether the data directory has the cluster's certificate authority or token.
+    pub has_credentials: bool,
+}
+
+impl Restored {
+    /// Describes a state that has been restored into the data directory `data`.
+    pub(super) fn new(header: Header, state: &State, member: u64, data: &Path) -> Self {
+        let statuses = state.tables().statuses.iter();
+        let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
+        let unfinished = unfinished.filter_map(|(id, _)| Some(state.job(*id)?.key.to_string()));
+
+        let tokens = state.tables().tokens.iter().filter(|(_, token)| is_valid(token, Clock.now()));
+        let missing = match Store::open(&data.join(FOLDERS_DIRECTORY)) {
+            Ok(store) => folders::missing(state, &store),
+            Err(_) => folders::in_use(state),
+        };
+
+        let mut lost_data = Vec::new();
+        let mut nodes_with_data = BTreeSet::new();
+        for (key, record) in originals(state) {
+            if record.phase == DataPhase::Missing || state.is_on_removed_node(key) {
+                lost_data.push(state.describe_data(key));
+            } else if !record.node.is_empty() {
+                nodes_with_data.insert(record.node.clone());
+            }
+        }
+
+        Self {
+            source: None,
+            cluster: header.cluster,
+            epoch: state.epoch(),
+            index: header.index,
+            taken_ms: header.taken_ms,
+            jobs: state.job_count(),
+            nodes: state.tables().nodes.len(),
+            unfinished: unfinished.collect(),
+            unfinished_experiments: unfinished_objects(state, EXPERIMENTS),
+            unfinished_runs: unfinished_objects(state, RUNS),
+            member,
+            tokens: tokens.map(|(id, _)| id.to_string()).collect(),
+            missing_folders: FolderUsers::of(state, &missing),
+            lost_data,
+            nodes_with_data: nodes_with_data.into_iter().collect(),
+            has_credentials: crate::https_authority_path(data, true).exists()
+                || crate::token_path(data).exists(),
+        }
+    }
+}
+
+/// Returns the records of the files that users' programs have written.
+fn originals(state: &State) -> impl Iterator<Item = (&DataKey, &DataRecord)> {
+    let records = state.tables().data.iter();
+    records.filter(|(key, record)| key.kind.is_original() && record.has_files())
+}
+
+fn is_valid(token: &Token, now: Timestamp) -> bool {
+    let is_used_up = match &token.purpose {
+        TokenPurpose::Join { uses, used_by, .. } => used_by.len() >= *uses as usize,
+        TokenPurpose::User { .. } => false,
+    };
+    !is_used_up && token.expires.is_none_or(|expires| expires > now)
+}
+
+fn unfinished_objects(state: &State, resource: &str) -> Vec<String> {
+    let objects = state.objects_of(resource);
+    let unfinished = objects.filter(|(key, object)| ended_at(state, key, object).is_none());
+    unfinished.map(|(key, _)| format!("{}/{}", key.namespace, key.name)).collect()
+}

@@ -1,0 +1,251 @@
+//! The calls that list, move and delete the data on nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_apiserver::{Caller, audit, status_of};
+use muster_driver::DriverError;
+use muster_model::data::{DataKind, DataRefusal};
+use muster_model::{AccessRole, Namespace, NodeId, Reason, ResourceName};
+use muster_proto::v1 as wire;
+use muster_proto::v1::data_item::State as ItemState;
+use muster_state::{
+    Body, DataCommand, DataKey, DataPhase, DataRecord, DataRole, Node, Place, State,
+};
+use tonic::Status;
+
+use super::api::ApiContext;
+use super::apply;
+use super::objects::ObjectType;
+use crate::data::{Purpose, take_inventories, wire_name};
+
+/// The number of items in one message.
+const CHUNK_LENGTH: usize = 2000;
+
+pub(super) type Replies =
+    tokio_stream::Iter<std::vec::IntoIter<Result<wire::ListDataReply, Status>>>;
+
+type Answers = BTreeMap<NodeId, wire::NodeInventory>;
+
+pub(super) async fn list(
+    context: &ApiContext,
+    caller: Caller,
+    request: wire::ListDataRequest,
+) -> Result<Replies, Status> {
+    if !request.namespace.is_empty() {
+        let namespace = apply::namespace(&request.namespace)?;
+        caller.require(AccessRole::Viewer, Some(&namespace), "see the data on nodes")?;
+    }
+    let answers =
+        if request.refresh { Some(refresh(context, &request.nodes).await?) } else { None };
+    let listing = Listing { caller, request, answers };
+    let replies = context.render(move |state| listing.replies(state)).await?;
+    Ok(tokio_stream::iter(replies.into_iter().map(Ok).collect::<Vec<_>>()))
+}
+
+/// Takes the inventories of the named nodes, or of all.
+async fn refresh(context: &ApiContext, names: &[String]) -> Result<Answers, Status> {
+    let state = context.driver.snapshot().await.map_err(|error| status_of(&error))?;
+    if !state.records_data() {
+        // This is refused with the explanation of what has to be upgraded.
+        submit(context, &[], DataCommand::Update(Vec::new())).await?;
+    }
+
+    let context = &context.data;
+    let mut nodes = context.answering_nodes(&state);
+    if !names.is_empty() {
+        nodes.retain(|id| names.iter().any(|name| state.node_id(name) == Some(*id)));
+    }
+    Ok(take_inventories(context, state, nodes, Purpose::Request).await)
+}
+
+struct Listing {
+    caller: Caller,
+    request: wire::ListDataRequest,
+    answers: Option<Answers>,
+}
+
+impl Listing {
+    fn replies(&self, state: &State) -> Vec<wire::ListDataReply> {
+        let wire::ListDataRequest { namespace, nodes, .. } = &self.request;
+        let has_node = |name: &str| nodes.is_empty() || nodes.iter().any(|node| node == name);
+        let records = state.tables().data.iter().filter(|(key, record)| {
+            (namespace.is_empty() || *namespace == key.namespace)
+                && has_node(&record.node)
+                && self.caller.views(&key.namespace)
+        });
+        let items: Vec<wire::DataItem> =
+            records.map(|(key, record)| item(state, key, record)).collect();
+
+        let sees_nodes = ObjectType::named("nodes")
+            .is_ok_and(|nodes| nodes.authorize(&self.caller, "list", "", None).is_ok());
+        let with_items: BTreeSet<&str> = items.iter().map(|item| item.node.as_str()).collect();
+        let nodes = state.tables().nodes.iter().filter(|(_, node)| {
+            has_node(node.name.as_str()) && (sees_nodes || with_items.contains(node.name.as_str()))
+        });
+        let nodes = nodes.map(|(id, node)| self.disk(*id, node, sees_nodes)).collect();
+
+        let mut replies = vec![wire::ListDataReply { nodes, items: Vec::new() }];
+        for chunk in items.chunks(CHUNK_LENGTH) {
+            replies.push(wire::ListDataReply { nodes: Vec::new(), items: chunk.to_vec() });
+        }
+        replies
+    }
+
+    fn disk(&self, id: NodeId, node: &Node, shows_size: bool) -> wire::NodeDisk {
+        let problem = match self.answers.as_ref().map(|answers| answers.get(&id)) {
+            _ if !node.phase.is_ready() => "it is unreachable",
+            _ if !node.manages_data() => "its agent is older than version 0.4",
+            Some(None) => "its agent has not answered",
+            _ => "",
+        };
+        let answer =
+            if shows_size { self.answers.as_ref().and_then(|all| all.get(&id)) } else { None };
+        wire::NodeDisk {
+            name: node.name.to_string(),
+            problem: problem.into(),
+            capacity: answer.map(|answer| answer.capacity),
+            available: answer.map(|answer| answer.available),
+        }
+    }
+}
+
+fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
+    let is_unreachable = matches!(key.place, Place::Node(id)
+        if state.node(id).is_some_and(|node| !node.phase.is_ready()));
+    let item_state = match record.phase {
+        _ if state.is_on_removed_node(key) => ItemState::Missing,
+        DataPhase::Missing => ItemState::Missing,
+        DataPhase::Moving { .. } => ItemState::Moving,
+        DataPhase::Discarded => ItemState::Deleting,
+        _ if is_unreachable => ItemState::Unreachable,
+        _ => ItemState::Present,
+    };
+    let (target, copied) = match record.phase {
+        DataPhase::Moving { to, copied, .. } => (state.node(to), copied),
+        DataPhase::Copied { to } => (state.node(to), 0),
+        _ => (None, 0),
+    };
+
+    let is_local =
+        matches!(key.place, Place::Node(id) if state.place_of(key.kind, id) == key.place);
+    let has_twin = matches!(record.phase, DataPhase::Copied { .. }) && target.is_some();
+    // An empty claim still ties its jobs to the node.
+    let is_only_copy = key.kind.is_original()
+        && is_local
+        && (record.has_files() || record.role == DataRole::Primary)
+        && !matches!(item_state, ItemState::Missing | ItemState::Deleting)
+        && !has_twin;
+    let is_primary =
+        |other: &DataRecord| other.role < record.role && other.phase != DataPhase::Discarded;
+
+    let tables = state.tables();
+    let job = state.job_of_data(key).and_then(|id| {
+        tables.jobs.get(&id).map(|job| &job.key).or(tables.archive.get(&id).map(|job| &job.key))
+    });
+    let label = match job {
+        Some(job) => job.name.to_string(),
+        None if key.kind == DataKind::Home && !key.namespace.is_empty() => String::new(),
+        None => key.name.clone(),
+    };
+
+    wire::DataItem {
+        data: Some(wire_name(key)),
+        label,
+        node: record.node.clone(),
+        owner: record.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+        bytes: record.bytes,
+        state: item_state.into(),
+        is_only_copy,
+        is_secondary: state.copies_of(key).any(|(_, other)| is_primary(other)),
+        target: target.map(|node| node.name.to_string()).unwrap_or_default(),
+        copied,
+        last_error: record.last_error.clone().unwrap_or_default(),
+    }
+}
+
+pub(super) async fn start_move(
+    context: &ApiContext,
+    caller: &Caller,
+    request: wire::MoveDataRequest,
+) -> Result<wire::MoveDataReply, Status> {
+    let data = authorize(caller, request.data, "move data")?;
+    if data.kind != DataKind::Claim {
+        caller.require(AccessRole::Admin, None, "move other data than claims")?;
+    }
+
+    let find = |state: &State| {
+        let copies = find_copies(state, &data, std::slice::from_ref(&request.node));
+        // A removed node may have had the same name.
+        let key = copies.into_iter().next_back().ok_or_else(|| Reason::DataRefused {
+            data: format!("{} on {}", state.describe_data(&data), request.node),
+            reason: DataRefusal::NotFound,
+        })?;
+        Ok((targets(state, &request.node, &request.targets)?, key))
+    };
+    let found = context.read(find).await?;
+    let (targets, key) = found.map_err(|reason| status_of(&DriverError::Rejected(reason)))?;
+    submit(context, &[], DataCommand::StartMove { key: key.clone(), targets }).await?;
+
+    let target = context
+        .driver
+        .read_applied(|state| Some(item(state, &key, state.tables().data.get(&key)?).target));
+    Ok(wire::MoveDataReply { target: target.unwrap_or_default() })
+}
+
+/// Orders the named nodes, or all, so that those come first on which the same jobs can run.
+fn targets(state: &State, source: &str, names: &[String]) -> Result<Vec<NodeId>, Reason> {
+    let find = |name: &String| {
+        state.node_id(name).ok_or_else(|| Reason::NodeNotFound { node: name.clone() })
+    };
+    let mut targets: Vec<NodeId> = names.iter().map(find).collect::<Result<_, _>>()?;
+    if names.is_empty() {
+        targets.extend(state.tables().nodes.iter().map(|(id, _)| *id));
+    }
+
+    let gpus = |id| state.node(id).map(|node| node.capacity.get(&ResourceName::nvidia_gpu()));
+    let needed = state.node_id(source).and_then(gpus);
+    let is_tainted = |id| state.node(id).is_some_and(|node| !node.taints.is_empty());
+    targets.sort_by_key(|id| (is_tainted(*id), gpus(*id) < needed));
+    Ok(targets)
+}
+
+pub(super) async fn delete(
+    context: &ApiContext,
+    caller: &Caller,
+    request: wire::DeleteDataRequest,
+) -> Result<wire::DeleteDataReply, Status> {
+    let data = authorize(caller, request.data, "delete data")?;
+    audit::detail(&request.nodes.join(","));
+    let keys = context.read(|state| find_copies(state, &data, &request.nodes)).await?;
+    submit(context, &request.request_id, DataCommand::Delete(keys)).await?;
+    Ok(wire::DeleteDataReply {})
+}
+
+/// Requires an editor of the data's namespace, or an admin for data that belongs to none. Returns
+/// its key, whose place has no meaning.
+fn authorize(
+    caller: &Caller,
+    data: Option<wire::DataName>,
+    operation: &str,
+) -> Result<DataKey, Status> {
+    let wire::DataName { kind, namespace, name } = data.unwrap_or_default();
+    audit::object(&kind, &namespace, &name);
+    match Namespace::new(namespace.as_str()) {
+        Ok(namespace) => caller.require(AccessRole::Editor, Some(&namespace), operation)?,
+        Err(_) => caller.require(AccessRole::Admin, None, operation)?,
+    }
+    let unknown = || Status::invalid_argument(format!("{kind:?} is no kind of data"));
+    let kind = DataKind::named(&kind).ok_or_else(unknown)?;
+    Ok(DataKey { kind, namespace, name, place: Place::Shared })
+}
+
+fn find_copies(state: &State, data: &DataKey, nodes: &[String]) -> Vec<DataKey> {
+    let copies = state.copies_of(data).filter(|(_, record)| nodes.contains(&record.node));
+    copies.map(|(key, _)| key.clone()).collect()
+}
+
+async fn submit(context: &ApiContext, request: &[u8], command: DataCommand) -> Result<(), Status> {
+    let body = Body::Data(Box::new(command));
+    let result = context.driver.submit(apply::request_id(request)?, body).await;
+    result.map(|_| ()).map_err(|error| status_of(&error))
+}

@@ -1,0 +1,198 @@
+//! Finds the nodes on which a replica sees the files of a claim.
+
+use std::collections::BTreeSet;
+
+use muster_model::data::{ClaimProblem, ClaimWait};
+use muster_model::{NodeFacts, NodeId, NodeRules, RoleSpec};
+
+use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
+use crate::record::Node;
+use crate::state::State;
+
+/// The facts about all nodes that the placement of every claim depends on.
+#[derive(Debug)]
+pub(crate) struct Sites {
+    /// The nodes that keep their claims on shared storage.
+    pub(super) sharing: BTreeSet<NodeId>,
+    /// A node whose first inventory is due. It may have a claim that has no record yet.
+    unlisted: Option<NodeId>,
+}
+
+impl Sites {
+    pub(crate) fn of(state: &State) -> Self {
+        let mut sites = Self { sharing: BTreeSet::new(), unlisted: None };
+        for (id, node) in state.tables().nodes.iter() {
+            if state.shares_claims(*id) {
+                sites.sharing.insert(*id);
+            } else if node.phase.is_ready()
+                && state.tables().storages.get(id).is_none()
+                && node.manages_data()
+            {
+                sites.unlisted = Some(*id);
+            }
+        }
+        sites
+    }
+}
+
+/// A claim with its copies.
+#[derive(Debug)]
+pub(super) struct Claim<'s> {
+    state: &'s State,
+    sites: &'s Sites,
+    namespace: &'s str,
+    name: &'s str,
+}
+
+type Recorded<'s> = (&'s DataKey, &'s DataRecord);
+
+impl<'s> Claim<'s> {
+    pub(super) fn new(
+        state: &'s State,
+        sites: &'s Sites,
+        namespace: &'s str,
+        name: &'s str,
+    ) -> Self {
+        Self { state, sites, namespace, name }
+    }
+
+    /// The copies that are not about to be deleted.
+    pub(super) fn copies(&self) -> impl Iterator<Item = Recorded<'s>> + use<'s> {
+        let copies = self.state.copies_of_claim(self.namespace, self.name);
+        copies.filter(|(_, record)| record.phase != DataPhase::Discarded)
+    }
+
+    /// The existing nodes that see a copy.
+    fn nodes_of(&self, key: &DataKey) -> BTreeSet<NodeId> {
+        match key.place {
+            Place::Node(node) if self.state.node(node).is_none() => BTreeSet::new(),
+            Place::Node(node) if !self.sites.sharing.contains(&node) => [node].into(),
+            _ => self.sites.sharing.clone(),
+        }
+    }
+
+    /// The nodes with a copy that can take new replicas.
+    pub(super) fn open_holders(&self) -> BTreeSet<NodeId> {
+        let copies = self.copies().filter(|(_, record)| record.phase != DataPhase::Missing);
+        let nodes = copies.flat_map(|(key, _)| self.nodes_of(key));
+        nodes.filter(|id| self.state.node(*id).is_some_and(is_open)).collect()
+    }
+
+    pub(super) fn wait(&self, node: &str, problem: ClaimProblem) -> Box<ClaimWait> {
+        let namespace = self.namespace.to_owned();
+        Box::new(ClaimWait { namespace, claim: self.name.to_owned(), node: node.into(), problem })
+    }
+
+    /// Refuses the claim while its records are incomplete or about to change.
+    pub(super) fn check_settled(&self) -> Result<(), Box<ClaimWait>> {
+        let is_ready = |id: &NodeId| self.state.node(*id).is_some_and(|node| node.phase.is_ready());
+        for (key, record) in self.state.copies_of_claim(self.namespace, self.name) {
+            match record.phase {
+                DataPhase::Moving { .. } => {
+                    return Err(self.wait(&record.node, ClaimProblem::Moving));
+                }
+                DataPhase::Discarded if self.nodes_of(key).iter().any(is_ready) => {
+                    return Err(self.wait(&record.node, ClaimProblem::Deleting));
+                }
+                _ => {}
+            }
+        }
+
+        let has_primary = self.copies().any(|(_, record)| record.role == DataRole::Primary);
+        match self.sites.unlisted.and_then(|id| self.state.node(id)) {
+            Some(node) if !has_primary => {
+                Err(self.wait(node.name.as_str(), ClaimProblem::NotListed))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the nodes on which a replica of `role` sees the claim's files, or `None` if the
+    /// claim has no directory yet.
+    pub(super) fn main_nodes(
+        &self,
+        role: &RoleSpec,
+    ) -> Result<Option<BTreeSet<NodeId>>, Box<ClaimWait>> {
+        let rank = |record: &DataRecord| (record.role, !record.has_files());
+        let Some(best) = self.copies().map(|(_, record)| rank(record)).min() else {
+            return Ok(None);
+        };
+        let (main, others): (Vec<Recorded<'s>>, Vec<Recorded<'s>>) =
+            self.copies().partition(|(_, record)| rank(record) == best);
+
+        let rules = role.pod.node_rules();
+        let problem = match self.usable_nodes(&main, &rules) {
+            Ok(nodes) => return Ok(Some(nodes)),
+            Err(problem) => problem,
+        };
+        // A job that asks for another node by itself gets the copy that this node has.
+        if problem.problem == ClaimProblem::Excluded
+            && !others.is_empty()
+            && let Ok(nodes) = self.usable_nodes(&others, &rules)
+        {
+            return Ok(Some(nodes));
+        }
+        Err(problem)
+    }
+
+    /// Returns the nodes on which a replica can use one of `copies`, of which there is at least
+    /// one, or else the problem of the copy that is closest to being usable.
+    fn usable_nodes(
+        &self,
+        copies: &[Recorded<'s>],
+        rules: &NodeRules,
+    ) -> Result<BTreeSet<NodeId>, Box<ClaimWait>> {
+        let mut usable = BTreeSet::new();
+        let mut problems = Vec::new();
+        for (key, record) in copies {
+            match self.usable_nodes_of(key, record, rules) {
+                Ok(nodes) => usable.extend(nodes),
+                Err(problem) => problems.push(self.wait(&record.node, problem)),
+            }
+        }
+
+        match problems.into_iter().min_by_key(|wait| wait.problem == ClaimProblem::Excluded) {
+            Some(problem) if usable.is_empty() => Err(problem),
+            _ => Ok(usable),
+        }
+    }
+
+    fn usable_nodes_of(
+        &self,
+        key: &DataKey,
+        record: &DataRecord,
+        rules: &NodeRules,
+    ) -> Result<BTreeSet<NodeId>, ClaimProblem> {
+        if record.phase == DataPhase::Missing {
+            return Err(ClaimProblem::Missing);
+        }
+        let nodes = self.nodes_of(key);
+        let id = match key.place {
+            Place::Node(id) if !self.sites.sharing.contains(&id) => id,
+            _ if nodes.is_empty() => return Err(ClaimProblem::NotMounted),
+            _ => return Ok(nodes),
+        };
+
+        let node = self.state.node(id).ok_or(ClaimProblem::NodeRemoved)?;
+        if !selects(rules, node) {
+            Err(ClaimProblem::Excluded)
+        } else if !node.phase.is_ready() {
+            Err(ClaimProblem::Unreachable)
+        } else if node.cordoned.is_some() {
+            Err(ClaimProblem::Cordoned)
+        } else {
+            Ok(nodes)
+        }
+    }
+}
+
+fn is_open(node: &Node) -> bool {
+    node.phase.is_ready() && node.cordoned.is_none()
+}
+
+/// Whether the selector and the affinity allow a node. Taints are left to the scheduler, because a
+/// queue may add tolerations.
+pub(super) fn selects(rules: &NodeRules, node: &Node) -> bool {
+    let labels = node.all_labels();
+    rules.obstacle(NodeFacts { name: &node.name, labels: &labels, taints: &[] }).is_none()
+}

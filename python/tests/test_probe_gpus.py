@@ -1,0 +1,50 @@
+"""Which commands the probe of the GPUs refuses."""
+
+from __future__ import annotations
+
+import runpy
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parents[1] / "scripts" / "probe_gpus.py"
+FILES = {
+    "train.py": "from lib.model import Model",
+    "lib/model.py": "from torch import nn",
+    "plain.py": "# import torch\nimport numpy",
+    "mixed.py": "import jax\nimport torch",
+    "start.sh": "python train.py",
+    "other.sh": "source other/bin/activate\npython train.py",
+}
+
+
+@pytest.mark.parametrize(
+    ("command", "needs_torch", "needs_cuda"),
+    [
+        ("python train.py", True, True),
+        ("/env/bin/python -m train", True, True),
+        ("bash start.sh", True, True),
+        ("vllm serve model", True, True),
+        ("python mixed.py", False, True),
+        ("python plain.py", False, False),
+        ("python -m torch.distributed.run plain.py", False, False),
+        ("bash other.sh", False, False),
+        ("uv run train.py", False, False),
+        ("sleep 100", False, False),
+    ],
+)
+def test_only_a_command_that_needs_the_broken_part_is_refused(
+    command: str,
+    needs_torch: bool,
+    needs_cuda: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    (tmp_path / "lib").mkdir()
+    for name, text in FILES.items():
+        (tmp_path / name).write_text(text)
+    monkeypatch.chdir(tmp_path)
+
+    is_fatal = runpy.run_path(str(SCRIPT))["is_fatal"]
+    assert is_fatal({"kind": "UnsuitableTorch"}, command.split()) == needs_torch
+    assert is_fatal({"kind": "CudaError"}, command.split()) == needs_cuda

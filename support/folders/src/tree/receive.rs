@@ -1,0 +1,350 @@
+//! Writes a stream to a hidden directory, and moves that into place once it is complete.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufRead, ErrorKind, Read, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use muster_blobs::Chunks;
+use muster_disk::Durability;
+use prost::bytes::{Buf as _, Bytes};
+use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
+use rustix::io::Errno;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::record::{Kind, Record};
+use super::{Error, MAX_DEPTH, too_deep};
+
+/// How long a source may be silent. A machine that loses its power does not close its connections.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const CHANNEL_CAPACITY: usize = 8;
+/// A copy has no set-user-ID or set-group-ID programs.
+const FILE_MODE_MASK: u32 = 0o777;
+const DIRECTORY_MODE_MASK: u32 = 0o3777;
+
+/// What has been received.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub files: u64,
+    pub bytes: u64,
+    /// One of the links that lead out of the tree, and its target.
+    pub outward_link: Option<(PathBuf, PathBuf)>,
+}
+
+/// A tree that is not in place yet. It is deleted when this is dropped.
+#[derive(Debug)]
+pub struct Staging {
+    path: PathBuf,
+    target: PathBuf,
+    summary: Summary,
+}
+
+impl Staging {
+    /// Creates a hidden directory next to `target`, and deletes those that a killed process has
+    /// left there. So only one may exist for a target at a time. Blocks.
+    ///
+    /// # Errors
+    /// If the parent of `target` does not exist or is not writable.
+    pub fn new(target: &Path) -> Result<Self, Error> {
+        let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
+            return Err(Error::io(target)(ErrorKind::InvalidInput.into()));
+        };
+        let prefix = format!(".{}.partial-", name.display());
+        for entry in fs::read_dir(parent).map_err(Error::io(parent))?.flatten() {
+            if entry.file_name().as_bytes().starts_with(prefix.as_bytes()) {
+                let _ = remove(&entry.path());
+            }
+        }
+
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(&prefix).permissions(Permissions::from_mode(0o700));
+        let path = builder.tempdir_in(parent).map_err(Error::io(parent))?.keep();
+        Ok(Self { path, target: target.to_owned(), summary: Summary::default() })
+    }
+
+    /// Adds the tree in a stream. Of entries with the same path, the earlier one stays.
+    ///
+    /// # Errors
+    /// If the stream breaks, is damaged, or cannot be written.
+    pub async fn receive(self, chunks: Chunks) -> Result<Self, Error> {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        // The thread owns the directory, so that it is deleted only after the last write.
+        let writing = tokio::task::spawn_blocking(move || self.write(receiver));
+        let forwarded = forward(chunks, sender).await;
+        let written = writing.await.map_err(|_| Error::Incomplete)?;
+        forwarded?;
+        written
+    }
+
+    fn write(mut self, messages: mpsc::Receiver<Message>) -> Result<Self, Error> {
+        let mut writer = Writer {
+            input: Input { messages, chunk: Bytes::new(), hasher: Xxh3::new(), digest: None },
+            summary: &mut self.summary,
+            path: PathBuf::new(),
+            keeps_owners: rustix::process::geteuid().is_root(),
+        };
+        let root = open_directory(CWD, self.path.as_os_str()).map_err(Error::io(&self.path))?;
+        if let Err(source) = writer.write_entries(&root, 0) {
+            return Err(match source.kind() {
+                ErrorKind::UnexpectedEof => Error::Incomplete,
+                ErrorKind::InvalidData => Error::Damaged,
+                _ => Error::Io { path: self.target.join(writer.path), source },
+            });
+        }
+        writer.input.verify()?;
+        Ok(self)
+    }
+
+    /// Moves the tree to its target, which must be missing or an empty directory. Blocks.
+    ///
+    /// # Errors
+    /// If the target has files, or the file system fails.
+    pub fn commit(self, durability: Durability) -> Result<Summary, Error> {
+        let sync = |path: &Path| match durability {
+            Durability::Synced => File::open(path).and_then(|file| Ok(rustix::fs::syncfs(file)?)),
+            Durability::Buffered => Ok(()),
+        };
+        let parent = self.target.parent().unwrap_or(&self.target);
+        let moved = sync(parent).and_then(|()| fs::rename(&self.path, &self.target));
+        moved.and_then(|()| sync(parent)).map_err(Error::io(&self.target))?;
+        Ok(self.summary.clone())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // Nothing is left here after a commit.
+        let _ = remove(&self.path);
+    }
+}
+
+/// Deletes a tree, also if it has read-only directories. Follows no link.
+///
+/// # Errors
+/// If an entry cannot be deleted.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            make_writable(&open_directory(CWD, path.as_os_str())?, 0)?;
+            fs::remove_dir_all(path)
+        }
+        removed => removed,
+    }
+}
+
+fn make_writable(directory: &File, depth: usize) -> io::Result<()> {
+    if depth > MAX_DEPTH {
+        return Err(too_deep());
+    }
+    directory.set_permissions(Permissions::from_mode(0o700))?;
+    for entry in rustix::fs::Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        if name != "."
+            && name != ".."
+            && let Ok(child) = open_directory(directory, name)
+        {
+            make_writable(&child, depth + 1)?;
+        }
+    }
+    Ok(())
+}
+
+enum Message {
+    Data(Bytes),
+    Digest(Vec<u8>),
+}
+
+/// Passes a stream on to the writing thread, until one of them ends.
+async fn forward(mut chunks: Chunks, sender: mpsc::Sender<Message>) -> Result<(), Error> {
+    while let Some(chunk) = timeout(STALL_TIMEOUT, chunks.next()).await.or(Err(Error::Stalled))? {
+        let chunk = chunk?;
+        if !chunk.digest.is_empty() {
+            // If the thread has failed, it reports why.
+            let _ = sender.send(Message::Digest(chunk.digest)).await;
+            break;
+        }
+        if sender.send(Message::Data(chunk.data)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The bytes of a stream, which are hashed as they arrive.
+struct Input {
+    messages: mpsc::Receiver<Message>,
+    chunk: Bytes,
+    hasher: Xxh3,
+    digest: Option<Vec<u8>>,
+}
+
+impl Input {
+    /// Checks that the stream ends here, with the digest of what was read.
+    fn verify(&mut self) -> Result<(), Error> {
+        if !self.fill_buf().is_ok_and(<[u8]>::is_empty) {
+            return Err(Error::Damaged);
+        }
+        match &self.digest {
+            Some(digest) if *digest == self.hasher.digest128().to_be_bytes() => Ok(()),
+            Some(_) => Err(Error::Damaged),
+            None => Err(Error::Incomplete),
+        }
+    }
+}
+
+impl BufRead for Input {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.chunk.is_empty() {
+            match self.messages.blocking_recv() {
+                Some(Message::Data(data)) => {
+                    self.hasher.update(&data);
+                    self.chunk = data;
+                }
+                Some(Message::Digest(digest)) => self.digest = Some(digest),
+                None => break,
+            }
+        }
+        Ok(&self.chunk)
+    }
+
+    fn consume(&mut self, amount: usize) {
+        self.chunk.advance(amount);
+    }
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.fill_buf()?.read(buffer)?;
+        self.consume(length);
+        Ok(length)
+    }
+}
+
+struct Writer<'s> {
+    input: Input,
+    summary: &'s mut Summary,
+    /// The entry that is being written, relative to the tree.
+    path: PathBuf,
+    keeps_owners: bool,
+}
+
+impl Writer<'_> {
+    fn write_entries(&mut self, directory: &File, depth: usize) -> io::Result<()> {
+        if depth > MAX_DEPTH {
+            return Err(too_deep());
+        }
+        // An earlier stream may have made it read-only.
+        directory.set_permissions(Permissions::from_mode(0o700))?;
+        loop {
+            let record = Record::read(&mut self.input)?;
+            let kind = Kind::try_from(record.kind).or(Err(ErrorKind::InvalidData))?;
+            if kind == Kind::End {
+                return self.set_attributes(directory, &record, DIRECTORY_MODE_MASK);
+            }
+
+            let name = record.file_name()?;
+            self.path.push(&name);
+            if kind == Kind::Directory {
+                match rustix::fs::mkdirat(directory, &name, Mode::RWXU) {
+                    Ok(()) | Err(Errno::EXIST) => {}
+                    Err(error) => return Err(error.into()),
+                }
+                self.write_entries(&open_directory(directory, &name)?, depth + 1)?;
+            } else if kind == Kind::File {
+                self.write_file(directory, &name, &record)?;
+            } else {
+                self.write_link(directory, &name, &record, depth)?;
+            }
+            self.path.pop();
+        }
+    }
+
+    fn write_file(&mut self, parent: &File, name: &OsString, record: &Record) -> io::Result<()> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file = match rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR) {
+            Ok(file) => Some(File::from(file)),
+            Err(Errno::EXIST) => None,
+            Err(error) => return Err(error.into()),
+        };
+
+        let mut remaining = record.size;
+        while remaining > 0 {
+            let data = self.input.fill_buf()?;
+            if data.is_empty() {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            let length = remaining.min(data.len() as u64) as usize;
+            if let Some(file) = &mut file {
+                file.write_all(&data[..length])?;
+            }
+            self.input.consume(length);
+            remaining -= length as u64;
+        }
+
+        let Some(file) = file else { return Ok(()) };
+        self.summary.files += 1;
+        self.summary.bytes += record.size;
+        self.set_attributes(&file, record, FILE_MODE_MASK)
+    }
+
+    fn write_link(
+        &mut self,
+        parent: &File,
+        name: &OsString,
+        record: &Record,
+        depth: usize,
+    ) -> io::Result<()> {
+        let target = Path::new(OsStr::from_bytes(&record.target));
+        match rustix::fs::symlinkat(target, parent, name) {
+            Err(Errno::EXIST) => return Ok(()),
+            created => created?,
+        }
+        if self.summary.outward_link.is_none() && leads_out(target, depth) {
+            self.summary.outward_link = Some((self.path.clone(), target.to_owned()));
+        }
+
+        if self.keeps_owners {
+            let uid = Uid::from_raw_unchecked(record.uid);
+            let gid = Gid::from_raw_unchecked(record.gid);
+            rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        Ok(())
+    }
+
+    fn set_attributes(&self, file: &File, record: &Record, mode_mask: u32) -> io::Result<()> {
+        if self.keeps_owners {
+            fchown(file, Some(record.uid), Some(record.gid))?;
+        }
+        file.set_permissions(Permissions::from_mode(record.mode & mode_mask))?;
+
+        let time =
+            Timespec { tv_sec: record.modified_seconds, tv_nsec: record.modified_nanoseconds };
+        Ok(rustix::fs::futimens(file, &Timestamps { last_access: time, last_modification: time })?)
+    }
+}
+
+/// Returns whether the target of a link that is `depth` directories below the root leaves the tree.
+fn leads_out(target: &Path, mut depth: usize) -> bool {
+    for component in target.components() {
+        match component {
+            Component::Normal(_) => depth += 1,
+            Component::CurDir => {}
+            Component::ParentDir if depth > 0 => depth -= 1,
+            _ => return true,
+        }
+    }
+    false
+}
+
+fn open_directory(parent: impl std::os::fd::AsFd, name: &OsStr) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
+}

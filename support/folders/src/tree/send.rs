@@ -1,0 +1,168 @@
+//! Reads a directory into a stream.
+
+use std::ffi::{CStr, OsStr};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+
+use muster_blobs::{BlobChunk, Chunks};
+use rustix::fs::{Dir, FileType, Mode, OFlags, openat, readlinkat};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::record::{Kind, Record};
+use super::{MAX_DEPTH, too_deep};
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// Keeps a stream of many small files from looking stalled.
+const MAX_RECORDS_PER_CHUNK: usize = 256;
+const CHANNEL_CAPACITY: usize = 8;
+
+/// The sending side of a stream.
+pub struct Sender {
+    chunks: mpsc::Sender<Result<BlobChunk, Status>>,
+    buffer: Vec<u8>,
+    buffered_records: usize,
+    hasher: Xxh3,
+    /// The entry that is being read, for errors.
+    path: PathBuf,
+}
+
+/// Returns the stream that `work` fills by calling [`Sender::write`] once. It runs on a thread that
+/// may block, where it can first take on another account's rights.
+pub fn send(work: impl FnOnce(&mut Sender) -> io::Result<()> + Send + 'static) -> Chunks {
+    let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
+    tokio::task::spawn_blocking(move || {
+        let mut sender = Sender {
+            chunks,
+            buffer: Vec::with_capacity(CHUNK_BYTES),
+            buffered_records: 0,
+            hasher: Xxh3::new(),
+            path: PathBuf::new(),
+        };
+        let last = match work(&mut sender) {
+            Ok(()) => {
+                let digest = sender.hasher.digest128().to_be_bytes().to_vec();
+                Ok(BlobChunk { digest, ..BlobChunk::default() })
+            }
+            Err(error) if sender.path.as_os_str().is_empty() => {
+                Err(Status::failed_precondition(error.to_string()))
+            }
+            Err(error) => {
+                Err(Status::failed_precondition(format!("{}: {error}", sender.path.display())))
+            }
+        };
+        // The receiver may be gone.
+        let _ = sender.chunks.blocking_send(last);
+    });
+    Box::pin(ReceiverStream::new(stream))
+}
+
+impl Sender {
+    /// Sends everything in a directory, which may have been opened with `O_PATH`. Blocks.
+    ///
+    /// # Errors
+    /// If an entry cannot be read, or the receiver is gone.
+    pub fn write(&mut self, directory: BorrowedFd<'_>) -> io::Result<()> {
+        self.write_entries(&open(directory, c".", OFlags::DIRECTORY)?, 0)?;
+        self.flush()
+    }
+
+    fn write_entries(&mut self, directory: &File, depth: usize) -> io::Result<()> {
+        if depth > MAX_DEPTH {
+            return Err(too_deep());
+        }
+        for entry in Dir::read_from(directory)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if name == c"." || name == c".." {
+                continue;
+            }
+
+            self.path.push(OsStr::from_bytes(name.to_bytes()));
+            let kind = match entry.file_type() {
+                FileType::Unknown => {
+                    let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
+                    FileType::from_raw_mode(rustix::fs::statat(directory, name, flags)?.st_mode)
+                }
+                kind => kind,
+            };
+            match kind {
+                FileType::Directory => self.write_directory(directory, name, depth)?,
+                FileType::RegularFile => self.write_file(directory, name)?,
+                FileType::Symlink => self.write_link(directory, name)?,
+                _ => {}
+            }
+            self.path.pop();
+        }
+        self.write_record(&Record::new(Kind::End, b"", &directory.metadata()?))
+    }
+
+    fn write_directory(&mut self, parent: &File, name: &CStr, depth: usize) -> io::Result<()> {
+        let directory = open(parent.as_fd(), name, OFlags::DIRECTORY)?;
+        self.write_record(&Record::new(Kind::Directory, name.to_bytes(), &directory.metadata()?))?;
+        self.write_entries(&directory, depth + 1)
+    }
+
+    fn write_link(&mut self, parent: &File, name: &CStr) -> io::Result<()> {
+        let metadata = open(parent.as_fd(), name, OFlags::PATH)?.metadata()?;
+        let target = readlinkat(parent, name, Vec::new())?.into_bytes();
+        self.write_record(&Record { target, ..Record::new(Kind::Link, name.to_bytes(), &metadata) })
+    }
+
+    fn write_file(&mut self, parent: &File, name: &CStr) -> io::Result<()> {
+        let changed = || io::Error::other("it changed while it was copied");
+        // A pipe that has replaced the file must not block this thread.
+        let file = open(parent.as_fd(), name, OFlags::NONBLOCK)?;
+        let before = file.metadata()?;
+        if !before.is_file() {
+            return Err(changed());
+        }
+        self.write_record(&Record::new(Kind::File, name.to_bytes(), &before))?;
+
+        let mut remaining = before.len();
+        while remaining > 0 {
+            let room = (CHUNK_BYTES - self.buffer.len()) as u64;
+            let read = (&file).take(remaining.min(room)).read_to_end(&mut self.buffer)?;
+            if read == 0 {
+                return Err(changed());
+            }
+            remaining -= read as u64;
+            if self.buffer.len() >= CHUNK_BYTES {
+                self.flush()?;
+            }
+        }
+
+        let after = file.metadata()?;
+        if after.len() != before.len() || after.modified()? != before.modified()? {
+            return Err(changed());
+        }
+        Ok(())
+    }
+
+    fn write_record(&mut self, record: &Record) -> io::Result<()> {
+        record.append_to(&mut self.buffer);
+        self.buffered_records += 1;
+        if self.buffer.len() >= CHUNK_BYTES || self.buffered_records >= MAX_RECORDS_PER_CHUNK {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let data = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
+        self.buffered_records = 0;
+        self.hasher.update(&data);
+        let chunk = BlobChunk { data: data.into(), ..BlobChunk::default() };
+        self.chunks.blocking_send(Ok(chunk)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+fn open(parent: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(openat(parent, name, flags, Mode::empty())?.into())
+}

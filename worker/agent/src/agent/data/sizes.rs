@@ -1,0 +1,184 @@
+//! Measures the node's data in the background, at a bounded cost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use muster_folders::List;
+use muster_model::data::DataKind;
+use parking_lot::{Condvar, Mutex};
+
+use super::inventory::Directory;
+use super::{Layout, NodeData};
+
+/// After measuring everything, the agent rests for this many times as long as that took.
+const REST_FACTOR: u32 = 20;
+
+/// The latest measurements.
+#[derive(Debug, Default)]
+pub(super) struct Sizes {
+    known: Mutex<Known>,
+    finished: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    directories: BTreeMap<PathBuf, Size>,
+    caches: Vec<(&'static str, u64)>,
+    is_measuring: bool,
+    /// When everything may be measured again.
+    rest_until: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Size {
+    bytes: u64,
+    kind: DataKind,
+    was_active: bool,
+}
+
+impl Known {
+    /// Whether it is unknown if a directory has files of its own. A drain depends on that, so such
+    /// a directory is measured even during the rest.
+    fn is_in_doubt(&self, directory: &Directory) -> bool {
+        self.directories.get(&directory.path).is_none_or(|size| match size.kind {
+            DataKind::Folders => size.was_active || directory.is_active,
+            _ => size.bytes == 0 && !is_empty(&directory.path),
+        })
+    }
+}
+
+impl Sizes {
+    /// Returns the kind of a directory, and its size if that is known.
+    pub(super) fn get(&self, directory: &Directory) -> (DataKind, Option<u64>) {
+        if directory.kind.is_original() && is_empty(&directory.path) {
+            return (directory.kind, Some(0));
+        }
+        match self.known.lock().directories.get(&directory.path) {
+            Some(size) if size.bytes > 0 || !size.kind.is_original() => {
+                (size.kind, Some(size.bytes))
+            }
+            _ => (directory.kind, None),
+        }
+    }
+
+    pub(super) fn caches(&self) -> Vec<(&'static str, u64)> {
+        self.known.lock().caches.clone()
+    }
+}
+
+impl NodeData {
+    /// Starts to measure the directories that are due, and waits for the result up to `patience`.
+    pub(super) fn measure(self: &Arc<Self>, directories: &[Directory], patience: Duration) {
+        let deadline = Instant::now() + patience;
+        let finished = &self.sizes.finished;
+        let mut known = self.sizes.known.lock();
+        finished.wait_while_until(&mut known, |known| known.is_measuring, deadline);
+        if known.is_measuring {
+            return;
+        }
+
+        let paths: BTreeSet<&PathBuf> = directories.iter().map(|found| &found.path).collect();
+        known.directories.retain(|path, _| paths.contains(path));
+        let is_full = known.rest_until.is_none_or(|until| until <= Instant::now());
+        let (mut due, others): (Vec<_>, Vec<_>) =
+            directories.iter().cloned().partition(|directory| known.is_in_doubt(directory));
+        if is_full {
+            due.extend(others);
+        }
+        for directory in &due {
+            // Until the comparison says otherwise, the folder may have outputs.
+            if known.is_in_doubt(directory) {
+                known.directories.remove(&directory.path);
+            }
+        }
+
+        let data = Arc::clone(self);
+        let thread = std::thread::Builder::new().name("measure-data".into());
+        known.is_measuring = thread.spawn(move || data.measure_all(due, is_full)).is_ok();
+        finished.wait_while_until(&mut known, |known| known.is_measuring, deadline);
+    }
+
+    fn measure_all(&self, directories: Vec<Directory>, is_full: bool) {
+        let started = Instant::now();
+        for directory in directories {
+            let size = self.layout.size_of(&directory);
+            self.sizes.known.lock().directories.insert(directory.path, size);
+        }
+
+        if is_full {
+            let caches = self.layout.caches.usage().into_iter().flat_map(|budget| budget.caches);
+            let caches = caches.map(|cache| (cache.name, cache.size)).collect();
+            let mut known = self.sizes.known.lock();
+            known.caches = caches;
+            known.rest_until = Some(Instant::now() + started.elapsed() * REST_FACTOR);
+        }
+        self.sizes.known.lock().is_measuring = false;
+        self.sizes.finished.notify_all();
+    }
+}
+
+impl Layout {
+    fn size_of(&self, directory: &Directory) -> Size {
+        let is_unchanged =
+            directory.kind == DataKind::Outputs && !self.has_outputs(&directory.path);
+        let kind = if is_unchanged { DataKind::Folders } else { directory.kind };
+        // Empty files occupy nothing.
+        let bytes = muster_disk::usage(&directory.path).max(u64::from(!is_empty(&directory.path)));
+        Size { bytes, kind, was_active: directory.is_active }
+    }
+
+    /// Whether the folder of a job may have files that were not sent with it.
+    pub(super) fn has_outputs(&self, folder: &Path) -> bool {
+        let compare = || {
+            if !is_empty(&folder.join("trial")) {
+                return Ok(true);
+            }
+            let name = match fs::read_to_string(folder.join("name")) {
+                // No folder was sent, or it has not arrived yet.
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+                name => name?,
+            };
+            let Some(sent) = (self.find_list)(&name) else { return Ok(true) };
+
+            // What the job has written next to its copy is an output, too.
+            let entries: Vec<_> = fs::read_dir(folder.join("copy"))?.collect::<io::Result<_>>()?;
+            match &entries[..] {
+                [copy] if copy.file_type()?.is_dir() => differs(&sent, &copy.path(), Path::new("")),
+                entries => Ok(!entries.is_empty()),
+            }
+        };
+        compare().unwrap_or(true)
+    }
+}
+
+/// Whether the directory `inside` of a copy has a file that was not sent.
+fn differs(sent: &List, copy: &Path, inside: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(copy.join(inside))? {
+        let entry = entry?;
+        let path = inside.join(entry.file_name());
+        let kind = entry.file_type()?;
+        let is_output = if kind.is_dir() {
+            // Python regenerates this directory.
+            entry.file_name() != "__pycache__" && differs(sent, copy, &path)?
+        } else {
+            // A link holds no data.
+            kind.is_file() && !sent.has(&path, &entry.path())
+        };
+        if is_output {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a directory is missing or has no entries.
+fn is_empty(directory: &Path) -> bool {
+    match fs::read_dir(directory) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
+}

@@ -1,0 +1,109 @@
+//! The `/dev/shm` of a gang's replicas on one node, in place of a memory volume for each.
+//!
+//! NCCL uses NVLink and shared memory only between ranks whose `/dev/shm` is the same. So the
+//! volume is a directory in the node's `/dev/shm`. Each shim holds a shared lock on it, and a
+//! directory that nobody has locked is removed.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
+use std::path::{Path, PathBuf};
+
+use muster_model::ResourceName;
+
+use crate::record::Launch;
+
+const SHARED_MEMORY: &str = "/dev/shm";
+const PREFIX: &str = "muster-gang-";
+/// With less, as in a container with the default size, data loaders need the volume more than NCCL
+/// needs sharing.
+const MIN_SIZE_BYTES: u64 = 1 << 30;
+
+/// A replica's use of the directory.
+#[derive(Debug)]
+pub(super) struct GangMemory {
+    /// The volume's content. Its parent keeps other users out.
+    pub(super) path: PathBuf,
+    lock: File,
+}
+
+impl GangMemory {
+    /// Whether other replicas of the gang could have GPUs on this node.
+    pub(super) fn is_wanted(launch: &Launch) -> bool {
+        let gpus = launch.gpus().len() as u64;
+        launch.spec.gang_size > 1
+            && (1..launch.node.capacity.get(&ResourceName::nvidia_gpu())).contains(&gpus)
+    }
+
+    pub(super) fn join(launch: &Launch) -> io::Result<Self> {
+        let size = rustix::fs::statvfs(SHARED_MEMORY)?;
+        if size.f_blocks.saturating_mul(size.f_frsize) < MIN_SIZE_BYTES {
+            return Err(io::Error::other(format!(
+                "the node's {SHARED_MEMORY} has less than 1 GiB"
+            )));
+        }
+        // These are left by shims that were killed.
+        remove_unused();
+
+        let folder = Path::new(SHARED_MEMORY).join(format!("{PREFIX}{}", launch.spec.job_uid));
+        let lock = loop {
+            match create_and_lock(&folder) {
+                // Another shim has removed it in between.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => break result?,
+            }
+        };
+
+        let path = folder.join("files");
+        fs::create_dir_all(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o1777))?;
+        Ok(Self { path, lock })
+    }
+}
+
+impl Drop for GangMemory {
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
+        remove_unused();
+    }
+}
+
+fn create_and_lock(folder: &Path) -> io::Result<File> {
+    match DirBuilder::new().mode(0o700).create(folder) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            return Err(io::Error::other(format!("cannot create {}: {error}", folder.display())));
+        }
+        _ => {}
+    }
+    let lock = open_own(folder)?;
+    lock.lock_shared()?;
+    if is_at(&lock, folder)? { Ok(lock) } else { Err(io::ErrorKind::NotFound.into()) }
+}
+
+/// Opens a directory of this user. Anybody could have created one with its name.
+fn open_own(folder: &Path) -> io::Result<File> {
+    let flags = nix::libc::O_DIRECTORY | nix::libc::O_NOFOLLOW;
+    let directory = File::options().read(true).custom_flags(flags).open(folder)?;
+    if directory.metadata()?.uid() != rustix::process::geteuid().as_raw() {
+        return Err(io::Error::other(format!("{} belongs to another user", folder.display())));
+    }
+    Ok(directory)
+}
+
+fn is_at(directory: &File, path: &Path) -> io::Result<bool> {
+    Ok(directory.metadata()?.ino() == fs::symlink_metadata(path)?.ino())
+}
+
+fn remove_unused() {
+    for entry in fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && let Ok(directory) = open_own(&entry.path())
+            && directory.try_lock().is_ok()
+            && is_at(&directory, &entry.path()).unwrap_or(false)
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
