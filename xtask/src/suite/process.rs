@@ -120,6 +120,7 @@ impl Drop for Launcher {
 }
 
 /// Waits for a process to exit. Returns `None` if it had to be killed because it reached the limit.
+#[expect(clippy::disallowed_methods, reason = "the standard library has no wait with a timeout")]
 fn wait_or_kill(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     let started = Instant::now();
     while started.elapsed() < limit {
