@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use muster_tests::{Outcome, TeamCluster, until};
+use muster_tests::{Outcome, ShellPipeline, TeamCluster, until};
 use serde_json::{Value, json};
 
 use super::{apply, run};
@@ -70,6 +70,13 @@ fn items(cluster: &TeamCluster, kind: &str) -> Vec<Value> {
     all.flatten().filter(|item| item["kind"] == kind).cloned().collect()
 }
 
+#[track_caller]
+fn wait_for_size(cluster: &TeamCluster, kind: &str, bytes: u64) {
+    until(&format!("the {kind} has at least {bytes} bytes"), || {
+        items(cluster, kind).into_iter().find(|item| item["size"].as_u64() >= Some(bytes))
+    });
+}
+
 /// Returns the machine that has the claim, and the other node.
 fn machines_of_claim(cluster: &TeamCluster) -> [usize; 2] {
     let [first, second] = TeamCluster::NODES;
@@ -104,8 +111,8 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     admin(&cluster, "nodes uncordon node-2").ok();
     let [claim] = &items(&cluster, "claim")[..] else { panic!("there is one claim") };
     assert_eq!((&claim["node"], &claim["owner"]), (&json!("node-1"), &json!("ada")), "{claim}");
-    assert!(claim["size"].as_u64() >= Some(3 << 20), "{claim}");
-    assert!(items(&cluster, "home")[0]["size"].as_u64() >= Some(2 << 20));
+    wait_for_size(&cluster, "claim", 3 << 20);
+    wait_for_size(&cluster, "home", 2 << 20);
     assert!(!run(&cluster, "disk -o wide").stdout.contains("cache/"));
     assert!(admin(&cluster, "disk --cluster -o wide").ok().stdout.contains("cache/environments"));
 
@@ -125,7 +132,7 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     run(&cluster, "cp train:model.pt model.pt");
     assert_eq!(cluster.read("model.pt"), "weights\n");
 
-    assert!(items(&cluster, "home")[0]["size"].as_u64() >= Some(2 << 20));
+    wait_for_size(&cluster, "home", 2 << 20);
     run(&cluster, "disk delete home");
     assert_eq!(items(&cluster, "home"), [json!(null); 0]);
     let foreign = cluster.muster(&["disk", "--team", "default"]);
@@ -245,4 +252,27 @@ fn a_gang_is_told_what_it_sees_and_a_notebook_follows_its_moved_home() {
     let other = if home == "node-1" { 2 } else { 1 };
     let both = format!("ls $HOME/of-node-{other} $HOME/moved-from-{home}/of-{home}");
     run_on(&cluster, other, "homes", &both);
+}
+
+#[test]
+#[ignore = "long: waits until a node counts as unreachable"]
+fn artifacts_outlive_a_node_that_was_drained_with_its_data() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    let pipeline = ShellPipeline::new("steps").step("write", &[], r#"echo rows > "$0""#);
+    cluster.write("pipeline.yaml", &pipeline.on("node-1").to_yaml());
+    run(&cluster, "pipeline run pipeline.yaml --name it");
+
+    let drained = admin(&cluster, "nodes drain node-1").ok();
+    assert!(drained.stderr.contains("artifacts of vision on node-1"), "{drained:?}");
+    admin(&cluster, "nodes drain node-1 --move-data").ok();
+    cluster.machines.kill(1);
+    let removed = until("the node can be removed", || {
+        Some(admin(&cluster, "nodes remove node-1 -o json")).filter(|removed| removed.code == 0)
+    });
+
+    assert_eq!(removed.json()["onlyCopies"], json!([]));
+    let artifacts = run(&cluster, "pipeline artifacts it -o json").json();
+    assert_eq!(artifacts["items"][0]["nodes"], json!(["node-2"]), "{artifacts:#}");
+    let [last] = &items(&cluster, "artifacts")[..] else { panic!("one node has artifacts") };
+    assert_eq!((&last["node"], &last["onlyCopy"]), (&json!("node-2"), &json!(true)));
 }

@@ -29,8 +29,23 @@ struct Known {
     directories: BTreeMap<PathBuf, Size>,
     caches: Vec<(&'static str, u64)>,
     is_measuring: bool,
-    /// When everything may be measured again.
-    rest_until: Option<Instant>,
+    directories_rest: Rest,
+    /// The caches have many files, which must not delay the sizes of a few small directories.
+    caches_rest: Rest,
+}
+
+/// The end of the pause after a measurement.
+#[derive(Debug, Default)]
+struct Rest(Option<Instant>);
+
+impl Rest {
+    fn after(started: Instant) -> Self {
+        Self(Some(Instant::now() + started.elapsed() * REST_FACTOR))
+    }
+
+    fn is_over(&self) -> bool {
+        self.0.is_none_or(|end| end <= Instant::now())
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,6 +80,11 @@ impl Sizes {
         }
     }
 
+    /// Drops the size of a directory whose contents have been replaced.
+    pub(super) fn forget(&self, directory: &Path) {
+        self.known.lock().directories.remove(directory);
+    }
+
     pub(super) fn caches(&self) -> Vec<(&'static str, u64)> {
         self.known.lock().caches.clone()
     }
@@ -83,7 +103,7 @@ impl NodeData {
 
         let paths: BTreeSet<&PathBuf> = directories.iter().map(|found| &found.path).collect();
         known.directories.retain(|path, _| paths.contains(path));
-        let is_full = known.rest_until.is_none_or(|until| until <= Instant::now());
+        let is_full = known.directories_rest.is_over();
         let (mut due, others): (Vec<_>, Vec<_>) =
             directories.iter().cloned().partition(|directory| known.is_in_doubt(directory));
         if is_full {
@@ -110,11 +130,17 @@ impl NodeData {
         }
 
         if is_full {
+            self.sizes.known.lock().directories_rest = Rest::after(started);
+        }
+
+        let caches_are_due = self.sizes.known.lock().caches_rest.is_over();
+        if caches_are_due {
+            let started = Instant::now();
             let caches = self.layout.caches.usage().into_iter().flat_map(|budget| budget.caches);
             let caches = caches.map(|cache| (cache.name, cache.size)).collect();
             let mut known = self.sizes.known.lock();
             known.caches = caches;
-            known.rest_until = Some(Instant::now() + started.elapsed() * REST_FACTOR);
+            known.caches_rest = Rest::after(started);
         }
         self.sizes.known.lock().is_measuring = false;
         self.sizes.finished.notify_all();

@@ -181,6 +181,9 @@ impl NodeData {
 
         let finish = move || {
             let placed = fetched.and_then(|()| Ok(self.layout.place(&arrival, &tree, &request)?));
+            if let Ok(parent) = self.layout.parent(kind, &tree.namespace) {
+                self.sizes.forget(&parent.join(&tree.name));
+            }
             // What cannot be deleted now goes to the trash later.
             let _ = tree::remove(&arrival);
             placed
