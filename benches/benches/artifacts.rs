@@ -33,15 +33,15 @@ fn transfers(cluster: &TeamCluster) -> Vec<Duration> {
     log.lines().filter(|line| line.contains("copied artifacts")).map(duration).collect()
 }
 
-/// Returns the path of the artifact on a node, if it is there.
-fn find_artifact(cluster: &TeamCluster, node: usize) -> Option<String> {
-    let find =
-        format!("find {} -name out -path '*/write/*'", cluster.machines.data(node).display());
-    cluster.shell_on(node, &find).stdout.lines().next().map(str::to_owned)
+/// Runs `find` with an action on the artifact of a node, and returns its output.
+fn find_artifact(cluster: &TeamCluster, node: usize, action: &str) -> String {
+    let data = cluster.machines.data(node);
+    let find = format!("find {} -name out -path '*/write/*' {action}", data.display());
+    cluster.shell_on(node, &find).stdout.trim().to_owned()
 }
 
 fn copy_with_curl(cluster: &TeamCluster, bytes: u64) -> Duration {
-    let artifact = find_artifact(cluster, SOURCE).expect("the step has written it");
+    let artifact = find_artifact(cluster, SOURCE, "-print");
     let address = Net::address(SOURCE);
     let serve = format!(
         "cd $(dirname {artifact})
@@ -95,10 +95,9 @@ fn main() {
             theirs.add(copy_with_curl(&cluster, bytes));
         }
         cluster.muster(&["delete", "pipelinerun", "copy"]).ok();
+        // The cluster's own clean-up can take minutes.
         for node in TeamCluster::NODES {
-            until("the files are deleted", || {
-                find_artifact(&cluster, node).is_none().then_some(())
-            });
+            find_artifact(&cluster, node, "-delete");
         }
     }
 
