@@ -85,3 +85,20 @@ fn a_second_restore_of_one_backup_keeps_scheduled_backups_of_its_own() {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), count);
     }
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_restore_beside_a_complete_cluster_succeeds_with_a_warning_and_leaves_it_running() {
+    let original = Instance::up();
+    let backup = original.data().join("backup").to_string_lossy().into_owned();
+    original.muster(&["backup", &backup]).ok();
+
+    let rehearsal = Instance::new();
+    fs::copy(original.data().join("token"), rehearsal.data().join("token")).unwrap();
+    let restored = rehearsal.muster(&["restore", &backup]).ok();
+    assert!(restored.stderr.contains("still running, with member 1 at "), "{restored:?}");
+
+    let file = Job::shell("afterwards", 0, "true").write(original.data());
+    original.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    original.wait_for_phase("afterwards", "Succeeded");
+}

@@ -181,10 +181,18 @@ fn print_restored(restored: &Restored, data: &Path, format: Format) -> Result<Ex
     print_message(
         "start it with `muster coordinator` or `muster up`; other members join it as new members",
     );
-    print_message(
-        "make sure that no member of the old cluster is running: an agent refuses those only after \
-         it has reached this one",
-    );
+    if restored.running_members.is_empty() {
+        print_message(
+            "make sure that no member of the old cluster is running: an agent refuses those only \
+             after it has reached this one",
+        );
+    } else {
+        print_message(format!(
+            "the cluster is still running, with {}. If this member starts at one of their \
+             addresses, it replaces them, and all changes since the backup are lost",
+            restored.running_members.join(" and ")
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -199,6 +207,7 @@ fn to_json(restored: &Restored, data: &Path) -> Value {
         "jobs": restored.jobs,
         "nodes": restored.nodes,
         "member": restored.member,
+        "runningMembers": restored.running_members,
         "validTokens": restored.tokens,
         "unfinishedJobs": restored.unfinished,
         "unfinishedExperiments": restored.unfinished_experiments,

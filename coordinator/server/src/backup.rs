@@ -78,7 +78,7 @@ pub enum Error {
     /// The directory is in use.
     #[error("{0} already belongs to a member; restore into an empty --data-dir")]
     InUse(PathBuf),
-    /// Members of the cluster are running.
+    /// The cluster has lost members, but others are running.
     #[error(
         "the cluster still has {0}, and a restore would discard its changes since the backup. \
          Replace a lost member with `muster members remove`, or a lost majority with `muster \
@@ -95,7 +95,7 @@ pub enum Error {
 pub struct RestoreOptions {
     /// An epoch that the new one must exceed, whatever the clock says.
     pub after_epoch: u64,
-    /// Whether to restore although members of the cluster respond.
+    /// Whether to restore although some members of the cluster still respond.
     pub force: bool,
 }
 
@@ -118,12 +118,16 @@ pub async fn restore(
     if muster_driver::is_member(&dir) || dir.join("log").exists() {
         return Err(Error::InUse(dir));
     }
+
+    let mut running_members = Vec::new();
     if !options.force {
         let running = old_members::running(data, &header.cluster, &state).await;
-        let running = running.map_err(data_error)?;
-        if !running.is_empty() {
-            return Err(Error::MembersRunning(running.join(" and ")));
-        }
+        running_members = running.map_err(data_error)?;
+    }
+    // At the address of a lost member, the restored one would stop those that are left. If none is
+    // lost, this is a rehearsal or the preparation of a move.
+    if (1..state.tables().members.len()).contains(&running_members.len()) {
+        return Err(Error::MembersRunning(running_members.join(" and ")));
     }
 
     create_private_dir(data).map_err(data_error)?;
@@ -133,7 +137,8 @@ pub async fn restore(
         let _ = std::fs::remove_dir_all(dir.join("log"));
         Error::Store(error.to_string())
     })?;
-    Ok(Restored { source: Some(path), ..Restored::new(header, &state, member, data) })
+    let restored = Restored::new(header, &state, member, data);
+    Ok(Restored { source: Some(path), running_members, ..restored })
 }
 
 /// Creates the files of a member that continues from `state` alone, and returns its id.

@@ -52,6 +52,8 @@ pub struct Restored {
     pub nodes_with_data: Vec<String>,
     /// Whether the data directory has the cluster's certificate authority or token.
     pub has_credentials: bool,
+    /// The members of the backup that have responded, as `member ID at ADDRESS`.
+    pub running_members: Vec<String>,
 }
 
 impl Restored {
@@ -95,6 +97,7 @@ impl Restored {
             nodes_with_data: nodes_with_data.into_iter().collect(),
             has_credentials: crate::https_authority_path(data, true).exists()
                 || crate::token_path(data).exists(),
+            running_members: Vec::new(),
         }
     }
 }
