@@ -27,9 +27,11 @@ pub(super) fn check(state: &State, certificate: &ProvenCertificate) -> Result<()
     };
 
     let revocation = RevocationPoint::of(state, &subject.to_string());
-    // Without a log index, a certificate from the future may be older than the revocation.
+    // A certificate from the future may be older than the revocation, unless its log index says
+    // otherwise. A restore repeats log indexes.
     let issued = certificate.issued;
-    let is_undatable = issued.log_index.is_none() && timestamp(issued.time) > Clock.wall();
+    let has_reliable_index = issued.log_index.is_some() && state.epoch() == 0;
+    let is_undatable = !has_reliable_index && timestamp(issued.time) > Clock.wall();
     if revocation.is_some_and(|revocation| revocation.covers(issued) || is_undatable) {
         return Err(Refusal::Revoked(subject.clone()));
     }
@@ -49,6 +51,7 @@ fn timestamp(unix_seconds: i64) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use muster_state::{Body, Command, Index, Policy, Restore, Revoke, decide};
     use muster_trust::Issuance;
 
     use super::*;
@@ -63,5 +66,34 @@ mod tests {
         assert!(matches!(check(Subject::Member { id: 1 }), Err(Refusal::NotAnAgent(_))));
         let agent = Subject::Agent { node: "n".into(), agent: "a".into() };
         assert!(matches!(check(agent), Err(Refusal::UnknownNode(_))));
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_is_revoked_unless_its_log_index_is_later_and_reliable() {
+        let subject = Subject::Agent { node: "n".into(), agent: "a".into() };
+        let now = Clock.wall();
+        let apply = |state: &mut State, index, body| {
+            let command = Command { request: None, at: now, body };
+            let decision = decide(state, &Policy::default(), &command);
+            state.apply(Index(index), &decision.changes);
+        };
+        let is_revoked = |state: &State, log_index| {
+            let time = i64::try_from(now.0 / 1000).unwrap() + 86_400;
+            let issued = Issuance { time, log_index };
+            let proven = ProvenCertificate { subject: subject.clone(), issued, expires: time + 1 };
+            matches!(check(state, &proven), Err(Refusal::Revoked(_)))
+        };
+        let revoke = || Body::Revoke(Revoke { subject: subject.to_string(), clock: now });
+
+        let mut state = State::new();
+        apply(&mut state, 5, revoke());
+        assert!(is_revoked(&state, None));
+        assert!(is_revoked(&state, Some(4)));
+        assert!(!is_revoked(&state, Some(9)));
+
+        let mut restored = State::new();
+        apply(&mut restored, 4, Body::Restore(Restore { taken: now, after_epoch: 0 }));
+        apply(&mut restored, 5, revoke());
+        assert!(is_revoked(&restored, Some(9)));
     }
 }
