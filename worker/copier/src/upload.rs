@@ -104,3 +104,32 @@ impl Storage {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use muster_model::{Generation, TrainingStep};
+
+    use super::*;
+    use crate::store::Store;
+
+    #[tokio::test]
+    async fn an_upload_that_is_newer_than_a_restored_backup_stays_until_the_job_passes_its_step() {
+        let id = |generation, step| CheckpointId::new(Generation(generation), TrainingStep(step));
+        let folder = tempfile::tempdir().unwrap();
+        let storage =
+            Storage { location: String::new(), store: Store::Folder(folder.path().to_owned()) };
+        let uploads = [id(1, 10), id(1, 20), id(1, 30)];
+        for upload in uploads {
+            std::fs::create_dir(folder.path().join(upload.to_string())).unwrap();
+        }
+        let left_after = async |kept| {
+            storage.prune(&Retention { kept: vec![kept], uploaded: None }).await.unwrap();
+            uploads.map(|upload| folder.path().join(upload.to_string()).exists())
+        };
+
+        assert_eq!(left_after(id(1, 10)).await, [true, true, true]);
+        assert_eq!(left_after(id(2, 15)).await, [false, true, true]);
+        assert_eq!(left_after(id(2, 20)).await, [false, false, true]);
+        assert_eq!(left_after(id(2, 35)).await, [false, false, false]);
+    }
+}
