@@ -63,7 +63,7 @@ fn jobs_are_deleted_while_the_disks_of_all_members_are_full() {
 }
 
 #[test]
-#[ignore = "verify: simulates a long time"]
+#[ignore = "long: simulates an hour"]
 fn a_cluster_settles_after_all_its_machines_were_off_for_an_hour() {
     let outage = Span::seconds(3600);
     for seed in 0..SEEDS {

@@ -18,7 +18,8 @@ fn has_full_disk(node: &Node) -> bool {
 pub(crate) fn describe(state: &State, id: NodeId, node: &Node) -> String {
     let mut sizes: BTreeMap<(DataKind, &str), u64> = BTreeMap::new();
     for (key, record) in state.tables().data.iter() {
-        if key.place == Place::Node(id) {
+        // The caches have no owner, are trimmed by the agent, and may be on another disk.
+        if key.place == Place::Node(id) && !key.namespace.is_empty() {
             *sizes.entry((key.kind, &key.namespace)).or_default() += record.bytes.unwrap_or(0);
         }
     }
@@ -33,7 +34,6 @@ pub(crate) fn describe(state: &State, id: NodeId, node: &Node) -> String {
 
     let size = human_size(bytes);
     match kind {
-        _ if namespace.is_empty() => format!("{full}; {listing}"),
         DataKind::Home => format!(
             "{full}, and the home of {namespace} takes {size} of it; `muster disk delete home \
              --node {name} -n {namespace}` frees that"

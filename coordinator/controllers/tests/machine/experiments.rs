@@ -563,7 +563,7 @@ fn a_trial_waits_while_a_quota_is_full_and_the_experiment_tells() {
 }
 
 #[test]
-#[ignore = "verify: handles 100 MB of manifests"]
+#[ignore = "long: handles 100 MB of manifests"]
 fn a_large_template_limits_the_parallel_trials() {
     let mut large = experiment();
     large["spec"]["parallelTrialCount"] = json!(1000);
