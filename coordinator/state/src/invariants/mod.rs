@@ -65,13 +65,13 @@ pub fn check_step(before: &State, after: &State) -> Result<(), Violation> {
     transitions::check(before, after)
 }
 
-/// Checks that no node has more reserved than its capacity. This holds unless a node re-registers
-/// with less capacity.
+/// Checks that no node has more reserved than its capacity, except for GPUs that were already
+/// reserved `before`. This holds unless a node re-registers with less of another resource.
 ///
 /// # Errors
 /// The first violation.
-pub fn check_capacity(state: &State) -> Result<(), Violation> {
-    capacity::check(state)
+pub fn check_capacity(before: &State, after: &State) -> Result<(), Violation> {
+    capacity::check(before, after)
 }
 
 fn violated(invariant: &'static str, detail: impl Into<String>) -> Result<(), Violation> {

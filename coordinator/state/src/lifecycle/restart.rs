@@ -29,6 +29,9 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     }
 
     let stable = was_stable(draft, job);
+    if stable {
+        faults::edit_health(draft, job, |health| health.fault_streak = 0);
+    }
     moves::after_failure(draft, job, &failure, stable);
     let mut status = draft.expect_status(job).clone();
     let failed_starts = status.program_streak;

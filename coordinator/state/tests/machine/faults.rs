@@ -110,6 +110,20 @@ fn only_five_restarts_in_a_row_are_excused_by_faults() {
 }
 
 #[test]
+fn a_stable_run_that_ends_for_another_reason_renews_the_restarts_for_faults() {
+    let (mut world, job) = start("0.4.0", &[1], &Shape::ddp(0));
+    for _ in 0..5 {
+        exit_with_xid(&mut world, rank(job, 0), false);
+    }
+    world.advance(world.policy.restarts.stable_after);
+    fail(&mut world, rank(job, 0));
+
+    exit_with_xid(&mut world, rank(job, 0), false);
+    let status = world.state.status(job).unwrap();
+    assert_eq!((status.phase, status.restarts), (JobPhase::Running, 1));
+}
+
+#[test]
 fn a_peer_that_fails_before_the_broken_rank_is_not_blamed() {
     let (mut world, job) = start("0.4.0", &[1, 1], &without_restarts(1));
     world.raise(rank(job, 0), "ncclRemoteError");
@@ -141,7 +155,6 @@ fn a_rank_that_fails_on_a_closed_node_moves_uncounted() {
     for status in [ExitStatus::Code(1), permanent] {
         let (mut world, job) = start("0.4.0", &[2], &without_restarts(0));
         let healthy = register(&mut world, "healthy", 2);
-        world.has_lost_capacity = true;
         let broken = register(&mut world, "n0", 0);
         set_fault(&mut world, broken, Some(NodeFaultKind::Cuda));
 

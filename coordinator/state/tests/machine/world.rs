@@ -52,8 +52,6 @@ pub(crate) struct World {
     /// Whether the scheduler may be refused, as when two jobs are the first users of a claim.
     pub(crate) tolerates_stale_plans: bool,
     uids: u32,
-    /// Set once a node has lost capacity that was reserved.
-    pub(crate) has_lost_capacity: bool,
 }
 
 /// A test gang with the given numbers of masters and workers, each with one core.
@@ -182,7 +180,6 @@ impl World {
             planner: None,
             tolerates_stale_plans: false,
             uids: 0,
-            has_lost_capacity: false,
         }
     }
 
@@ -227,13 +224,7 @@ impl World {
         self.follower.apply(index, &copy);
         let checks = invariants::check(&self.state)
             .and_then(|()| invariants::check_step(&before, &self.state))
-            .and_then(|()| {
-                if self.has_lost_capacity {
-                    Ok(())
-                } else {
-                    invariants::check_capacity(&self.state)
-                }
-            });
+            .and_then(|()| invariants::check_capacity(&before, &self.state));
         if let Err(violation) = checks {
             panic!("{violation}\nafter {command:?}\nchanges {:#?}", decision.changes);
         }
