@@ -178,6 +178,29 @@ mod tests {
     }
 
     #[test]
+    fn a_run_is_refused_only_if_a_fault_leaves_too_few_nodes_with_gpus() {
+        let node = |gpus, fault: Option<&str>| LabelledNode {
+            size: Node { gpus, cores: 8 },
+            labels: [].into(),
+            gpu_fault: fault.map(Into::into),
+        };
+        let is_refused = |nodes: &[LabelledNode], count: &str, gpus: Option<&str>| {
+            let flags = Program {
+                nodes: Some(count.into()),
+                gpus: gpus.map(Into::into),
+                ..Program::default()
+            };
+            Selection::read(&flags, nodes, &mut Vec::new()).gpu_fault(&flags, nodes).is_some()
+        };
+
+        let nodes = [node(7, Some("node a: XID 48")), node(0, Some("node b: XID 79"))];
+        assert!(is_refused(&nodes, "2", None));
+        assert!(!is_refused(&nodes, "2", Some("0")));
+        assert!(!is_refused(&nodes, "1:2", None));
+        assert!(!is_refused(&[node(7, Some("node a: XID 48")), node(0, None)], "2", None));
+    }
+
+    #[test]
     fn a_selection_that_no_node_satisfies_is_refused() {
         assert!(select(&["zone=c"], &[]).unwrap_err().ends_with("nodes have a, b"));
         assert!(select(&["zone"], &[]).unwrap_err().ends_with("write KEY=VALUE"));

@@ -41,10 +41,10 @@ impl Member {
 
     /// Enables the features of the current version.
     pub(crate) fn upgrade(&mut self) {
-        self.announce("0.3.0");
+        self.announce(env!("CARGO_PKG_VERSION"));
     }
 
-    fn announce(&mut self, version: &str) {
+    pub(crate) fn announce(&mut self, version: &str) {
         let announce =
             AnnounceMember { id: MemberId(1), address: "a:1".into(), version: version.into() };
         self.command(Body::AnnounceMember(announce)).into_result().expect("it is the only member");

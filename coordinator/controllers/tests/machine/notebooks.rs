@@ -19,8 +19,12 @@ struct Cluster {
 
 impl Cluster {
     fn with_notebook() -> Self {
+        Self::of_version(env!("CARGO_PKG_VERSION"))
+    }
+
+    fn of_version(version: &str) -> Self {
         let mut member = Member::new(vec![Box::new(Notebooks)]);
-        member.upgrade();
+        member.announce(version);
         let node = Node::register(&mut member);
         let mut cluster = Self { member, node, notebook: key(NOTEBOOKS, "team", "lab") };
         cluster.annotate(&cluster.notebook.clone(), json!({}));
@@ -80,8 +84,8 @@ impl Cluster {
 }
 
 #[test]
-fn a_restarted_notebook_returns_to_the_node_of_its_home() {
-    let mut cluster = Cluster::with_notebook();
+fn a_restarted_notebook_is_held_to_its_node_if_its_home_has_no_record() {
+    let mut cluster = Cluster::of_version("0.3.0");
     let selectors = |cluster: &Cluster| -> Vec<Value> {
         let jobs = cluster.member.state.tables().jobs.iter();
         jobs.map(|(_, job)| json!(job.gang.roles[0].pod.node_selector)).collect()
@@ -102,6 +106,19 @@ fn a_restarted_notebook_returns_to_the_node_of_its_home() {
     assert!(selectors(&cluster).is_empty());
     cluster.annotate(&notebook, json!({}));
     assert_eq!(selectors(&cluster), [json!({"kubernetes.io/hostname": "n"})]);
+}
+
+#[test]
+fn a_restarted_notebook_follows_the_record_of_its_home() {
+    let mut cluster = Cluster::with_notebook();
+    let notebook = cluster.notebook.clone();
+    cluster.annotate(&notebook, json!({STOPPED_ANNOTATION: ""}));
+    cluster.annotate(&notebook, json!({}));
+
+    let state = &cluster.member.state;
+    assert_eq!(state.copies_of_claim("team", "lab-workspace").count(), 1);
+    let (_, job) = state.tables().jobs.iter().next_back().unwrap();
+    assert!(job.gang.roles[0].pod.node_selector.is_empty());
 }
 
 #[test]

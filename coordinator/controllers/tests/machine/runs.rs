@@ -132,6 +132,53 @@ fn a_retry_runs_only_the_step_that_failed() {
     assert_eq!(arguments(&member), ["a", "a+", "a+"]);
 }
 
+/// Starts the latest job, and lets it fail on a broken GPU.
+fn fail_with_gpu_fault(member: &mut Member, node: &mut Node) {
+    for _ in 0..3 {
+        node.advance(member, |_| Played::default());
+    }
+    let (job, _) = member.state.tables().jobs.iter().next_back().unwrap();
+    let id = ReplicaId { job: *job, rank: Rank(0) };
+    let replica = member.state.replica(id).unwrap();
+    let exit = Exit { status: ExitStatus::Code(1), after_stop: false, message: None };
+    let change = Reported::ExitedWithFault { exit, fault: "GPU 0 has reported XID 48".into() };
+    let reports = vec![ReplicaReport { id, fence: replica.fence, change }];
+    let body = Body::ReportReplicas(ReportReplicas { node: replica.node, reports });
+    member.command(body).into_result().unwrap();
+    member.settle();
+}
+
+#[test]
+fn a_step_on_a_broken_gpu_restarts_without_a_retry_policy() {
+    let (mut member, mut node) = start(&two_steps());
+    member.upgrade();
+    fail_with_gpu_fault(&mut member, &mut node);
+    node.finish(&mut member, echo);
+    assert_eq!(status(&member, "a").state, RunState::Succeeded);
+    assert_eq!(arguments(&member), ["a", "a+"]);
+}
+
+#[test]
+fn a_step_whose_gpus_keep_breaking_is_retried_as_after_a_lost_node() {
+    for (policy, expected) in
+        [("POLICY_ON_ERROR", RunState::Succeeded), ("POLICY_ON_FAILURE", RunState::Failed)]
+    {
+        let mut spec = two_steps();
+        spec["pipelineSpec"]["root"]["dag"]["tasks"]["first"]["retryPolicy"] =
+            json!({"maxRetryCount": 1, "policy": policy});
+        let (mut member, mut node) = start(&spec);
+        member.upgrade();
+        for _ in 0..6 {
+            fail_with_gpu_fault(&mut member, &mut node);
+        }
+
+        node.finish(&mut member, echo);
+        let ended = status(&member, "a");
+        assert_eq!(ended.state, expected, "{policy}: {ended:?}");
+        assert_eq!(ended.error.contains("XID 48"), expected == RunState::Failed, "{ended:?}");
+    }
+}
+
 #[test]
 fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
     let mut spec = two_steps();
