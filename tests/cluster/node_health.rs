@@ -164,6 +164,15 @@ fn a_blocked_driver_closes_the_node_and_hides_no_xid() {
     gpus.set("block.0", 1);
     instance.muster(&["top"]).ok();
     instance.stop(Role::Up);
+
+    // It also starts, and offers the healthy card once the driver answers.
+    start(&mut instance);
+    wait_for_health(&instance, 0, &["GpuFault", "GpuDriverFault"]);
+    run(&instance, "--gpus 0", "true").ok();
+    gpus.unset("block.0");
+    wait_for_health(&instance, 1, &["GpuFault"]);
+    let after = run(&instance, "--name after --gpus 1", "echo on $CUDA_VISIBLE_DEVICES").ok();
+    assert_has(&after.stdout, "on GPU-1");
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod topology;
 mod usage;
 mod xid;
 
+pub(crate) use capacity::detect_without_gpus;
 pub use capacity::{Error, Machine, detect, is_disk_full};
 pub use cuda::{CUDA_PROBE_COMMAND, cuda_error};
 pub use gpu::Gpu;

@@ -34,6 +34,8 @@ pub(super) struct GpuSettings {
     pub(super) sysfs: PathBuf,
     /// The agent's variables.
     pub(super) variables: Vec<(String, String)>,
+    /// Whether the machine was detected without its GPUs, because the driver did not answer.
+    pub(super) starts_blocked: bool,
 }
 
 /// The current state of the machine's GPUs.
@@ -67,7 +69,11 @@ impl GpuWatch {
         };
 
         let outdated = outdated_by_restart(&health.current().findings);
-        checker.check_gpus(&outdated).await;
+        if checker.settings.starts_blocked {
+            health.set(Source::Driver, Some(Finding::of_blocked_driver()));
+        } else {
+            checker.check_gpus(&outdated).await;
+        }
         checker.check_ports(&outdated).await;
         tasks.spawn(HEALTH_CHECK, checker.run());
         Self { machine, health, monitor }

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use thiserror::Error;
 
 use super::extended;
-use super::gpu::{self, Gpu};
+use super::gpu::{self, DetectedGpus, Gpu};
 use super::gpu_offer::by_resource;
 use super::overrides::Overrides;
 
@@ -84,7 +84,16 @@ impl Machine {
 /// # Errors
 /// When `/proc` or the file system cannot be read.
 pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
-    let gpu::DetectedGpus { gpus, driver, needs_uuids } = gpu::detect();
+    detect_with(gpu::detect(), data, overrides)
+}
+
+/// Like [`detect`], but without a call to the NVIDIA driver.
+pub(crate) fn detect_without_gpus(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
+    detect_with(DetectedGpus::default(), data, overrides)
+}
+
+fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
+    let DetectedGpus { gpus, driver, needs_uuids } = found;
     let sysfs = std::env::var_os("MUSTER_SYSFS").unwrap_or_else(|| "/sys".into());
     let mut detected = extended::detect(Path::new(&sysfs))
         .with("cpu", millicores())

@@ -121,7 +121,7 @@ fn usable(cards: Vec<CardGpus>) -> Vec<Gpu> {
 /// Returns the card of each GPU, or an empty map unless the driver reports a device file for all of
 /// them.
 pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
-    let Some(library) = load_nvml() else { return BTreeMap::new() };
+    let Some(library) = gpus.first().and_then(|_| load_nvml()) else { return BTreeMap::new() };
     let card = |gpu: &Gpu| {
         let minor = library.device_by_index(gpu.card)?.minor_number()?;
         Ok((gpu.index, Card { index: gpu.card, minor }))

@@ -32,7 +32,7 @@ use crate::agent::enrol;
 use crate::agent::environments::{MappedImages, gpu_target};
 use crate::agent::exec;
 use crate::agent::gpus::{GpuSettings, GpuWatch};
-use crate::agent::health::{HealthScript, Source};
+use crate::agent::health::{BlockingCall, HealthScript, Source};
 use crate::agent::identity::Identity;
 use crate::agent::image_puller::{ImagePuller, images_folder};
 use crate::agent::lighthouse;
@@ -59,7 +59,7 @@ impl Agent {
     /// Detects the machine's resources, opens the runtime and adopts running replicas.
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
-        let checks = HealthChecks::of(&config)?;
+        let mut checks = HealthChecks::of(&config)?;
         std::fs::create_dir_all(&config.data)
             .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
 
@@ -67,7 +67,7 @@ impl Agent {
         let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
         let (credentials, certificate) = authenticate(&config, &identity).await?;
 
-        let mut machine = machine::detect(&config.data, &config.overrides)?;
+        let mut machine = checks.detect_machine(&config).await?;
         let containers = containers(&config, &credentials);
         add_labels(&mut machine, &config, &containers);
 
@@ -196,13 +196,29 @@ impl Agent {
 struct HealthChecks {
     fatal_xids: FatalXids,
     script: Option<HealthScript>,
+    is_driver_blocked: bool,
 }
 
 impl HealthChecks {
     fn of(config: &Config) -> Result<Self, Error> {
         let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
         let fatal_xids = FatalXids::with_changes(xid_changes)?;
-        Ok(Self { fatal_xids, script: HealthScript::from_variables(&config.variables)? })
+        let script = HealthScript::from_variables(&config.variables)?;
+        if config.isolates_users
+            && let Some(script) = &script
+        {
+            script.require_root_ownership()?;
+        }
+        Ok(Self { fatal_xids, script, is_driver_blocked: false })
+    }
+
+    /// Detects the machine. If the driver blocks, the agent starts without GPUs to report that.
+    async fn detect_machine(&mut self, config: &Config) -> Result<Machine, machine::Error> {
+        let data = config.data.clone();
+        let overrides = config.overrides.clone();
+        let detected = BlockingCall::new().run(move || machine::detect(&data, &overrides)).await;
+        self.is_driver_blocked = detected.is_none();
+        detected.unwrap_or_else(|| machine::detect_without_gpus(&config.data, &config.overrides))
     }
 
     async fn start(
@@ -218,6 +234,7 @@ impl HealthChecks {
             fatal_xids: self.fatal_xids,
             sysfs,
             variables: config.variables.clone(),
+            starts_blocked: self.is_driver_blocked,
         };
         let gpus = GpuWatch::start(machine, settings, tasks).await;
         match self.script {

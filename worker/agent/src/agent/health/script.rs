@@ -1,16 +1,16 @@
 //! Runs the health check of the node's owner periodically.
 
 use std::convert::Infallible;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
-use rustix::fs::Access;
+use rustix::fs::{Access, Mode};
 use rustix::process::{Pid, Signal, kill_process_group};
 use thiserror::Error;
 use tokio::process::Command;
@@ -38,6 +38,13 @@ pub enum InvalidHealthCheck {
          arguments, so put them into a script"
     )]
     Program(String),
+    /// Another account could replace the program.
+    #[error(
+        "the program in {PROGRAM_VARIABLE} runs as root, but other accounts can change {}; move \
+         it to a folder such as /etc/muster, and let only root write to it",
+        .0.display()
+    )]
+    Writable(PathBuf),
     /// The interval is malformed.
     #[error("{INTERVAL_VARIABLE}={0} is not a number of seconds from 1 to 65535")]
     Interval(String),
@@ -88,6 +95,19 @@ impl HealthScript {
         Ok(Some(Self { program, interval, timeout: interval.max(MIN_TIMEOUT) }))
     }
 
+    /// Refuses a program through which the account of a job could become root.
+    pub(in crate::agent) fn require_root_ownership(&self) -> Result<(), InvalidHealthCheck> {
+        let Ok(target) = self.program.canonicalize() else {
+            return Err(InvalidHealthCheck::Program(self.program.display().to_string()));
+        };
+        for path in self.program.ancestors().chain(target.ancestors()) {
+            if !is_controlled_by_root(path) {
+                return Err(InvalidHealthCheck::Writable(path.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
     pub(in crate::agent) fn start(self, health: NodeHealth, tasks: &Tasks) {
         tasks.spawn(RUN_SCRIPT, self.run_periodically(health));
     }
@@ -130,6 +150,15 @@ impl HealthScript {
     }
 }
 
+fn is_controlled_by_root(path: &Path) -> bool {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return false };
+    let mode = Mode::from_raw_mode(metadata.mode());
+    // In a sticky directory, others cannot replace the entries of root.
+    let is_sticky = metadata.is_dir() && mode.contains(Mode::SVTX);
+    let is_writable = mode.intersects(Mode::WGRP | Mode::WOTH);
+    metadata.uid() == 0 && (metadata.is_symlink() || is_sticky || !is_writable)
+}
+
 fn last_line(output: &File) -> io::Result<Option<String>> {
     let start = output.metadata()?.len().saturating_sub(TAIL_BYTES);
     let mut tail = [0; TAIL_BYTES as usize];
@@ -142,6 +171,8 @@ fn last_line(output: &File) -> io::Result<Option<String>> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
     use super::*;
 
     fn read(program: &str, seconds: &str) -> Result<Option<HealthScript>, InvalidHealthCheck> {
@@ -158,6 +189,25 @@ mod tests {
             assert!(matches!(read("/bin/true", seconds), Err(InvalidHealthCheck::Interval(_))));
         }
         assert!(read("", "1").unwrap().is_none());
+    }
+
+    #[test]
+    fn a_program_that_other_accounts_can_replace_is_not_run_as_root() {
+        let check = |program: &Path| {
+            read(program.to_str().unwrap(), "1").unwrap().unwrap().require_root_ownership()
+        };
+        check(Path::new("/bin/true")).unwrap();
+
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("file");
+        fs::write(&file, "#!/bin/sh").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o757)).unwrap();
+        assert!(matches!(check(&file), Err(InvalidHealthCheck::Writable(path)) if path == file));
+
+        let link = folder.path().join("link");
+        symlink("/bin/true", &link).unwrap();
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o775)).unwrap();
+        assert!(matches!(check(&link), Err(InvalidHealthCheck::Writable(_))));
     }
 
     #[tokio::test]
