@@ -4,7 +4,7 @@
 //! That space goes to the commands that keep work running, and its last part to those that are
 //! needed to delete work.
 
-use muster_state::{Apply, Body, Reported};
+use muster_state::{Apply, Body, DataCommand, Reported};
 
 /// The preallocated space that only deletions may use.
 const DELETION_RESERVE_BYTES: u64 = 4 << 20;
@@ -47,16 +47,23 @@ fn serves_deletion(body: &Body) -> bool {
         | Body::AnnounceMember(_)
         | Body::RegisterNode(_)
         | Body::NodeMembers(_) => true,
-        Body::ReportReplicas(replicas) => {
-            replicas.reports.iter().any(|report| matches!(report.change, Reported::Exited(_)))
+        Body::Data(command) => matches!(**command, DataCommand::Delete(_)),
+        // This is how a namespace is emptied and removed.
+        Body::Reconcile(reconcile) => {
+            let step = &reconcile.step;
+            (step.release || !step.delete.is_empty()) && !creates(body)
         }
+        Body::ReportReplicas(replicas) => replicas.reports.iter().any(|report| {
+            matches!(report.change, Reported::Exited(_) | Reported::ExitedWithFault { .. })
+        }),
         _ => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use muster_state::AddMember;
+    use muster_model::{ObjectKey, Uid};
+    use muster_state::{AddMember, Index, Reconcile, Step};
 
     use super::*;
 
@@ -70,5 +77,24 @@ mod tests {
         assert_eq!(admitted(16 << 20), [false, true, true]);
         assert_eq!(admitted(DELETION_RESERVE_BYTES), [false, false, true]);
         assert_eq!(admitted(0), [false, false, false]);
+    }
+
+    #[test]
+    fn the_reserve_serves_the_deletion_of_data_and_of_namespaces() {
+        let reconcile = |release| {
+            let object = ObjectKey {
+                resource: "namespaces".into(),
+                namespace: String::new(),
+                name: "lab".into(),
+            };
+            let step = Step { release, ..Step::default() };
+            let uid = Uid("1".into());
+            Body::Reconcile(Box::new(Reconcile { object, uid, based_on: Index(1), step }))
+        };
+        let data = Body::Data(Box::new(DataCommand::Delete(Vec::new())));
+
+        let admitted = [data, reconcile(true), reconcile(false)]
+            .map(|body| admits(&body, DELETION_RESERVE_BYTES));
+        assert_eq!(admitted, [true, true, false]);
     }
 }
