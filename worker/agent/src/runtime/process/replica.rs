@@ -496,7 +496,8 @@ impl Replica {
         if shim.last_state.as_ref() != Some(&observation) {
             shim.last_state = Some(observation.clone());
             if observation == Observation::Running
-                && let Some(gap) = StorageLimits::of(&shim.launch, &self.path).gap(&shim.launch)
+                && let Some(gap) =
+                    StorageLimits::of(&shim.launch, &self.path).gap(&shim.launch.containers)
             {
                 self.shared.emit(self.key, EventKind::Notice { text: gap.to_owned() }).await;
             }

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use muster_model::{ContainerSpec, PodSpec, ResourceName, VolumeSource};
 use muster_shim::record::{
-    LAUNCH_FILE, Launch, MOUNTS_DIR, OVERLAYS_DIR, TRAINING_DIR, VOLUMES_DIR,
+    ContainerPlan, LAUNCH_FILE, LAYERS_DIR, Launch, MOUNTS_DIR, OVERLAYS_DIR, TRAINING_DIR,
+    VOLUMES_DIR,
 };
 
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -19,8 +20,11 @@ const MIN_INTERVAL: Duration = Duration::from_secs(2);
 /// of files costs 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 
-/// The entries of a replica's directory that Muster itself has written.
-const UNCOUNTED_ENTRIES: [&str; 2] = [LAUNCH_FILE, TRAINING_DIR];
+/// The kubelet keeps at most this much of a log, so manifests allow for no more.
+const MAX_COUNTED_LOG_BYTES: u64 = 50 << 20;
+
+/// The entries of a replica's directory that Muster itself has written, or that count only in part.
+const UNCOUNTED_ENTRIES: [&str; 3] = [LAUNCH_FILE, TRAINING_DIR, VOLUMES_DIR];
 
 /// The limits of one replica, in the order in which the kubelet checks them.
 #[derive(Debug, Clone)]
@@ -28,6 +32,9 @@ pub(super) struct StorageLimits {
     directory: PathBuf,
     log: PathBuf,
     limits: Vec<Limit>,
+    /// The indexes of the `emptyDir` volumes on disk. The directories of other volumes may hold
+    /// Muster's copy of an input, or stand in for memory.
+    disk_volumes: Vec<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,23 +54,33 @@ enum Scope {
 impl StorageLimits {
     /// `directory` is the replica's directory.
     pub(super) fn of(launch: &Launch, directory: &Path) -> Self {
-        let limits = limits_of(&launch.spec.role.pod);
-        Self { directory: directory.to_owned(), log: launch.log.file.clone(), limits }
+        Self::new(&launch.spec.role.pod, directory, &launch.log.file)
+    }
+
+    fn new(pod: &PodSpec, directory: &Path, log: &Path) -> Self {
+        let mut disk_volumes = Vec::new();
+        for (index, volume) in pod.volumes.iter().enumerate() {
+            if matches!(volume.source, VolumeSource::EmptyDir { memory: false, .. }) {
+                disk_volumes.push(index);
+            }
+        }
+        let limits = limits_of(pod);
+        Self { directory: directory.to_owned(), log: log.to_owned(), limits, disk_volumes }
     }
 
     /// Returns a warning if a running replica can write files that its limit does not cover.
-    pub(super) fn gap(&self, launch: &Launch) -> Option<&'static str> {
+    pub(super) fn gap(&self, containers: &[ContainerPlan]) -> Option<&'static str> {
         if self.limits.iter().all(|limit| limit.scope != Scope::Pod) {
             return None;
         }
-        if launch.containers.iter().any(|plan| plan.engine.is_some()) {
+        if containers.iter().any(|plan| plan.engine.is_some()) {
             return Some(
                 "the ephemeral-storage limit covers only emptyDir volumes and logs, not what a \
                  container of Docker or Podman writes elsewhere",
             );
         }
 
-        let uses_host = launch.containers.iter().any(|plan| plan.image.is_none());
+        let uses_host = containers.iter().any(|plan| plan.image.is_none());
         if uses_host && !muster_shim::has_own_tmp(&self.directory) {
             return Some(
                 "the ephemeral-storage limit does not cover /tmp, which the replica shares with \
@@ -93,7 +110,10 @@ impl StorageLimits {
 
     fn check(&self) -> Option<String> {
         for limit in &self.limits {
-            let used = usage(self.paths_of(&limit.scope));
+            let mut used = usage(self.paths_of(&limit.scope));
+            if limit.scope == Scope::Pod {
+                used += usage(self.log_files()).min(MAX_COUNTED_LOG_BYTES);
+            }
             if used > limit.bytes {
                 return Some(limit.describe_excess(used));
             }
@@ -106,22 +126,26 @@ impl StorageLimits {
         match scope {
             Scope::Volume { index, .. } => paths.extend(self.subdirectory(VOLUMES_DIR, *index)),
             Scope::Container { index, .. } => {
-                paths.extend(self.subdirectory(MOUNTS_DIR, *index));
-                paths.extend(self.subdirectory(OVERLAYS_DIR, *index));
+                for parent in [LAYERS_DIR, MOUNTS_DIR, OVERLAYS_DIR] {
+                    paths.extend(self.subdirectory(parent, *index));
+                }
             }
             Scope::Pod => {
                 paths.extend(entries(&self.directory));
                 paths.retain(|path| !UNCOUNTED_ENTRIES.iter().any(|name| path.ends_with(name)));
-
-                // The names of rotated files begin with the name of the log.
-                let log = self.log.as_os_str().as_encoded_bytes();
-                let logs = self.log.parent().into_iter().flat_map(entries);
-                paths.extend(
-                    logs.filter(|path| path.as_os_str().as_encoded_bytes().starts_with(log)),
-                );
+                for index in &self.disk_volumes {
+                    paths.extend(self.subdirectory(VOLUMES_DIR, *index));
+                }
             }
         }
         paths
+    }
+
+    /// Returns the log and its rotated files, whose names begin with its name.
+    fn log_files(&self) -> Vec<PathBuf> {
+        let log = self.log.as_os_str().as_encoded_bytes();
+        let files = self.log.parent().into_iter().flat_map(entries);
+        files.filter(|path| path.as_os_str().as_encoded_bytes().starts_with(log)).collect()
     }
 
     /// Returns `None` if the parent is missing, or if the job has replaced it with a link.
@@ -220,9 +244,84 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::process::Command;
 
-    use muster_model::Resources;
+    use muster_agent_core::launch::Toolbox;
+    use muster_model::{HostPathKind, Resources, Volume};
+    use muster_shim::record::EnginePlan;
 
     use super::*;
+
+    fn container(name: &str, bytes: u64) -> ContainerSpec {
+        let limits = Resources::new().with("ephemeral-storage", bytes);
+        ContainerSpec { name: name.into(), limits, ..ContainerSpec::default() }
+    }
+
+    fn write(path: &Path, mebibytes: usize) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, vec![7; mebibytes << 20]).unwrap();
+    }
+
+    #[test]
+    fn a_container_exceeds_its_own_limit_with_its_image_or_its_packages() {
+        let pod = PodSpec {
+            init_containers: vec![container("init", 0)],
+            containers: vec![container("main", 10 << 20), container("side", 1 << 20)],
+            ..PodSpec::default()
+        };
+        for parent in [LAYERS_DIR, MOUNTS_DIR, OVERLAYS_DIR] {
+            let folder = tempfile::tempdir().unwrap();
+            let limits = StorageLimits::new(&pod, folder.path(), &folder.path().join("logs/0"));
+
+            write(&folder.path().join(parent).join("1/file"), 2);
+            assert_eq!(limits.check(), None);
+            write(&folder.path().join(parent).join("2/file"), 2);
+            let reason = limits.check().unwrap();
+            assert!(reason.starts_with("its container side has written 2.0Mi"), "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_pod_is_not_charged_for_copied_inputs_memory_volumes_or_a_long_log() {
+        let sources = [
+            VolumeSource::HostPath { path: "/input".into(), kind: HostPathKind::Directory },
+            VolumeSource::EmptyDir { memory: true, size_limit: None },
+            VolumeSource::EmptyDir { memory: false, size_limit: None },
+        ];
+        let pod = PodSpec {
+            containers: vec![container("main", MAX_COUNTED_LOG_BYTES + (1 << 20))],
+            volumes: sources.map(|source| Volume { name: "volume".into(), source }).into(),
+            ..PodSpec::default()
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("replica");
+        let limits = StorageLimits::new(&pod, &directory, &folder.path().join("logs/0.log"));
+
+        write(&folder.path().join("logs/0.log"), 26);
+        write(&folder.path().join("logs/0.log.1"), 26);
+        write(&directory.join("volumes/0/0.copy/copy"), 2);
+        write(&directory.join("volumes/1/file"), 2);
+        assert_eq!(limits.check(), None);
+
+        write(&directory.join("volumes/2/file"), 2);
+        let reason = limits.check().unwrap();
+        assert!(reason.starts_with("it has written 52.0Mi"), "{reason}");
+    }
+
+    #[test]
+    fn a_limit_on_a_container_of_an_engine_is_warned_about() {
+        let plans = [ContainerPlan {
+            toolbox: Toolbox::default(),
+            described: String::new(),
+            gpus: Vec::new(),
+            engine: Some(EnginePlan { socket: "docker.sock".into(), image: "sha256:1".into() }),
+            image: None,
+        }];
+        let gap = |bytes| {
+            let pod = PodSpec { containers: vec![container("main", bytes)], ..PodSpec::default() };
+            StorageLimits::new(&pod, Path::new("replica"), Path::new("log")).gap(&plans)
+        };
+        assert_eq!(gap(0), None);
+        assert!(gap(1 << 20).is_some_and(|text| text.contains("Docker or Podman")));
+    }
 
     #[test]
     fn usage_equals_that_of_du_with_links_and_holes() {
@@ -242,10 +341,7 @@ mod tests {
 
     #[test]
     fn a_pods_limit_is_the_sum_of_its_containers_or_that_of_its_largest_init_container() {
-        let container = |bytes| ContainerSpec {
-            limits: Resources::new().with("ephemeral-storage", bytes),
-            ..ContainerSpec::default()
-        };
+        let container = |bytes| container("any", bytes);
         let limits = |init: &[u64], main: &[u64]| -> Vec<u64> {
             let pod = PodSpec {
                 init_containers: init.iter().copied().map(container).collect(),
