@@ -192,8 +192,27 @@ impl Shortage {
     fn amount(&self, amount: u64) -> String {
         match self.resource.0.as_str() {
             "cpu" | "memory" => format!("{} {}", self.resource.show(amount), self.resource),
+            name if name.starts_with("hugepages-") => {
+                format!("{} of {name}", self.resource.show(amount))
+            }
             _ => format!("{}x {}", self.resource.show(amount), self.resource),
         }
+    }
+
+    /// Says what to do if no node is large enough.
+    fn advice(&self) -> String {
+        let name = self.resource.0.as_str();
+        if name.starts_with("hugepages-") {
+            return "request less, or reserve more huge pages on a node and restart its agent"
+                .into();
+        }
+        if self.largest > 0 || !name.contains('/') || name.starts_with("nvidia.com/") {
+            return "request less or add a larger node".into();
+        }
+        format!(
+            "no agent has detected {name}; remove the request, or start the agents that have it \
+             with --capacity {name}=COUNT"
+        )
     }
 }
 
@@ -214,11 +233,11 @@ impl fmt::Display for Wait {
             }
             Self::NeverFits { role, shortage } => write!(
                 f,
-                "needs {} on one node for each {role} replica; the largest node has {}{}: request \
-                 less or add a larger node",
+                "needs {} on one node for each {role} replica; the largest node has {}{}: {}",
                 shortage.amount(shortage.needs),
                 shortage.resource.show(shortage.largest),
                 on_node(shortage.node.as_ref()),
+                shortage.advice(),
             ),
             Self::NotEnoughFree { replicas, would_fit, role, shortage, excluded } => {
                 let needs = shortage.amount(shortage.needs);
@@ -336,6 +355,22 @@ fn on_node(node: Option<&NodeName>) -> String {
 mod tests {
     use super::*;
     use crate::node_rules::Obstacle;
+
+    #[test]
+    fn a_resource_that_no_node_has_is_named_with_the_way_to_offer_it() {
+        let explain = |name: &str, needs| {
+            let resource = ResourceName(name.into());
+            let request = Resources::new();
+            let shortage = Shortage { resource, needs, largest: 0, node: None, request };
+            Wait::NeverFits { role: "Worker".into(), shortage }.to_string()
+        };
+        assert!(explain("rdma/hca", 1).ends_with("with --capacity rdma/hca=COUNT"));
+        assert!(explain("nvidia.com/gpu", 1).ends_with("add a larger node"));
+
+        let pages = explain("hugepages-2Mi", 64 << 20);
+        assert!(pages.starts_with("needs 64Mi of hugepages-2Mi "), "{pages}");
+        assert!(pages.contains("reserve more huge pages"), "{pages}");
+    }
 
     #[test]
     fn the_explanation_names_need_offer_and_node() {
