@@ -292,8 +292,9 @@ impl Build<'_> {
                 fs::write(&file, format!("torch<{limit}\n")).map_err(Error::io("write", &file))?;
                 match installer([batch.clone(), vec!["-c".into(), file.into()]].concat()) {
                     Ok(()) => continue,
-                    // The packages need a newer torch, which still serves jobs without GPUs.
-                    Err(Error::Unsatisfiable { .. }) => {}
+                    // The packages need a newer torch, or their older versions do not build. That
+                    // torch still serves jobs without GPUs.
+                    Err(Error::Unsatisfiable { .. } | Error::Tool { .. }) => {}
                     Err(error) => return Err(error),
                 }
             }

@@ -192,6 +192,27 @@ impl EnsureCall<'_> {
                 return Ok(environment);
             }
         }
+
+        let built = self.build_first_reachable(candidates.clone(), reporter);
+        if let Err(Error::NoNetwork { .. } | Error::FailedElsewhere { transient: true, .. }) = built
+        {
+            // An environment whose torch is too new still serves jobs without GPUs.
+            for torch in &candidates {
+                let mut recipe = self.recipe(torch);
+                recipe.torch_limit = None;
+                if let Some(environment) = self.find_built(&recipe)? {
+                    return Ok(environment);
+                }
+            }
+        }
+        built
+    }
+
+    fn build_first_reachable(
+        &self,
+        candidates: Vec<TorchBackend>,
+        reporter: &mut Reporter<'_>,
+    ) -> Result<Environment, Error> {
         if let Some(notice) = &self.choice.notice {
             reporter.phase(Phase::Notice(notice.clone()));
         }

@@ -1,16 +1,19 @@
 //! The choice of torch for a driver, with an index of empty packages.
 
+use std::net::TcpListener;
+use std::path::Path;
 use std::process::Command;
 
-use muster_environments::{BuildContext, Gpu, Version};
+use muster_environments::{BuildContext, Environment, EnvironmentStore, Gpu, Machine, Version};
 
-use crate::support::{TestStore, spec};
+use crate::support::{TestStore, spec, this_machine, uv};
 
 const WRITE_WHEELS: &str = r#"
-import zipfile
+import io, tarfile, zipfile
 for name, version, needs in [
     ("pip", "25", ""), ("torch", "2.10.0", ""), ("torch", "2.16.0", ""),
     ("server", "1", "torch==2.10.0"), ("server", "2", "torch==2.16.0"),
+    ("legacy", "2", "torch==2.16.0"),
 ]:
     info = f"{name}-{version}.dist-info/"
     with zipfile.ZipFile(f"{name}-{version}-py3-none-any.whl", "w") as wheel:
@@ -19,6 +22,11 @@ for name, version, needs in [
         wheel.writestr(info + "METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{requires}")
         wheel.writestr(info + "WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
         wheel.writestr(info + "RECORD", "")
+with tarfile.open("legacy-1.tar.gz", "w:gz") as source:
+    text = b"[build-system]\nrequires = []\nbuild-backend = 'missing'"
+    entry = tarfile.TarInfo("legacy-1/pyproject.toml")
+    entry.size = len(text)
+    source.addfile(entry, io.BytesIO(text))
 "#;
 
 #[test]
@@ -43,7 +51,28 @@ fn an_environment_gets_the_newest_torch_that_the_driver_runs() {
     assert_eq!(ensure("550.54", "server").packages["server"], "1");
     // Jobs without GPUs can still use what needs a newer torch.
     assert_eq!(ensure("550.54", "server==2").packages["torch"], "2.16.0");
+    assert_eq!(ensure("550.54", "legacy").packages["legacy"], "2");
 
     assert!(ensure("580.65", "server==1").built_now);
     assert!(!ensure("550.54", "server==1").built_now, "a suitable environment is kept");
+
+    ensure("580.65", "torch>=2");
+    let kept = ensure_without_index(fixture.root(), "torch>=2");
+    assert_eq!((kept.built_now, kept.packages["torch"].as_str()), (false, "2.16.0"));
+}
+
+/// Asks the store at `root` for an environment, with an old driver and an index that is down.
+fn ensure_without_index(root: &Path, packages: &str) -> Environment {
+    let closed = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr());
+    let index = format!("http://{}/simple", closed.expect("a free port"));
+    let mut variables = this_machine();
+    variables.insert("MUSTER_UV".into(), uv().expect("the store has uv").into());
+    variables.insert("UV_DEFAULT_INDEX".into(), index.into());
+    variables.insert("UV_HTTP_RETRIES".into(), "0".into());
+    let store = EnvironmentStore::open_on(root, Machine::from_variables(variables));
+
+    let driver = Version::parse("550.54").expect("a version");
+    let gpu = Gpu::Cuda { driver, is_before_turing: false };
+    let context = BuildContext { gpu, ..BuildContext::default() };
+    store.expect("a store").ensure(&spec(packages), &context, &mut |_| {}).expect("an environment")
 }
