@@ -13,6 +13,7 @@ import json
 import os
 import re
 import runpy
+import shutil
 import signal
 import sys
 
@@ -21,27 +22,39 @@ MAX_FILES = 200
 MAX_FILE_CHARACTERS = 1 << 20
 
 TORCH_IMPORT = re.compile(
-    r"\b(?:import|from|-m) +(?:torch(?!\.distributed\.(?:run|launch))|torchvision|lightning"
+    r"(?:\bimport|\bfrom|\s-m) +(?:torch(?!\.distributed\.(?:run|launch))|torchvision|lightning"
     r"|pytorch_lightning|deepspeed|accelerate|trl|vllm)\b|\bvllm serve\b"
     r"|\bfrom transformers import [^\n]*Trainer"
 )
 OTHER_IMPORT = re.compile(r"\b(?:import|from) +(?:jax|flax|tensorflow|paddle|cupy)\b")
+# These can use a GPU without torch, and some of them work without one.
+GPU_LIBRARY_IMPORT = re.compile(
+    r"\b(?:import|from) +(?:keras|mxnet|xgboost|lightgbm|catboost|cudf|cuml|numba|pycuda|cuda|warp"
+    r"|taichi|faiss|onnxruntime|tensorrt|ctranslate2|faster_whisper|llama_cpp)\b"
+)
 # After these, the program may have another Python or other libraries than this script.
 ENVIRONMENT_CHANGE = re.compile(
     r"\b(?:(?:uv|conda|mamba|micromamba|poetry|pixi|pdm|hatch|docker|podman) run|pip3? install"
     r"|(?:conda|mamba|micromamba|source) activate|bin/activate|bin/python|module load"
     r"|apptainer|singularity|enroot|(?:LD_LIBRARY_|PYTHON)?PATH=)"
 )
+SHELL_ENVIRONMENT_CHANGE = re.compile(
+    r"(?:^|[;&|({]|\s-\w*c\s|\bthen\s)\s*(?:source|\.|eval|ml|workon)\s"
+    r"|sh\s+(?:-\w*[li]|--login)|\$\{?\w*PYTHON|\s(?:python3\.\d+|\S*/bin/(?!env\b)\w+run)\s"
+    r"|\b(?:(?:pip3?|conda|mamba|apt|apt-get)\b.*\binstall|uv sync|spack load|ldconfig)\b",
+    re.MULTILINE,
+)
+COMMAND = "<command>"
 
 
-def read_sources(command: list[str]) -> list[str]:
+def read_sources(command: list[str]) -> dict[str, str]:
     """Returns the command, the scripts that it names, and the local modules that those import."""
-    sources = [" ".join([os.path.basename(command[0]), *command[1:]])]
+    sources = {COMMAND: " ".join([os.path.basename(command[0]), *command[1:]])}
     seen: set[str] = set()
     pending = [(" ".join(command), ".")]
     while pending:
         text, folder = pending.pop(0)
-        names = re.findall(r"[\w./-]+\.(?:py|sh)\b", text)
+        names = re.findall(r"(?<![\w./-])[\w./-]+\.(?:py|sh)\b", text)
         for module in re.findall(r"(?:\bimport|\bfrom|-m) +\.?([\w.]+)", text):
             stem = module.replace(".", "/")
             names += [f"{stem}.py", f"{stem}/__init__.py", f"{stem}/__main__.py"]
@@ -55,12 +68,37 @@ def read_sources(command: list[str]) -> list[str]:
                     source = re.sub(r"(?m)^\s*#.*", "", file.read(MAX_FILE_CHARACTERS))
             except OSError:
                 continue
-            sources.append(source)
+            sources[path] = source
             pending.append((source, os.path.dirname(path)))
     return sources
 
 
+def has_other_interpreter(program: str) -> bool:
+    """Returns whether the first line of `program` may lead to another Python than this one."""
+    # This script then runs with `program` itself, even if that is a wrapper such as pyenv's.
+    if re.fullmatch(r"python[\d.]*t?", os.path.basename(program)):
+        return False
+    try:
+        with open(shutil.which(program) or program, errors="replace") as file:
+            line = file.readline(256)
+    except OSError:
+        return False
+    words = line[2:].split()
+    if not line.startswith("#!") or not words:
+        return False
+    if "python" not in line:
+        # Only shell scripts with this suffix are read.
+        return not program.endswith(".sh") or SHELL_ENVIRONMENT_CHANGE.search(line) is not None
+    if os.path.basename(words[0]) == "env":
+        words[0] = shutil.which(words[-1]) or ""
+    return os.path.dirname(words[0]) != os.path.dirname(sys.executable)
+
+
 def find_problem() -> dict[str, object] | None:
+    # The job has hidden its GPUs on purpose.
+    if os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
+        return None
+
     try:
         cuda = ctypes.CDLL("libcuda.so.1")
     except OSError as error:
@@ -102,14 +140,19 @@ def find_torch_problem(driver_cuda: int) -> dict[str, object] | None:
 
 def is_fatal(problem: dict[str, object], command: list[str]) -> bool:
     """Returns whether the command is known to need what does not work."""
-    text = "\n".join(read_sources(command))
-    if ENVIRONMENT_CHANGE.search(text):
+    sources = read_sources(command)
+    text = "\n".join(sources.values())
+    shell_text = "\n".join(source for path, source in sources.items() if not path.endswith(".py"))
+    if ENVIRONMENT_CHANGE.search(text) or SHELL_ENVIRONMENT_CHANGE.search(shell_text):
         return False
+    if has_other_interpreter(command[0]):
+        return False
+
     uses_torch = TORCH_IMPORT.search(text) is not None
     uses_other = OTHER_IMPORT.search(text) is not None
     if problem["kind"] == "UnsuitableTorch":
         # A program of another framework may use torch only to load data.
-        return uses_torch and not uses_other
+        return uses_torch and not uses_other and GPU_LIBRARY_IMPORT.search(text) is None
     return uses_torch or uses_other
 
 

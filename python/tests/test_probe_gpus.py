@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,11 @@ FILES = {
     "plain.py": "# import torch\nimport numpy",
     "mixed.py": "import jax\nimport torch",
     "start.sh": "python train.py",
+    "trees.py": "import xgboost\nimport torch",
+    "own.py": f"#!{sys.executable}\nimport torch",
+    "foreign.py": "#!/opt/other/bin/python\nimport torch",
+    "entrypoint": '#!/bin/sh\n. /opt/setup\nexec "$@"',
+    "profile.sh": ". ~/.profile\npython train.py",
     "other.sh": "source other/bin/activate\npython train.py",
 }
 
@@ -26,6 +32,18 @@ FILES = {
         ("bash start.sh", True, True),
         ("vllm serve model", True, True),
         ("python mixed.py", False, True),
+        ("python -m vllm.entrypoints.openai.api_server", True, True),
+        ("python3.12 train.py --data . --epochs 1", True, True),
+        ("./own.py", True, True),
+        ("python trees.py", False, True),
+        ("./foreign.py", False, False),
+        ("./entrypoint python train.py", False, False),
+        ("bash profile.sh", False, False),
+        ("bash -c source ~/.bashrc; python train.py", False, False),
+        ("bash -lc python train.py", False, False),
+        ("sh -c $PYTHON train.py", False, False),
+        ("sh -c /opt/other/bin/torchrun train.py", False, False),
+        ("sh -c pip -q install -U torch; python train.py", False, False),
         ("python plain.py", False, False),
         ("python -m torch.distributed.run plain.py", False, False),
         ("bash other.sh", False, False),

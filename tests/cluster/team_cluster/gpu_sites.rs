@@ -73,6 +73,8 @@ fn a_job_that_cannot_use_its_gpus_is_refused_with_the_fix() {
 
     cluster.write("torch/version.py", "cuda = '12.8'");
     assert_has(&run(&cluster, "-- python train.py").ok().stdout, "on a GPU: True");
+    // The probe's own output is then larger than a pipe.
+    run(&cluster, "--env PYTHONVERBOSE=2 -- true").ok();
     let hidden = run(&cluster, "--env LD_LIBRARY_PATH=/opt -- python train.py");
     assert_ne!(hidden.code, 0);
     assert_has(&hidden.stderr, "cannot load the GPU driver's library on node node-1");
@@ -106,6 +108,7 @@ fn a_gang_shares_its_cards_and_memory_and_keeps_the_settings_of_the_site() {
         let job = Job::shell(name, 1, INSPECT).each_template(|template| {
             let pod = &mut template["spec"];
             pod["volumes"] = json!([{"name": "shm", "emptyDir": {"medium": "Memory"}}]);
+            pod["volumes"][0]["emptyDir"]["sizeLimit"] = json!("64Mi");
             let container = &mut pod["containers"][0];
             container["volumeMounts"] = json!([{"name": "shm", "mountPath": "/dev/shm"}]);
             container["resources"] = json!({"limits": {"nvidia.com/gpu": 1}});
@@ -121,6 +124,8 @@ fn a_gang_shares_its_cards_and_memory_and_keeps_the_settings_of_the_site() {
     let logs = run_gang(&cluster, "closed");
     assert_eq!(logs.matches("open 1 2 255.").count(), 2, "{logs}");
     assert_has(&logs, "settings RDMA.");
+    let events = cluster.muster(&["get", "events"]).ok().stdout;
+    assert_has(&events, "the sizeLimit of volume shm is not enforced");
     until("the gang's shared memory is removed", || {
         let left = cluster.shell_on(NODE, "find /dev/shm -name 'muster-gang-*'").stdout;
         left.is_empty().then_some(())

@@ -95,7 +95,7 @@ pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
     let program = Path::new(&argv[0]);
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     let mut pythons = Vec::new();
-    if name.starts_with("python") {
+    if is_python(&name) {
         pythons.push(argv[0].clone());
     } else {
         if argv[0].contains('/') {
@@ -110,4 +110,24 @@ pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
         [&start, argv].concat()
     };
     pythons.into_iter().map(command).collect()
+}
+
+/// Whether a file name is that of an interpreter. A script such as `python_train.sh` must not be
+/// run as one.
+fn is_python(name: &str) -> bool {
+    let Some(version) = name.strip_prefix("python") else { return false };
+    version.trim_end_matches('t').chars().all(|c| c.is_ascii_digit() || c == '.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_probe_runs_the_commands_program_only_if_that_is_an_interpreter() {
+        let first = |program: &str| commands(&[program.to_owned()])[0][0].clone();
+        assert_eq!(first("/env/bin/python3.13t"), "/env/bin/python3.13t");
+        assert_eq!(first("/env/bin/torchrun"), "/env/bin/python");
+        assert_eq!(first("./python_train.sh"), "./python");
+    }
 }

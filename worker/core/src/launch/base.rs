@@ -237,6 +237,10 @@ fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
         })
     };
     let mut picked: Vec<_> = agent.iter().filter(|(name, _)| matches(name)).cloned().collect();
+    // `mpirun` describes its own job to the agent in these variables.
+    if agent.iter().any(|(name, _)| name == "OMPI_COMM_WORLD_RANK") {
+        picked.retain(|(name, _)| !name.starts_with("OMPI_MCA_"));
+    }
     picked.sort();
     picked
 }
@@ -324,6 +328,14 @@ mod tests {
             assert_eq!(private_indexes(&agent(path)), []);
         }
         assert!(!private_indexes(&agent("simple?key=1"))[0].is_withheld);
+    }
+
+    #[test]
+    fn the_settings_of_open_mpi_are_passed_on_unless_mpirun_has_started_the_agent() {
+        let setting = [("OMPI_MCA_ess".to_owned(), "pmi".to_owned())];
+        let rank = [("OMPI_COMM_WORLD_RANK".to_owned(), "0".to_owned())];
+        assert_eq!(portable_variables(&setting), setting);
+        assert_eq!(portable_variables(&[setting, rank].concat()), []);
     }
 
     #[test]

@@ -37,11 +37,15 @@ impl GangMemory {
             && (1..launch.node.capacity.get(&ResourceName::nvidia_gpu())).contains(&gpus)
     }
 
-    pub(super) fn join(launch: &Launch) -> io::Result<Self> {
+    /// `limit` is the volume's `sizeLimit` in bytes.
+    pub(super) fn join(launch: &Launch, limit: Option<u64>) -> io::Result<Self> {
         let size = rustix::fs::statvfs(SHARED_MEMORY)?;
-        if size.f_blocks.saturating_mul(size.f_frsize) < MIN_SIZE_BYTES {
+        let memory = launch.node.capacity.get(&ResourceName("memory".into()));
+        let needed = needed_size(limit, memory);
+        if size.f_blocks.saturating_mul(size.f_frsize) < needed {
             return Err(io::Error::other(format!(
-                "the node's {SHARED_MEMORY} has less than 1 GiB"
+                "the node's {SHARED_MEMORY} has less than {} MiB",
+                needed >> 20
             )));
         }
         // These are left by shims that were killed.
@@ -68,6 +72,12 @@ impl Drop for GangMemory {
         let _ = self.lock.unlock();
         remove_unused();
     }
+}
+
+/// Returns the size from which the node's `/dev/shm` can stand for a volume. It usually has half of
+/// the memory, and manifests name larger limits than any node could provide.
+fn needed_size(limit: Option<u64>, memory: u64) -> u64 {
+    limit.unwrap_or(0).min(memory / 4).max(MIN_SIZE_BYTES)
 }
 
 fn create_and_lock(folder: &Path) -> io::Result<File> {
@@ -105,5 +115,18 @@ fn remove_unused() {
         {
             let _ = fs::remove_dir_all(entry.path());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_shared_only_if_the_node_has_room_for_a_plausible_limit() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(needed_size(None, 512 * GIB), GIB);
+        assert_eq!(needed_size(Some(64 * GIB), 512 * GIB), 64 * GIB);
+        assert_eq!(needed_size(Some(1024 * GIB), 512 * GIB), 128 * GIB);
     }
 }

@@ -28,9 +28,7 @@ impl Relocation {
             EnvSource::Value(value) => Path::new(value).starts_with(&mount.path),
             _ => false,
         });
-        // Nothing would keep the container from changing a claim that it may only read.
-        let is_protected = volumes.is_read_only(mount) && !volumes.is_own(mount);
-        if !is_notebook(&container.command) || !is_named || is_protected {
+        if !is_notebook(&container.command) || !is_named || volumes.protects_host(mount) {
             return None;
         }
         Some(Self { mount_path: mount.path.clone().into(), location: volumes.location(mount)? })

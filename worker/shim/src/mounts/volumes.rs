@@ -123,17 +123,25 @@ impl Volumes {
     }
 
     /// Shares a memory volume at the main container's `/dev/shm` with the gang, if NCCL needs that.
-    /// Returns a notice if it is not possible.
+    /// Returns a notice if it is not possible, or if the volume loses its limit.
     fn share_memory(&mut self, launch: &Launch) -> Option<String> {
         let mut mounts = launch.spec.role.pod.main_container().mounts.iter();
         let mount = mounts.find(|mount| Path::new(&mount.path) == Path::new(SHARED_MEMORY))?;
-        if !matches!(self.root(mount), Ok(Root::Memory { .. })) || !GangMemory::is_wanted(launch) {
+        let Ok(&Root::Memory { limit, .. }) = self.root(mount) else { return None };
+        if !GangMemory::is_wanted(launch) {
             return None;
         }
-        match GangMemory::join(launch) {
+
+        match GangMemory::join(launch, limit) {
             Ok(memory) => {
                 self.gang_memory = Some((mount.volume.clone(), memory));
-                None
+                limit.is_some().then(|| {
+                    format!(
+                        "the sizeLimit of volume {} is not enforced, because the replicas on a \
+                         node share the volume for NCCL; its files count towards the memory limit",
+                        mount.volume
+                    )
+                })
             }
             Err(error) => Some(format!(
                 "NCCL will use neither NVLink nor shared memory between the replicas on node {}, \
@@ -174,6 +182,12 @@ impl Volumes {
     /// Whether a mount cannot be written to.
     pub(super) fn is_read_only(&self, mount: &VolumeMount) -> bool {
         mount.read_only || self.read_only.contains(&mount.volume)
+    }
+
+    /// Whether a mount must leave the files of the host unchanged.
+    pub(super) fn protects_host(&self, mount: &VolumeMount) -> bool {
+        !self.is_own(mount)
+            && (self.is_read_only(mount) || self.copy_on_write.contains_key(&mount.volume))
     }
 
     /// Returns a new directory for the changes to a mount, if they must not reach its volume.

@@ -1,9 +1,10 @@
 //! Runs the [probe of the GPUs](crate::gpu_probe) before the replica is ready.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::thread;
 
 use muster_agent_core::launch::value_of;
 use muster_model::ExitStatus;
@@ -21,12 +22,10 @@ use crate::spawn::Input;
 
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The pipes of a running probe.
+/// A running probe.
 #[derive(Debug)]
 pub(super) struct GpuProbe {
     stdout: OwnedFd,
-    /// Kept open, so that a warning does not end the probe.
-    _stderr: OwnedFd,
 }
 
 /// The record that a role has passed the probe on this node. It lies beside the job's logs, so it
@@ -58,7 +57,8 @@ impl Supervisor {
 
         self.control.stage(Stage::Preparing { step: "checking its GPUs".into() });
         self.children.add(started.pid, ChildKind::GpuProbe, index);
-        self.gpu_probe = Some(GpuProbe { stdout: started.stdout, _stderr: started.stderr });
+        self.gpu_probe = Some(GpuProbe { stdout: started.stdout });
+        discard(started.stderr);
         true
     }
 
@@ -131,6 +131,16 @@ impl Supervisor {
             conditions: [boot, environment],
         }
     }
+}
+
+/// Reads a pipe to its end. With `PYTHONVERBOSE` or `LD_DEBUG`, the probe would fill it and block.
+fn discard(pipe: OwnedFd) {
+    let read = move || {
+        fcntl_setfl(&pipe, OFlags::empty())?;
+        io::copy(&mut File::from(pipe), &mut io::sink())
+    };
+    // If this fails, the pipe is closed, which does not block the probe either.
+    let _ = thread::Builder::new().name("gpu-probe".into()).spawn(read);
 }
 
 fn read_answer(stdout: OwnedFd) -> Option<Answer> {

@@ -135,9 +135,20 @@ fn site_folders(search_path: &str) -> String {
     };
     let is_site_folder = |folder: &&str| {
         Path::new(folder).is_absolute()
+            && !is_system_folder(Path::new(folder))
             && fs::read_dir(folder).into_iter().flatten().flatten().any(is_site_library)
     };
     search_path.split(':').filter(is_site_folder).collect::<Vec<_>>().join(":")
+}
+
+/// Whether the loader searches this folder anyway. In the search path, its cuDNN or NCCL would come
+/// before those of the environment.
+fn is_system_folder(folder: &Path) -> bool {
+    let Ok(rest) = folder.strip_prefix("/usr").or_else(|_| folder.strip_prefix("/")) else {
+        return false;
+    };
+    let multiarch = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
+    ["lib", "lib64", &multiarch].iter().any(|system| rest == Path::new(system))
 }
 
 #[cfg(test)]
@@ -160,5 +171,8 @@ mod tests {
 
         let path = format!("{stubs}:{driver}::{cudnn}:/missing:{plugin}");
         assert_eq!(site_folders(&path), format!("{driver}:{plugin}"));
+
+        assert!(is_system_folder(Path::new("/usr/lib64/")));
+        assert!(!is_system_folder(Path::new("/usr/lib64/nvidia")));
     }
 }
