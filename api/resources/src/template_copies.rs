@@ -6,7 +6,7 @@
 /// The limit on the manifests of one owner's unfinished jobs. Further ones wait.
 pub const MAX_ACTIVE_BYTES: usize = 32 << 20;
 /// The limit on the manifests of all trials or steps of one owner.
-pub const MAX_TOTAL_BYTES: usize = 256 << 20;
+pub const MAX_TOTAL_BYTES: usize = 512 << 20;
 /// The limit on the manifests that one command creates, so that they fit into a log entry.
 pub const MAX_COMMAND_BYTES: usize = 1 << 20;
 

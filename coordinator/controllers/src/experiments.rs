@@ -225,8 +225,8 @@ impl Experiment<'_> {
         let total_room = max_copies(MAX_TOTAL_BYTES, bytes).saturating_sub(tally.total());
         if total_room == 0 && tally.active() == 0 {
             let reason = describe_limit(MAX_TOTAL_BYTES, bytes, "trials");
-            let message = format!("Experiment has ended because {reason}");
-            return self.finish(status, "ExperimentMaxTrialsReached", &message);
+            status.fail(&format!("Experiment has failed because {reason}"), now);
+            return Ok(());
         }
 
         let active_room = max_copies(MAX_ACTIVE_BYTES, bytes).saturating_sub(tally.active());

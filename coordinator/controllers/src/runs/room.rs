@@ -5,7 +5,7 @@ use muster_state::{CreateJob, Owned};
 
 use crate::controller::View;
 
-/// The bytes of the manifests of a run's jobs. Archived jobs do not count.
+/// The bytes of the manifests of a run's jobs.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     new: usize,
@@ -48,5 +48,20 @@ impl Room {
         self.new += job.manifest.len();
         self.active += job.manifest.len();
         self.total += job.manifest.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finished_steps_delay_no_others_but_exhaust_the_run_at_the_limit() {
+        let below = Room { total: MAX_TOTAL_BYTES - 1, ..Room::default() };
+        assert!(!below.is_full());
+        assert_eq!(below.exhaustion(), None);
+
+        let reason = Room { total: MAX_TOTAL_BYTES, ..Room::default() }.exhaustion().unwrap();
+        assert!(reason.contains("limit of 512 MiB"), "{reason}");
     }
 }

@@ -579,3 +579,31 @@ fn a_large_template_limits_the_parallel_trials() {
     let (_, message) = world.last_condition();
     assert!(message.contains("29 parallel trials with a template of"), "{message}");
 }
+
+#[test]
+#[ignore = "long: runs 470 trials"]
+fn a_stored_experiment_over_the_limit_of_all_trials_fails_for_good_and_keeps_its_best_trial() {
+    let mut large = experiment();
+    large["spec"]["parallelTrialCount"] = json!(100);
+    large["spec"]["maxTrialCount"] = json!(470);
+    large["spec"]["resumePolicy"] = json!("LongRunning");
+    let mut world = World::new(&large);
+    world.member.settle();
+    world.finish(distance);
+    let best = world.status()["currentOptimalTrial"].clone();
+
+    // Enlarging the template afterwards saves the memory of the trials.
+    large["spec"]["maxTrialCount"] = json!(1000);
+    let job = &mut large["spec"]["trialTemplate"]["trialSpec"];
+    job["metadata"] = json!({"annotations": {"note": "x".repeat(250_000)}});
+    let env = ["A", "B", "C"].map(|name| json!({"name": name, "value": "x".repeat(300_000)}));
+    job["spec"]["template"]["spec"]["containers"][0]["env"] = json!(env);
+    world.put(&large);
+    world.member.settle();
+
+    let (reason, message) = world.last_condition();
+    assert_eq!(reason, "ExperimentFailed");
+    assert!(message.contains("466 trials with a template of"), "{message}");
+    assert_eq!(world.trials().len(), 470);
+    assert_eq!(world.status()["currentOptimalTrial"], best);
+}
