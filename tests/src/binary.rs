@@ -153,6 +153,9 @@ pub(crate) fn command_of(binary: &Path) -> Command {
     }
     // Tests must not access any network service except the package index.
     command.env("UV_PYTHON_DOWNLOADS", "never").envs([download_cache()]);
+    // The default budget depends on the file system, and on a small one each test would evict the
+    // environments of the others.
+    command.env("MUSTER_DISK_BUDGET", "1TB");
     // Ignore any container engine that is installed on this machine.
     command.env("MUSTER_RUNTIME", "process").env_remove("MUSTER_ENGINE").stdin(Stdio::null());
     command
