@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, ErrorKind, Read, Write as _};
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
@@ -124,7 +125,7 @@ impl Drop for Staging {
     }
 }
 
-/// Deletes a tree, also if it has read-only directories. Follows no link.
+/// Deletes a tree, also if it has read-only or unreadable directories. Follows no link.
 ///
 /// # Errors
 /// If an entry cannot be deleted.
@@ -132,7 +133,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            make_writable(&open_directory(CWD, path.as_os_str())?, 0)?;
+            make_writable(&unlock_directory(CWD, path.as_os_str())?, 0)?;
             fs::remove_dir_all(path)
         }
         removed => removed,
@@ -141,20 +142,29 @@ pub fn remove(path: &Path) -> io::Result<()> {
 
 fn make_writable(directory: &File, depth: usize) -> io::Result<()> {
     if depth > MAX_DEPTH {
-        return Err(too_deep());
+        // The deletion reports what it cannot delete.
+        return Ok(());
     }
-    directory.set_permissions(Permissions::from_mode(0o700))?;
     for entry in rustix::fs::Dir::read_from(directory)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
         if name != "."
             && name != ".."
-            && let Ok(child) = open_directory(directory, name)
+            && let Ok(child) = unlock_directory(directory, name)
         {
             make_writable(&child, depth + 1)?;
         }
     }
     Ok(())
+}
+
+/// Gives a directory's owner all rights to it, and opens it.
+fn unlock_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory = rustix::fs::openat(parent, name, flags, Mode::empty())?;
+    let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+    fs::set_permissions(path, Permissions::from_mode(0o700))?;
+    open_directory(directory, OsStr::new("."))
 }
 
 enum Message {
@@ -344,7 +354,7 @@ fn leads_out(target: &Path, mut depth: usize) -> bool {
     false
 }
 
-fn open_directory(parent: impl std::os::fd::AsFd, name: &OsStr) -> io::Result<File> {
+fn open_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
 }

@@ -1,3 +1,5 @@
+mod properties;
+
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -26,7 +28,8 @@ async fn copy(chunks: Chunks, target: &Path) -> Result<Summary, Error> {
 
 /// Describes a tree with the system's own tools.
 fn describe(directory: &Path) -> String {
-    let script = r"find . ! -type l -printf '%p %y %m %U %T@\n' -o -printf '%p -> %l\n' | sort
+    let script = r"export LC_ALL=C
+        find . ! -type l -printf '%p %y %m %U %T@\n' -o -printf '%p -> %l\n' | sort
         find . -type f -exec cksum {} + | sort";
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
     assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");
