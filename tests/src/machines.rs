@@ -256,7 +256,10 @@ impl Machines {
             if self.systems.is_empty() {
                 command.args(["--run-as", "root"]);
             } else {
-                command.arg("--isolate-users").env("MUSTER_ENVIRONMENTS", environments_path());
+                command.env("MUSTER_ENVIRONMENTS", environments_path());
+                if !self.agent_flags.iter().any(|flag| flag.starts_with("--run-as")) {
+                    command.arg("--isolate-users");
+                }
             }
             command.args(&self.agent_flags);
         }

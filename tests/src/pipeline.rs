@@ -81,6 +81,27 @@ impl ShellPipeline {
         self
     }
 
+    /// Puts the last step into a pipeline of its own, which has the step's name, inputs and output.
+    pub fn nested(mut self) -> Self {
+        let name = self.last.clone();
+        let mut inner = self.task().clone();
+        inner["dependentTasks"] = json!([]);
+        for (input, source) in inner["inputs"]["artifacts"].as_object_mut().into_iter().flatten() {
+            *source = json!({"componentInputArtifact": input});
+        }
+
+        let selector = json!({"producerSubtask": name, "outputArtifactKey": "out"});
+        let outputs = json!({"artifacts": {"out": {"artifactSelectors": [selector]}}});
+        let mut component = self.spec["components"][&name].clone();
+        component.as_object_mut().expect("a component").remove("executorLabel");
+        component["dag"] = json!({"tasks": {&name: inner}, "outputs": outputs});
+
+        let pipeline = format!("{name}-pipeline");
+        self.spec["components"][&pipeline] = component;
+        self.task()["componentRef"]["name"] = pipeline.into();
+        self
+    }
+
     /// Gives the run a workspace, which steps find at `/kfp-workspace`.
     pub fn with_workspace(mut self) -> Self {
         self.platform["pipelineConfig"] = json!({"workspace": {"size": "1Gi"}});

@@ -71,7 +71,7 @@ impl TeamCluster {
     }
 
     /// Like [`TeamCluster::up`], with the environments of more images and extra flags for the
-    /// agents.
+    /// agents. With `--run-as`, they do not isolate users.
     pub fn up_with(images: &[&str], agent_flags: &[&str]) -> Option<Self> {
         if !is_root() {
             return None;

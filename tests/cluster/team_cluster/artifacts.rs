@@ -1,6 +1,7 @@
 //! Artifacts reach the steps that need them, although the nodes share no files.
 
 use std::fs;
+use std::path::Path;
 
 use muster_tests::{Instance, Machines, Outcome, ShellPipeline, TeamCluster, muster_binary, until};
 use rustix::process::Signal;
@@ -46,7 +47,7 @@ fn artifact(cluster: &TeamCluster, name: &str, task: &str) -> Value {
     item.unwrap_or_else(|| panic!("{list:#}")).clone()
 }
 
-fn transfers_to(cluster: &TeamCluster, node: usize) -> usize {
+pub(super) fn transfers_to(cluster: &TeamCluster, node: usize) -> usize {
     cluster.machines.log(node).matches("copied artifacts").count()
 }
 
@@ -88,7 +89,10 @@ fn steps_on_another_node_see_the_same_input_which_travels_once() {
         .step("far", &["write"], DESCRIBE)
         .on("node-1")
         .step("twin", &["write"], DESCRIBE)
-        .on("node-1");
+        .on("node-1")
+        .nested()
+        .step("after", &["twin"], r#"cat "$1""#)
+        .on("node-2");
     start(&cluster, "it", &pipeline, &[]).ok();
 
     let expected = output(&cluster, "it", "near");
@@ -96,8 +100,9 @@ fn steps_on_another_node_see_the_same_input_which_travels_once() {
         assert!(expected.contains(line), "{line}: {expected}");
     }
     assert_eq!(output(&cluster, "it", "far"), expected);
-    assert_eq!(output(&cluster, "it", "twin"), expected);
-    assert_eq!([NODE_1, NODE_2].map(|node| transfers_to(&cluster, node)), [1, 0]);
+    assert_eq!(output(&cluster, "it", "twin/twin"), expected);
+    assert_eq!(output(&cluster, "it", "after"), "seen");
+    assert_eq!([NODE_1, NODE_2].map(|node| transfers_to(&cluster, node)), [1, 1]);
 
     let written = artifact(&cluster, "it", "write");
     assert_eq!(written["nodes"], json!(["node-2", "node-1"]));
@@ -193,6 +198,70 @@ fn artifacts_travel_from_a_folder_that_is_not_shared_but_its_workspace_is_refuse
 
     assert_eq!(output(&cluster, "it", "read"), "42");
     assert!(failed.stdout.contains("look: the workspace of its run"), "{failed:?}");
+}
+
+#[test]
+#[ignore = "long: waits for the clean-up"]
+fn artifacts_travel_from_the_default_root_of_nodes_that_do_not_isolate_users() {
+    let Some(cluster) = up(&["--run-as=root"]) else { return };
+    let count = r#"echo "$(hostname) $(ls "$1" | wc -l)"; rm -r "$1"/*; touch "$0""#;
+    let pipeline = ShellPipeline::new("fan-out")
+        .step("make", &[], r#"mkdir "$0"; touch "$0/a" "$0/b""#)
+        .on("node-1")
+        .step("left", &["make"], count)
+        .on("node-1")
+        .step("right", &["make"], count)
+        .on("node-2")
+        .step("again", &["make", "right"], count)
+        .on("node-2");
+    start(&cluster, "it", &pipeline, &[]).ok();
+
+    let outputs = ["left", "right", "again"].map(|task| output(&cluster, "it", task));
+    assert_eq!(outputs, ["node-1 2", "node-2 2", "node-2 2"]);
+    assert_eq!([NODE_1, NODE_2].map(|node| transfers_to(&cluster, node)), [0, 1]);
+    let uri = artifact(&cluster, "it", "make")["uri"].as_str().unwrap().to_owned();
+    assert!(Path::new(&uri).starts_with(cluster.machines.data(TeamCluster::COORDINATOR)), "{uri}");
+
+    let original = cluster.path(NODE_1, &uri);
+    assert!(original.join("a").exists());
+    run(&cluster, "delete pipelinerun it");
+    until("the original and the copy are deleted", || {
+        (!original.exists() && copies_on(&cluster, NODE_2, "out").is_empty()).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "long: starts a cluster of its own"]
+fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_a_drain() {
+    let Some(mut cluster) = up(&["--capacity=cpu=1"]) else { return };
+    let pipeline = ShellPipeline::new("gangs")
+        .step("whole", &[], r#"echo 42 > "$0""#)
+        .on("node-2")
+        .step("unread", &[], r#"echo 43 > "$0""#)
+        .on("node-2")
+        .step("shards", &[], r#"mkdir -p "$0"; touch "$0/$RANK""#)
+        .ranks(2)
+        .cpus(1);
+    start(&cluster, "first", &pipeline, &[]).ok();
+    let [whole, shards] = ["whole", "shards"].map(|task| artifact(&cluster, "first", task));
+    // This run takes all from the cache, and so keeps their files.
+    start(&cluster, "second", &pipeline, &[]).ok();
+    run(&cluster, "delete pipelinerun first");
+
+    let read = |name, artifact: &Value| {
+        let pipeline = ShellPipeline::new("imports")
+            .importer("data", artifact["uri"].as_str().unwrap())
+            .step("read", &["data"], r#"ls "$1""#)
+            .on("node-1");
+        start(&cluster, name, &pipeline, &[])
+    };
+    read("third", &whole).ok();
+    let failed = read("fourth", &shards);
+    assert!(failed.code == 1 && failed.stdout.contains("a different part of it"), "{failed:?}");
+
+    cluster.admin(&["nodes", "drain", "node-2", "--move-data"]).ok();
+    cluster.machines.kill(NODE_2);
+    assert_eq!(artifact(&cluster, "second", "unread")["nodes"], json!(["node-1"]));
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Tells agents where the inputs of their steps are, and gives artifacts a second copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_apiserver::{Caller, caller};
 use muster_driver::Driver;
+use muster_kinds::pipelines::{RUNS, RunStatus};
+use muster_kinds::{ResourceStatus as _, UnreadableStatus};
 use muster_model::{JobPhase, MetricsSource, NodeId, Rank, ReplicaId, Uid};
 use muster_pipelines::{StepFolder, listed_folder};
 use muster_proto::v1 as wire;
@@ -12,6 +14,9 @@ use muster_proto::v1::input_location::Location;
 use muster_sessions::{AgentCalls, FolderSurvey, Missing};
 use muster_state::{Job, State};
 use tonic::{Request, Status};
+
+/// Bounds the size of a question, and how many archived jobs are unpacked at a time.
+const FOLDERS_PER_SURVEY: usize = 256;
 
 /// Answers an agent that prepares a step.
 pub(crate) async fn locate_inputs(
@@ -94,34 +99,51 @@ pub(crate) async fn copy_from_node(
     from: NodeId,
     to: NodeId,
 ) -> Result<usize, String> {
-    let mut by_namespace: BTreeMap<&str, Vec<StepFolder<'_>>> = BTreeMap::new();
-    for (id, job) in state.tables().jobs.iter() {
-        if let Some(folder) = folder_of(job)
-            && state.status(*id).is_some_and(|status| status.phase == JobPhase::Succeeded)
-        {
-            by_namespace.entry(job.key.namespace.as_str()).or_default().push(folder);
-        }
-    }
-
     let mut copied = 0;
-    for (namespace, folders) in by_namespace {
-        let mut survey = FolderSurvey::new(calls, state, namespace, folders.iter().copied());
-        survey.ask_all().await;
-        for folder in folders {
-            let is_there = survey.writers(folder).contains(&from) || survey.has_copy(from, folder);
-            let is_safe = survey.has_copy(to, folder) || survey.has_original(to, folder);
-            let is_gone = matches!(
-                survey.transfer(folder),
-                Err(Missing::Deleted(_) | Missing::NodeRemoved | Missing::Unknown)
-            );
-            if is_there && !is_safe && !is_gone {
-                let copy = survey.copy_to(to, folder).await;
+    for (namespace, paths) in folders_in_use(state).map_err(|error| error.to_string())? {
+        let folders: Vec<_> = paths.iter().filter_map(|path| StepFolder::parse(path)).collect();
+        for batch in folders.chunks(FOLDERS_PER_SURVEY) {
+            let state = state.clone();
+            let mut survey = FolderSurvey::new(calls, &state, namespace, batch.iter().copied());
+            survey.ask_all().await;
+
+            for folder in batch.iter().filter(|folder| needs_copy(&survey, **folder, from, to)) {
+                let copy = survey.copy_to(to, *folder).await;
                 copy.map_err(|error| format!("{} cannot be copied: {error}", folder.path))?;
                 copied += 1;
             }
         }
     }
     Ok(copied)
+}
+
+fn needs_copy(survey: &FolderSurvey<'_>, folder: StepFolder<'_>, from: NodeId, to: NodeId) -> bool {
+    let has_all = |node| survey.has_copy(node, folder) || survey.has_original(node, folder);
+    let is_there = survey.writers(folder).contains(&from) || has_all(from);
+    let is_gone = matches!(
+        survey.transfer(folder),
+        Err(Missing::Deleted(_) | Missing::NodeRemoved | Missing::Unknown)
+    );
+    is_there && !has_all(to) && !is_gone
+}
+
+/// Returns, by namespace, the folders of the steps that have succeeded in any run. The job of such
+/// a step may be archived, or be gone if the run took it from the cache.
+fn folders_in_use(state: &State) -> Result<BTreeMap<&str, BTreeSet<String>>, UnreadableStatus> {
+    let mut by_namespace: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (key, run) in state.objects_of(RUNS) {
+        let paths = by_namespace.entry(key.namespace.as_str()).or_default();
+        let cached = RunStatus::read(key, run.status.as_deref())?.cached;
+        paths.extend(cached.into_values().map(|result| result.folder));
+
+        let Some(steps) = state.owned_index(&run.uid) else { continue };
+        for id in steps.jobs(JobPhase::Succeeded) {
+            // The copy drops the job that it unpacks.
+            let state = state.clone();
+            paths.extend(state.job(id).and_then(folder_of).map(|folder| folder.path.to_owned()));
+        }
+    }
+    Ok(by_namespace)
 }
 
 /// Returns the output folder of a job that is a pipeline step.

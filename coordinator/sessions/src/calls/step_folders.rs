@@ -38,6 +38,8 @@ pub enum Missing {
     Deleted(String),
     #[error("it was on a node that has been removed, and no other node has a copy")]
     NodeRemoved,
+    #[error("its run has been deleted, and the nodes {0} each have a different part of it")]
+    Scattered(String),
     #[error("no node has it")]
     Unknown,
 }
@@ -49,6 +51,7 @@ pub struct FolderSurvey<'s> {
     namespace: &'s str,
     folders: BTreeSet<StepFolder<'s>>,
     asked: BTreeSet<NodeId>,
+    has_asked_all: bool,
     answers: BTreeMap<NodeId, wire::StepFolderStates>,
 }
 
@@ -60,8 +63,15 @@ impl<'s> FolderSurvey<'s> {
         namespace: &'s str,
         folders: impl IntoIterator<Item = StepFolder<'s>>,
     ) -> Self {
-        let folders = folders.into_iter().collect();
-        Self { calls, state, namespace, folders, asked: BTreeSet::new(), answers: BTreeMap::new() }
+        Self {
+            calls,
+            state,
+            namespace,
+            folders: folders.into_iter().collect(),
+            asked: BTreeSet::new(),
+            has_asked_all: false,
+            answers: BTreeMap::new(),
+        }
     }
 
     /// Adds what a node has reported without being asked.
@@ -85,6 +95,7 @@ impl<'s> FolderSurvey<'s> {
     /// Asks every node that has not been asked yet.
     pub async fn ask_all(&mut self) {
         self.ask(self.state.tables().nodes.iter().map(|(id, _)| *id).collect()).await;
+        self.has_asked_all = true;
     }
 
     async fn ask(&mut self, nodes: BTreeSet<NodeId>) {
@@ -167,7 +178,20 @@ impl<'s> FolderSurvey<'s> {
                 other.identity == original.identity || other.is_empty && writers.contains(&node)
             })
         };
-        writers.iter().all(adds_nothing) && !(writers.is_empty() && original.is_empty)
+        if writers.is_empty() {
+            // The step's job is gone, so any node may have files of another rank.
+            return self.has_asked_all
+                && !original.is_empty
+                && self.holders(folder).iter().all(adds_nothing);
+        }
+        writers.iter().all(adds_nothing)
+    }
+
+    /// Returns the nodes that have files at the folder's own path.
+    fn holders(&self, folder: StepFolder<'_>) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.answers.keys().copied().collect();
+        nodes.retain(|node| self.original(*node, folder).is_some_and(|found| !found.is_empty));
+        nodes
     }
 
     /// Returns where a folder is, as far as the nodes that were asked know.
@@ -180,6 +204,12 @@ impl<'s> FolderSurvey<'s> {
             return Whereabouts::Whole(whole);
         }
         if writers.is_empty() {
+            // Nothing says any more which parts belong to the step's last attempt.
+            let names: Vec<String> =
+                self.holders(folder).into_iter().map(|node| self.node_name(node)).collect();
+            if names.len() > 1 {
+                return Whereabouts::Missing(Missing::Scattered(names.join(", ")));
+            }
             return Whereabouts::Missing(Missing::Unknown);
         }
 
