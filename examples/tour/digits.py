@@ -20,23 +20,30 @@ def prepare(data: Output[Dataset]) -> None:
         arrays[f"{name}_images"] = (images[rows] / 16).astype("float32")
         arrays[f"{name}_labels"] = labels[rows]
     with open(data.path, "wb") as file:
-        np.savez(file, **arrays)
+        np.savez_compressed(file, **arrays)
 
 
 @dsl.component(base_image="python", packages_to_install=KATIB_PACKAGES)
 def tune(data: Input[Dataset], width: int, run_id: str) -> float:
     """Finds a learning rate with an experiment of short trainings."""
+    import base64
     import contextlib
     import io
+    from pathlib import Path
 
     from kubeflow import katib
 
     def objective(parameters: dict) -> None:
+        import base64
+        import io
+        import os
+
         import numpy as np
         import torch
         from torch import nn
 
-        data = {name: torch.tensor(array) for name, array in np.load(parameters["data"]).items()}
+        arrays = np.load(io.BytesIO(base64.b64decode(os.environ["DIGITS"])))
+        data = {name: torch.tensor(array) for name, array in arrays.items()}
         width = parameters["width"]
         network = nn.Sequential(nn.Linear(64, width), nn.LeakyReLU(), nn.Linear(width, 10))
         optimizer = torch.optim.Adam(network.parameters(), lr=float(parameters["rate"]))
@@ -55,11 +62,9 @@ def tune(data: Input[Dataset], width: int, run_id: str) -> float:
         name=name,
         objective=objective,
         base_image="pytorch/pytorch:latest",
-        parameters={
-            "data": data.path,
-            "width": width,
-            "rate": katib.search.double(min=0.0005, max=0.05),
-        },
+        parameters={"width": width, "rate": katib.search.double(min=0.0005, max=0.05)},
+        # A trial is not a step, so its node may lack the artifact. A variable holds up to 128 KiB.
+        env_per_trial={"DIGITS": base64.b64encode(Path(data.path).read_bytes()).decode()},
         algorithm_name="tpe",
         objective_metric_name="accuracy",
         max_trial_count=8,

@@ -3,6 +3,7 @@
 mod artifacts;
 mod clocks;
 mod closed_network;
+mod examples;
 mod gpu_sites;
 mod launchers;
 mod node_health;
@@ -11,6 +12,7 @@ mod restarts;
 mod resuming;
 mod scratch_space;
 mod storage;
+mod tutorial;
 mod warm_restarts;
 
 use std::process::Command;
