@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::annotations::PER_NODE;
 use crate::container::{PodSpec, VolumeSource};
 use crate::model_source::ModelLocation;
 
@@ -145,6 +146,13 @@ pub enum ClaimProblem {
     },
 }
 
+impl ClaimProblem {
+    /// Whether the job waits only because it must run on one particular node.
+    fn is_tie_to_node(&self) -> bool {
+        matches!(self, Self::Unreachable | Self::Cordoned | Self::Excluded | Self::Apart { .. })
+    }
+}
+
 impl fmt::Display for ClaimWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { namespace, claim, node, problem } = self;
@@ -203,7 +211,16 @@ impl fmt::Display for ClaimWait {
                 "its claim {claim} is on {place}, but its claim {other} is on {other_node}: run {}",
                 relocate(other_node)
             ),
+        }?;
+
+        if problem.is_tie_to_node() {
+            write!(
+                f,
+                ". If the claim is only a cache, `kubectl annotate pvc {claim} {PER_NODE}=true -n \
+                 {namespace}` gives each node its own"
+            )?;
         }
+        Ok(())
     }
 }
 
@@ -216,7 +233,7 @@ pub enum DataRefusal {
     InUse { job: String },
     #[error("it is being moved; wait until that has finished")]
     Moving,
-    #[error("its node is unreachable or no longer has it")]
+    #[error("its node is unreachable, no longer has it, or has an agent older than version 0.4")]
     Unavailable,
     #[error("it is on shared storage, so it belongs to no node")]
     Shared,

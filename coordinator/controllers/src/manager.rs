@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_model::data::DataKind;
 use muster_model::{JobId, Millis, ObjectKey, Reason, Timestamp, Uid};
 use muster_state::{Body, Collect, Owned, Reconcile, State, Step};
 
@@ -270,7 +271,12 @@ impl Manager {
         }
 
         self.due.extend(after.scales.changed_since(&before.scales).cloned().map(Concern::Object));
-        if old.gateway_url() != new.gateway_url() {
+        // Services follow the outputs that are their models.
+        let has_moved_outputs = after.data.changed_since(&before.data).any(|key| {
+            key.kind == DataKind::Outputs
+                && after.data.get(key).is_some_and(|record| record.origin.is_some())
+        });
+        if has_moved_outputs || old.gateway_url() != new.gateway_url() {
             self.due.extend(after.routings.iter().map(|(key, _)| Concern::Object(key.clone())));
         }
 

@@ -12,7 +12,7 @@ use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
 use muster_model::service::Upstream;
 use muster_model::{JobId, Millis, ObjectKey, Rank, ReplicaId};
-use muster_state::{Node, PutObject, PutOwned, ServiceHealth};
+use muster_state::{DataPhase, DataRole, Node, PutObject, PutOwned, ServiceHealth};
 use serde_json::{Value, json};
 
 pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
@@ -110,8 +110,8 @@ fn node_of<'v>(view: &View<'v>, job: JobId) -> Option<&'v Node> {
     view.state.node(view.state.replica(ReplicaId { job, rank: Rank(0) })?.node)
 }
 
-/// Whether the pod has to be held to the node that has its claims, because they have no records
-/// that the scheduler would follow.
+/// Whether the pod has to be held to the node that has its claims, because the scheduler might
+/// not follow their records there.
 ///
 /// A replica that runs on that node is left as it is, because a changed template would restart it.
 fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
@@ -134,13 +134,21 @@ fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
 
     let at_home = view.state.service_replicas(&view.object.uid).find(|replica| {
         let is_home = node_of(view, replica.job.id).is_some_and(|node| node.name.as_str() == home);
-        is_home && replica.health != ServiceHealth::Stopping
+        is_home && !matches!(replica.health, ServiceHealth::Stopping | ServiceHealth::Queued)
     });
     match at_home {
         Some(replica) => replica.job.gang.roles[0].pod.node_selector.contains_key(HOSTNAME_LABEL),
-        None => !claims
-            .into_iter()
-            .any(|name| view.state.copies_of_claim(&view.key.namespace, name).next().is_some()),
+        None => node.is_some_and(|node| claims.iter().any(|name| may_stray(view, name, node))),
+    }
+}
+
+/// Whether the records of a claim could lead to other files than those that were used on `home`.
+fn may_stray(view: &View<'_>, claim: &str, home: &Node) -> bool {
+    let copies = view.state.copies_of_claim(&view.key.namespace, claim).map(|(_, copy)| copy);
+    let copies: Vec<_> = copies.filter(|copy| copy.phase != DataPhase::Discarded).collect();
+    match copies.iter().find(|copy| copy.node == home.name.as_str()) {
+        Some(own) => own.role != DataRole::Primary && copies.len() > 1,
+        None => copies.is_empty() || !home.manages_data(),
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use muster_driver::{Driver, DriverError};
 use muster_model::NodeId;
+use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
 use muster_sessions::{AgentCalls, Hub};
 use muster_state::{Body, DataCommand, DataKey, DataPhase, Place, State};
@@ -85,13 +86,14 @@ pub(crate) async fn keep_records(context: DataContext) -> Result<Infallible, Dri
             .filter(|id| state.tables().storages.get(id).is_none() || discards.contains_key(id))
             .collect();
 
-        if !due.is_empty() {
+        // The round comes first, so that a node which never answers does not put it off for ever.
+        if next_round <= Instant::now() {
+            take_inventories(&context, state, answering, Purpose::Routine).await;
+            next_round = Instant::now() + INVENTORY_INTERVAL;
+        } else if !due.is_empty() {
             due.retain(|id| answering.contains(id));
             take_inventories(&context, state, due, Purpose::Urgent(discards)).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
-        } else if next_round <= Instant::now() {
-            take_inventories(&context, state, answering, Purpose::Routine).await;
-            next_round = Instant::now() + INVENTORY_INTERVAL;
         } else if let Ok(changed) =
             tokio::time::timeout_at(next_round, context.changed(&state)).await
         {
@@ -104,7 +106,7 @@ pub(crate) async fn keep_records(context: DataContext) -> Result<Infallible, Dri
 fn discards(state: &State, answering: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Vec<DataKey>> {
     let mut discards: BTreeMap<NodeId, Vec<DataKey>> = BTreeMap::new();
     for (key, record) in state.tables().data.iter() {
-        if record.phase != DataPhase::Discarded || state.user_of_data(key).is_some() {
+        if record.phase != DataPhase::Discarded {
             continue;
         }
         let node = match key.place {
@@ -113,7 +115,12 @@ fn discards(state: &State, answering: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Vec
         };
         // A node that has turned out to share its claims would delete those of all nodes.
         if let Some(node) = node.filter(|node| state.place_of(key.kind, *node) == key.place) {
-            discards.entry(node).or_default().push(key.clone());
+            if state.user_of_data(key).is_none() {
+                discards.entry(node).or_default().push(key.clone());
+            } else if key.kind != DataKind::Claim {
+                // The inventory cancels the deletion.
+                discards.entry(node).or_default();
+            }
         }
     }
     discards

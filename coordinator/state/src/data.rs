@@ -13,7 +13,7 @@ use muster_model::data::DataKind;
 use muster_model::{JobId, NAMESPACE_IDS, NodeId, Uid, UserName};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::claims::Sites;
+pub(crate) use self::claims::{Sites, claim_object};
 pub use self::commands::DataCommand;
 pub(crate) use self::commands::{decide, forget_namespace, forget_node};
 pub use self::inventory::{DataUpdate, FoundData, Inventory, RecordsByPlace};
@@ -231,6 +231,22 @@ impl State {
             Some((DataKey { place: Place::Node(holder), .. }, _)) => *holder,
             _ => node,
         }
+    }
+
+    /// Returns the node to which the outputs of a job were moved from the named one.
+    pub fn new_node_of_outputs(&self, job: &Job, old: &str) -> Option<&str> {
+        let copies = self.copies_of(&DataKey::outputs(job, Place::Shared)).map(|(_, copy)| copy);
+        let kept: Vec<_> = copies.filter(|copy| copy.phase != DataPhase::Discarded).collect();
+        if kept.iter().any(|copy| copy.node == old) {
+            return None;
+        }
+
+        // A record names only the node that wrote the files, which may have been removed, or have
+        // been the start of several moves. What others read of a job is written by its rank 0.
+        let first = self.replicas_of(job.id).next().map(|(_, replica)| replica.node);
+        let mut origins = self.node_id(old).into_iter().chain(first);
+        let moved = origins.find_map(|id| kept.iter().find(|copy| copy.origin == Some(id)))?;
+        Some(&moved.node)
     }
 
     /// Returns the job that outputs or a model belong to, if it still exists.

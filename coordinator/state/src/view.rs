@@ -83,9 +83,10 @@ impl State {
             || self.tables().trainings.get(&id).is_some()
             || self.places_claims(job);
         let claims = job.gang.roles.iter().flat_map(|role| role.pod.claims().into_keys());
-        let claims = claims.map(|name| ViewInput::Claim {
-            namespace: job.key.namespace.to_string(),
-            name: name.to_owned(),
+        let namespace = job.key.namespace.as_str();
+        let claims = claims.flat_map(|name| {
+            let copies = ViewInput::Claim { namespace: namespace.into(), name: name.into() };
+            [copies, ViewInput::Object(data::claim_object(namespace, name))]
         });
         let nodes = depends_on_nodes.then_some(ViewInput::Nodes);
         objects.map(ViewInput::Object).chain(claims).chain(nodes).collect()

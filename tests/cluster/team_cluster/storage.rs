@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use muster_tests::{Outcome, ShellPipeline, TeamCluster, until};
+use muster_tests::{Machines, Outcome, ShellPipeline, TeamCluster, until};
 use serde_json::{Value, json};
 
 use super::{apply, run};
@@ -166,6 +166,7 @@ fn a_claim_on_a_lost_node_is_missing_until_its_loss_is_accepted() {
     let removed = admin(&cluster, &format!("nodes remove node-{holder}")).ok();
     assert!(removed.stderr.contains("claim/results of vision"), "{removed:?}");
     assert!(run(&cluster, "disk").stdout.contains("missing"));
+    assert_eq!(run(&cluster, "get pvc results -o json").json()["status"]["phase"], "Lost");
 
     let accept = format!("disk delete claim/results --node node-{holder} -n vision");
     wait_for_reason(&cluster, "read", &format!("`muster {accept}`"));
@@ -210,6 +211,73 @@ fn a_node_that_dies_during_a_move_loses_nothing() {
     run(&cluster, "disk move claim/results");
     assert_eq!(output_of(&cluster, "read", LISTING), written);
     assert_eq!(machines_of_claim(&cluster), [target, source]);
+}
+
+#[test]
+#[ignore = "long: moves 300 MB, and waits for an election"]
+fn a_new_leader_finishes_a_move() {
+    let Some(mut machines) = Machines::start(3, 2) else { return };
+    machines.wait_for_ready_nodes();
+    let claims = |machine| machines.data(machine).join("agent/claims");
+    let source = claims(machines.agents().start).join("default/results");
+    let target = claims(machines.agents().start + 1);
+    fs::create_dir_all(&source).expect("it is writable");
+    for index in 0..=255u8 {
+        fs::write(source.join(index.to_string()), vec![index; 1_200_000]).expect("there is room");
+    }
+
+    let leader = machines.leader(&[0, 1, 2]);
+    let mut client = machines.client(machines.workstation());
+    client.args(["disk", "move", "claim/results"]);
+    let mut moving = machines.net.on(machines.workstation(), &client);
+    let moving = moving.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+    until("files arrive", || {
+        let mut entries = fs::read_dir(&target).ok()?.flatten();
+        entries.find(|entry| entry.file_name().to_string_lossy().starts_with(".arriving"))
+    });
+    machines.kill(leader);
+    assert!(source.exists(), "the move has ended too early");
+
+    Outcome::of(moving.wait_with_output().expect("it ends")).ok();
+    until("the source is deleted", || (!source.exists()).then_some(()));
+    for index in 0..=255u8 {
+        let file = target.join(format!("default/results/{index}"));
+        assert!(fs::read(file).expect("it has arrived") == vec![index; 1_200_000], "file {index}");
+    }
+}
+
+#[test]
+#[ignore = "long: starts a further team's cluster"]
+fn a_service_follows_the_moved_outputs_that_are_its_model() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    admin(&cluster, "nodes cordon node-2").ok();
+    cluster.write("train.sh", "echo weights >model.pt");
+    run(&cluster, "run --name train --image python -- sh train.sh");
+    let server = "grep weights /mnt/models/model.pt && exec python -m http.server 8080";
+    let container = json!({
+        "name": "kserve-container", "image": "python", "command": ["sh", "-c", server],
+        "env": [{"name": "STORAGE_URI", "value": "job://train/model.pt"}],
+    });
+    let service = json!({
+        "apiVersion": "serving.kserve.io/v1beta1", "kind": "InferenceService",
+        "metadata": {"name": "model"}, "spec": {"predictor": {"containers": [container]}},
+    });
+    apply(&cluster, &service);
+    run(&cluster, "wait inferenceservice/model --for=condition=Ready --timeout 120s");
+
+    // The second move is from a node on which the job has never run.
+    for (from, to) in [("node-1", "node-2"), ("node-2", "node-1")] {
+        admin(&cluster, &format!("nodes uncordon {to}")).ok();
+        admin(&cluster, &format!("nodes drain {from} --move-data --grace-period 1")).ok();
+        until(&format!("a replica is ready on {to}"), || {
+            let pods = run(&cluster, "get pods -o json").json();
+            let is_ready = |pod: &Value| {
+                pod["spec"]["nodeName"] == to
+                    && pod["status"]["containerStatuses"][0]["ready"] == true
+            };
+            pods["items"].as_array()?.iter().any(is_ready).then_some(())
+        });
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! PersistentVolumeClaim (`v1`): a directory that jobs share.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::annotations::Scope;
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
@@ -85,6 +86,10 @@ impl Definition for PersistentVolumeClaim {
         Some(&SPEC)
     }
 
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::Claim]
+    }
+
     fn check(&self, claim: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = claim.field("spec");
         if !spec.is_set() {
@@ -132,7 +137,7 @@ impl Definition for PersistentVolumeClaim {
         }
     }
 
-    /// A claim is always bound, because its directory is created on first use.
+    /// A claim is bound from the start, because its directory is created on first use.
     fn show(&self, claim: &mut Value, _: &ObjectView<'_>) {
         claim["status"] = json!({
             "phase": "Bound",

@@ -26,7 +26,7 @@ object is submitted. Mistakes in `muster.dev/launcher` and in the keys of a ligh
 ";
 
 /// The heading of each table, and the scopes whose keys it lists.
-const SECTIONS: [(&str, &[Scope]); 13] = [
+const SECTIONS: [(&str, &[Scope]); 14] = [
     ("On a pod template or a Pod", &[Scope::PodTemplate]),
     ("On a PyTorchJob or one of its pod templates", &[Scope::PyTorchJob]),
     ("On a job or an Experiment", &[Scope::Job]),
@@ -34,6 +34,7 @@ const SECTIONS: [(&str, &[Scope]); 13] = [
     ("On an Experiment", &[Scope::Experiment]),
     ("On an InferenceService", &[Scope::InferenceService]),
     ("On a Namespace", &[Scope::Namespace]),
+    ("On a PersistentVolumeClaim", &[Scope::Claim]),
     ("On a ClusterQueue", &[Scope::ClusterQueue]),
     ("On a LocalQueue", &[Scope::LocalQueue]),
     ("On a PriorityClass or a WorkloadPriorityClass", &[Scope::PriorityClass]),

@@ -39,6 +39,8 @@ pub enum Scope {
     NodeLabel,
     /// A taint of a node.
     NodeTaint,
+    /// An annotation of a `PersistentVolumeClaim`.
+    Claim,
 }
 
 impl fmt::Display for Scope {
@@ -60,6 +62,7 @@ impl fmt::Display for Scope {
             Self::TrialLabel => "a label that Muster sets on a Trial",
             Self::NodeLabel => "a label of a node",
             Self::NodeTaint => "a taint of a node",
+            Self::Claim => "an annotation of a PersistentVolumeClaim",
         })
     }
 }
@@ -493,6 +496,13 @@ keys! {
         description: "Notebooks are [stopped](notebooks.md#idle-stop) after this long without \
             activity. It may also be on a LocalQueue, a ClusterQueue or a Notebook; the shortest \
             applies.",
+    }
+    PER_NODE = "muster.dev/per-node" {
+        scopes: &[Scope::Claim],
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Each node has [its own directory](storage.md#a-directory-on-each-node) of \
+            the claim, as for a cache, and work that mounts it runs on any node.",
     }
     SHARED_CLAIMS = "muster.dev/shared-claims" {
         scopes: &[Scope::NodeLabel],

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source, shown_status};
-use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
+use muster_model::{Namespace, ObjectKey, SourceKind, Timestamp, Uid};
 use muster_state::{OwnedIndex, State, limit_of};
 use serde_json::{Value, json};
 
@@ -41,7 +41,13 @@ pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Opti
         },
         owned_by: &|owner| owned_objects(state, owner),
     };
-    Some(with_version(view.show(resource), state.tables().objects.version(key)))
+
+    let mut shown = view.show(resource);
+    let is_claim = key.resource == SourceKind::PersistentVolumeClaim.resource();
+    if is_claim && state.is_claim_lost(&key.namespace, &key.name) {
+        shown["status"]["phase"] = "Lost".into();
+    }
+    Some(with_version(shown, state.tables().objects.version(key)))
 }
 
 /// Returns the objects that `owner` owns, least recently changed first.

@@ -111,6 +111,10 @@ impl Revision {
     /// Finds the models, unless the revision serves them. A corrected Secret so reaches a revision
     /// that fails.
     pub(super) fn locate_models(&mut self, view: &View<'_>, name: &str) -> Result<(), ModelError> {
+        for mount in self.mounts.iter_mut().flatten() {
+            follow_moved_outputs(view.state, mount);
+        }
+
         // A job that is still training has a newer checkpoint every time.
         let is_pinned = |mounts: &[ModelMount]| mounts.iter().any(|mount| mount.source.is_copied);
         if self.can_serve() || self.mounts.as_deref().is_some_and(is_pinned) {
@@ -186,6 +190,16 @@ impl Revision {
     pub(super) fn storage_uri(&self) -> Option<String> {
         let first = self.mounts.as_ref()?.first()?;
         Some(without_query(&first.source.uri).to_owned())
+    }
+}
+
+fn follow_moved_outputs(state: &State, mount: &mut ModelMount) {
+    if let ModelLocation::JobFolder { job, .. } = &mount.source.location
+        && let Some(job) = state.job_by_uid(job).and_then(|id| state.job(id))
+        && let Some(old) = &mount.node
+        && let Some(new) = state.new_node_of_outputs(job, old)
+    {
+        mount.node = Some(new.to_owned());
     }
 }
 

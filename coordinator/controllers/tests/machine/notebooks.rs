@@ -3,7 +3,10 @@
 use muster_controllers::{Activity, Answer, Notebooks};
 use muster_kinds::notebooks::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED_ANNOTATION, is_stopped};
 use muster_model::{ObjectKey, Uid};
-use muster_state::{Body, PutObject, ReplicaReport, ReportReplicas, Reported};
+use muster_state::{
+    Body, DataCommand, DataRecord, DataRole, DataUpdate, Place, PutObject, ReplicaReport,
+    ReportReplicas, Reported,
+};
 use serde_json::{Value, json};
 
 use crate::member::{Member, key};
@@ -119,6 +122,28 @@ fn a_restarted_notebook_follows_the_record_of_its_home() {
     assert_eq!(state.copies_of_claim("team", "lab-workspace").count(), 1);
     let (_, job) = state.tables().jobs.iter().next_back().unwrap();
     assert!(job.gang.roles[0].pod.node_selector.is_empty());
+}
+
+#[test]
+fn a_restarted_notebook_is_held_to_its_node_if_its_home_has_equal_copies() {
+    let mut cluster = Cluster::with_notebook();
+    let notebook = cluster.notebook.clone();
+    cluster.annotate(&notebook, json!({STOPPED_ANNOTATION: ""}));
+
+    // This is what the inventories find of a claim that an earlier release has used on two nodes.
+    let (key, own) = cluster.member.state.copies_of_claim("team", "lab-workspace").next().unwrap();
+    let found = DataRecord { role: DataRole::Found, ..own.clone() };
+    let other = DataRecord { node: String::new(), ..found.clone() };
+    let updates = vec![
+        DataUpdate { key: key.clone(), before: Some(own.clone()), after: Some(found) },
+        DataUpdate { key: key.at(Place::Shared), before: None, after: Some(other) },
+    ];
+    let command = Body::Data(Box::new(DataCommand::Update(updates)));
+    cluster.member.command(command).into_result().unwrap();
+    cluster.annotate(&notebook, json!({}));
+
+    let (_, job) = cluster.member.state.tables().jobs.iter().next_back().unwrap();
+    assert_eq!(job.gang.roles[0].pod.node_selector["kubernetes.io/hostname"], "n");
 }
 
 #[test]

@@ -156,7 +156,8 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
         bytes: record.bytes,
         state: item_state.into(),
         is_only_copy,
-        is_secondary: state.copies_of(key).any(|(_, other)| is_primary(other)),
+        is_secondary: key.kind == DataKind::Claim
+            && state.copies_of(key).any(|(_, other)| is_primary(other)),
         target: target.map(|node| node.name.to_string()).unwrap_or_default(),
         copied,
         last_error: record.last_error.clone().unwrap_or_default(),

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use muster_model::annotations::{PER_NODE, ValueType};
 use muster_model::data::{ClaimProblem, ClaimWait};
-use muster_model::{NodeFacts, NodeId, NodeRules, RoleSpec};
+use muster_model::{NodeFacts, NodeId, NodeRules, ObjectKey, RoleSpec, SourceKind};
+use serde_json::Value;
 
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::record::Node;
@@ -113,7 +115,6 @@ impl<'s> Claim<'s> {
         &self,
         role: &RoleSpec,
     ) -> Result<Option<BTreeSet<NodeId>>, Box<ClaimWait>> {
-        let rank = |record: &DataRecord| (record.role, !record.has_files());
         let Some(best) = self.copies().map(|(_, record)| rank(record)).min() else {
             return Ok(None);
         };
@@ -125,18 +126,23 @@ impl<'s> Claim<'s> {
             Ok(nodes) => return Ok(Some(nodes)),
             Err(problem) => problem,
         };
-        // A job that asks for another node by itself gets the copy that this node has.
-        if problem.problem == ClaimProblem::Excluded
-            && !others.is_empty()
-            && let Ok(nodes) = self.usable_nodes(&others, &rules)
-        {
-            return Ok(Some(nodes));
+        if problem.problem != ClaimProblem::Excluded {
+            return Err(problem);
         }
-        Err(problem)
+
+        // A job that asks for another node by itself gets the copy that this node has. An old agent
+        // does not tell whether it has one.
+        let mut nodes = self.usable_nodes(&others, &rules).unwrap_or_default();
+        for (id, node) in self.state.tables().nodes.iter() {
+            if !node.manages_data() && is_open(node) && selects(&rules, node) {
+                nodes.insert(*id);
+            }
+        }
+        if nodes.is_empty() { Err(problem) } else { Ok(Some(nodes)) }
     }
 
-    /// Returns the nodes on which a replica can use one of `copies`, of which there is at least
-    /// one, or else the problem of the copy that is closest to being usable.
+    /// Returns the nodes on which a replica can use one of `copies`, or else the problem of the
+    /// copy that is closest to being usable.
     fn usable_nodes(
         &self,
         copies: &[Recorded<'s>],
@@ -184,6 +190,42 @@ impl<'s> Claim<'s> {
             Ok(nodes)
         }
     }
+}
+
+impl State {
+    /// Whether a claim is meant to be a separate directory on each node.
+    pub(super) fn is_per_node(&self, namespace: &str, name: &str) -> bool {
+        let object = self.tables().objects.get(&claim_object(namespace, name));
+        // This is asked for each waiting job, and few claims need to be parsed.
+        let Some(object) = object.filter(|object| object.json.contains(PER_NODE)) else {
+            return false;
+        };
+        let manifest: Value = serde_json::from_str(&object.json).unwrap_or_default();
+        let value = manifest["metadata"]["annotations"][PER_NODE].as_str().unwrap_or_default();
+        ValueType::Flag.canonical(value).is_ok_and(|value| value == "true")
+    }
+
+    /// Whether the files that the jobs of a claim would follow are missing.
+    pub fn is_claim_lost(&self, namespace: &str, name: &str) -> bool {
+        let copies = self.copies_of_claim(namespace, name);
+        let copies: Vec<_> = copies.filter(|(_, it)| it.phase != DataPhase::Discarded).collect();
+        let Some(best) = copies.iter().map(|(_, record)| rank(record)).min() else { return false };
+
+        let mut main = copies.iter().filter(|(_, record)| rank(record) == best);
+        main.all(|(key, record)| record.phase == DataPhase::Missing || self.is_on_removed_node(key))
+            && !self.is_per_node(namespace, name)
+    }
+}
+
+/// Jobs follow the copies with the lowest rank.
+fn rank(record: &DataRecord) -> (DataRole, bool) {
+    (record.role, !record.has_files())
+}
+
+/// The key of the PersistentVolumeClaim, which need not exist.
+pub(crate) fn claim_object(namespace: &str, name: &str) -> ObjectKey {
+    let resource = SourceKind::PersistentVolumeClaim.resource().to_owned();
+    ObjectKey { resource, namespace: namespace.to_owned(), name: name.to_owned() }
 }
 
 fn is_open(node: &Node) -> bool {

@@ -192,9 +192,11 @@ fn delete(draft: &mut Draft<'_>, key: &DataKey) -> Result<(), DataRefusal> {
         return Err(DataRefusal::InUse { job: job.key.name.to_string() });
     }
     // An old agent deletes nothing, so its record would block the claim for ever.
-    if let Place::Node(node) = key.place
-        && state.node(node).is_some_and(|node| !node.manages_data())
-    {
+    let can_delete = state.tables().nodes.iter().any(|(id, node)| {
+        let sees = key.place == Place::Node(*id) || key.place == state.place_of(key.kind, *id);
+        sees && node.manages_data()
+    });
+    if !can_delete {
         return Err(DataRefusal::Unavailable);
     }
     draft.set_data(key.clone(), Some(DataRecord { phase: DataPhase::Discarded, ..record.clone() }));

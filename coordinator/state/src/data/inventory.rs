@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use muster_model::data::DataKind;
-use muster_model::{NodeId, ObjectKey, SourceKind, UserName};
+use muster_model::{NodeId, UserName};
 
-use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
+use super::{DataKey, DataPhase, DataRecord, DataRole, Place, claim_object};
 use crate::state::State;
 
 /// Between explicit requests, a size is recorded again once it has changed by a tenth, and by at
@@ -111,7 +111,8 @@ impl<'s> RecordsByPlace<'s> {
         updates.filter(|update| update.before != update.after).collect()
     }
 
-    /// Returns the changes that forget the lost outputs of deleted jobs.
+    /// Returns the changes that forget the lost outputs of deleted jobs, and that cancel the
+    /// deletions which a job has overtaken. Only a claim holds back its jobs until it is deleted.
     pub fn obsolete(&self) -> Vec<DataUpdate> {
         let state = self.state;
         let mut updates = Vec::new();
@@ -122,6 +123,14 @@ impl<'s> RecordsByPlace<'s> {
             {
                 let before = Some(record.clone());
                 updates.push(DataUpdate { key: key.clone(), before, after: None });
+            } else if record.phase == DataPhase::Discarded
+                && key.kind != DataKind::Claim
+                && state.user_of_data(key).is_some()
+            {
+                let last_error = Some("a job has started to use it, so it is kept".to_owned());
+                let after = DataRecord { phase: DataPhase::Present, last_error, ..record.clone() };
+                let before = Some(record.clone());
+                updates.push(DataUpdate { key: key.clone(), before, after: Some(after) });
             }
         }
         updates
@@ -133,7 +142,7 @@ impl<'s> RecordsByPlace<'s> {
         let is_expected = key.kind == DataKind::Claim
             && record.role != DataRole::Extra
             && record.has_files()
-            && self.state.tables().objects.get(&claim_object(key)).is_some();
+            && self.state.tables().objects.get(&claim_object(&key.namespace, &key.name)).is_some();
         match record.phase {
             DataPhase::Moving { .. } | DataPhase::Discarded => Some(record.clone()),
             DataPhase::Present | DataPhase::Missing if is_expected => {
@@ -153,7 +162,7 @@ impl<'s> RecordsByPlace<'s> {
         after: &mut BTreeMap<DataKey, Option<DataRecord>>,
     ) -> Option<DataRecord> {
         let state = self.state;
-        let object = state.tables().objects.get(&claim_object(key));
+        let object = state.tables().objects.get(&claim_object(&key.namespace, &key.name));
         let mut record = DataRecord {
             node: state.name_of_place(key.place),
             owner: found.owner.clone().or_else(|| object?.owner.clone()),
@@ -216,14 +225,6 @@ fn when_present(record: &DataRecord, found: &FoundData, is_exact: bool) -> DataR
 fn as_shared(record: &DataRecord) -> Option<DataRecord> {
     let is_settled = matches!(record.phase, DataPhase::Reserved | DataPhase::Present);
     is_settled.then(|| DataRecord { node: String::new(), ..record.clone() })
-}
-
-fn claim_object(key: &DataKey) -> ObjectKey {
-    ObjectKey {
-        resource: SourceKind::PersistentVolumeClaim.resource().to_owned(),
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-    }
 }
 
 impl State {

@@ -59,7 +59,7 @@ fn pins<'j>(
     for (name, roles) in roles_by_claim(spec) {
         let claim = Claim::new(state, sites, job.key.namespace.as_str(), name);
         claim.check_settled()?;
-        if follows_checkpoints {
+        if follows_checkpoints || state.is_per_node(job.key.namespace.as_str(), name) {
             continue;
         }
         let Some(nodes) = claim.main_nodes(spec.role(roles[0]))? else { continue };
@@ -220,10 +220,19 @@ fn split_roles(state: &State, view: &JobView, pins: &[RolePins<'_>]) -> Vec<Role
 /// Returns a role that may use only the nodes of `pin`.
 fn limited(state: &State, role: &RoleView, pin: Option<&Pin<'_>>) -> RoleView {
     let mut role = role.clone();
-    let Some(pin) = pin else { return role };
+    let all = &state.tables().nodes;
+    let Some(pin) = pin.filter(|pin| pin.nodes.len() < all.len()) else { return role };
 
+    // The scheduler compares each node with each name, so the shorter list is given.
+    let own_terms = role.rules.affinity.take().unwrap_or_else(|| vec![NodeTerm::default()]);
     let mut terms = Vec::new();
-    for term in role.rules.affinity.take().unwrap_or_else(|| vec![NodeTerm::default()]) {
+    for mut term in own_terms {
+        if pin.nodes.len() * 2 > all.len() {
+            let others = all.iter().filter(|(id, _)| !pin.nodes.contains(id));
+            term.names.extend(others.map(|(_, node)| NameRule::IsNot(node.name.to_string())));
+            terms.push(term);
+            continue;
+        }
         for node in pin.nodes.iter().filter_map(|id| state.node(*id)) {
             let mut term = term.clone();
             term.names.push(NameRule::Is(node.name.to_string()));
@@ -302,7 +311,9 @@ fn record_copies(
     let namespace = job.key.namespace.as_str();
     let copies = state.copies_of_claim(namespace, name);
     let copies: Vec<_> = copies.filter(|(_, copy)| copy.phase != DataPhase::Discarded).collect();
-    let mut needs_primary = copies.iter().all(|(_, copy)| copy.role != DataRole::Primary);
+    let is_per_node = state.is_per_node(namespace, name);
+    let mut needs_primary =
+        !is_per_node && copies.iter().all(|(_, copy)| copy.role != DataRole::Primary);
 
     let mut used = BTreeSet::new();
     for node in nodes {
@@ -325,6 +336,9 @@ fn record_copies(
         draft.set_data(key, Some(record));
     }
 
+    if is_per_node {
+        return;
+    }
     let is_hidden = |key: &DataKey, copy: &DataRecord| {
         let is_shared = matches!(key.place, Place::Node(node) if state.shares_claims(node));
         copy.role == DataRole::Found && copy.has_files() && !used.contains(&key.place) && !is_shared
@@ -361,6 +375,9 @@ impl State {
         let copy = |name: &str| {
             let key = self.claim_key_on(job.key.namespace.as_str(), name, node);
             let record = self.tables().data.get(&key)?;
+            if self.is_per_node(&key.namespace, name) {
+                return Some((name.to_owned(), ClaimCopy { must_exist: false, is_extra: false }));
+            }
             let is_extra = record.role == DataRole::Extra;
             let must_exist = !is_extra && record.phase != DataPhase::Reserved && record.has_files();
             Some((name.to_owned(), ClaimCopy { must_exist, is_extra }))
@@ -385,7 +402,8 @@ impl State {
         let mut warnings = Vec::new();
         for (name, roles) in claims {
             let first = spec.role(roles[0]);
-            if roles.len() == 1 && first.replicas == 1 {
+            let is_alone = roles.len() == 1 && first.replicas == 1;
+            if is_alone || self.is_per_node(namespace.as_str(), name) {
                 continue;
             }
             let claim = Claim::new(self, &sites, namespace.as_str(), name);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use muster_model::data::{ClaimProblem, DataKind, DataRefusal};
 use muster_model::{
-    Action, Admission, Demand, ExitStatus, GangPhase, JobId, Namespace, NodeId, Placement, Reason,
-    Volume, VolumeSource, Wait,
+    Action, Admission, Demand, ExitStatus, GangPhase, JobId, Namespace, NodeId, ObjectKey,
+    Placement, Reason, Uid, Volume, VolumeSource, Wait,
 };
 use muster_state::{
-    Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Place,
+    Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Place, PutObject,
     RecordsByPlace, RegisterNode,
 };
 use proptest::prelude::*;
@@ -22,22 +22,26 @@ fn unlisted_world(cores: &[u64]) -> (World, Vec<NodeId>) {
     let mut world = World::with_scheduler(cores, "0.4.0");
     let nodes: Vec<NodeId> = world.agents.keys().copied().collect();
     for id in &nodes {
-        let node = world.state.node(*id).unwrap().clone();
-        let register = RegisterNode {
-            name: node.name,
-            address: node.address,
-            capacity: node.capacity,
-            labels: node.labels,
-            version: "0.4.0".into(),
-            agent: node.agent,
-            cut_off: node.cut_off,
-            peer_address: node.peer_address,
-            watch_address: node.watch_address,
-            members: node.members,
-        };
-        world.command(Body::RegisterNode(register)).into_result().unwrap();
+        register(&mut world, *id, "0.4.0");
     }
     (world, nodes)
+}
+
+fn register(world: &mut World, id: NodeId, version: &str) {
+    let node = world.state.node(id).unwrap().clone();
+    let register = RegisterNode {
+        name: node.name,
+        address: node.address,
+        capacity: node.capacity,
+        labels: node.labels,
+        version: version.into(),
+        agent: node.agent,
+        cut_off: node.cut_off,
+        peer_address: node.peer_address,
+        watch_address: node.watch_address,
+        members: node.members,
+    };
+    world.command(Body::RegisterNode(register)).into_result().unwrap();
 }
 
 fn listed_world(cores: &[u64]) -> (World, Vec<NodeId>) {
@@ -221,6 +225,98 @@ fn a_job_that_selects_a_node_gets_its_copy_but_no_empty_directory() {
     assert_eq!(problem(&world, jobs[2]), Some(ClaimProblem::Excluded));
 }
 
+/// Submits a job that selects the second of two nodes, after the first has got the claim.
+fn job_that_selects_another_node() -> (World, NodeId, JobId) {
+    let (mut world, nodes) = listed_world(&[1, 1]);
+    list(&mut world, nodes[0], Some(4096));
+    world.label(nodes[1], &["wanted=true"]).unwrap();
+    let selector = [("wanted".to_owned(), "true".to_owned())].into();
+    let job = submit(&mut world, "job", &Shape { selector, ..Shape::ddp(0) });
+    settle(&mut world);
+    (world, nodes[1], job)
+}
+
+#[test]
+fn the_annotation_that_a_waiting_job_names_lets_it_run_on_any_node() {
+    let (mut world, selected, job) = job_that_selects_another_node();
+    let Demand::Blocked(Wait::Claim(wait)) = world.state.job_view(job).unwrap().demand else {
+        panic!("the job waits for its claim");
+    };
+    assert!(wait.to_string().contains("annotate pvc results muster.dev/per-node=true"), "{wait}");
+
+    let resource = "persistentvolumeclaims".to_owned();
+    let put = PutObject {
+        key: ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
+        based_on: None,
+        uid: Uid("claim".into()),
+        json: r#"{"metadata": {"annotations": {"muster.dev/per-node": "Yes"}}}"#.into(),
+        held: false,
+        quota: None,
+        owner: None,
+    };
+    world.command(Body::PutObject(put)).into_result().unwrap();
+    settle(&mut world);
+    assert_eq!(nodes_of(&world, job), [selected]);
+    finish(&mut world, job);
+
+    let array = submit(&mut world, "array", &Shape::array(2, 2));
+    settle(&mut world);
+    assert_eq!(BTreeSet::from_iter(nodes_of(&world, array)).len(), 2);
+}
+
+#[test]
+fn a_job_may_select_a_node_whose_old_agent_reports_no_claims() {
+    let (mut world, selected, job) = job_that_selects_another_node();
+    assert_eq!(problem(&world, job), Some(ClaimProblem::Excluded));
+
+    register(&mut world, selected, "0.3.0");
+    settle(&mut world);
+    assert_eq!(nodes_of(&world, job), [selected]);
+    assert!(!world.state.is_claim_lost("default", CLAIM));
+}
+
+#[test]
+fn a_shared_claim_that_only_old_agents_mount_is_not_marked_for_deletion() {
+    let (mut world, nodes) = listed_world(&[1]);
+    world.label(nodes[0], &["muster.dev/shared-claims=true"]).unwrap();
+    list(&mut world, nodes[0], Some(4096));
+    register(&mut world, nodes[0], "0.3.0");
+
+    let delete = DataCommand::Delete(vec![key(nodes[0]).at(Place::Shared)]);
+    assert_eq!(refusal(data(&mut world, delete)), DataRefusal::Unavailable);
+}
+
+#[test]
+fn a_claim_that_most_nodes_share_keeps_its_jobs_off_the_others() {
+    let (mut world, nodes) = listed_world(&[4, 1, 1]);
+    for node in &nodes[1..] {
+        world.label(*node, &["muster.dev/shared-claims=true"]).unwrap();
+    }
+    list(&mut world, nodes[1], Some(4096));
+    let array = submit(&mut world, "array", &Shape::array(4, 4));
+    settle(&mut world);
+
+    assert_eq!(BTreeSet::from_iter(nodes_of(&world, array)), [nodes[1], nodes[2]].into());
+}
+
+#[test]
+fn a_home_that_a_job_uses_before_its_node_has_deleted_it_is_kept() {
+    let (mut world, nodes) = listed_world(&[1]);
+    list(&mut world, nodes[0], Some(4096));
+    let home = DataKey { kind: DataKind::Home, ..key(nodes[0]) };
+    let after = world.state.tables().data.get(&key(nodes[0])).cloned();
+    let update = muster_state::DataUpdate { key: home.clone(), before: None, after };
+    data(&mut world, DataCommand::Update(vec![update])).unwrap();
+    data(&mut world, DataCommand::Delete(vec![home.clone()])).unwrap();
+    assert_eq!(RecordsByPlace::of(&world.state).obsolete(), []);
+
+    submit_with(&mut world, "job", &Shape::ddp(0), &[]);
+    settle(&mut world);
+    let updates = RecordsByPlace::of(&world.state).obsolete();
+    data(&mut world, DataCommand::Update(updates)).unwrap();
+    assert_eq!(world.state.tables().data.get(&home).unwrap().phase, DataPhase::Present);
+}
+
 #[test]
 fn claims_on_shared_storage_pin_nothing() {
     for by_label in [true, false] {
@@ -305,8 +401,10 @@ fn a_gang_that_loses_its_claims_node_waits_until_the_loss_is_accepted() {
     world.advance(muster_model::Millis::from_secs(600));
     settle(&mut world);
     assert_eq!(problem(&world, job), Some(ClaimProblem::NodeRemoved));
+    assert!(world.state.is_claim_lost("default", CLAIM));
 
     data(&mut world, DataCommand::Delete(vec![key(home)])).unwrap();
+    assert!(!world.state.is_claim_lost("default", CLAIM));
     settle(&mut world);
     assert_eq!(world.gang_phase(job), GangPhase::Running);
 }

@@ -22,6 +22,7 @@ use muster_folders::List;
 use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
 use muster_trust::Credentials;
+use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags};
 
 use self::sizes::Sizes;
@@ -54,6 +55,9 @@ pub(super) struct NodeData {
     credentials: Credentials,
     sizes: Sizes,
     transfers: Transfers,
+    /// Held while deleting, so that a repeated request is not confirmed before an earlier one that
+    /// hangs. That one could otherwise delete the files of a later job.
+    deleting: Mutex<()>,
 }
 
 impl NodeData {
@@ -63,6 +67,7 @@ impl NodeData {
             credentials,
             sizes: Sizes::default(),
             transfers: Transfers::default(),
+            deleting: Mutex::new(()),
         })
     }
 }

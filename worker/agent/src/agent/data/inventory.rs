@@ -49,11 +49,9 @@ impl NodeData {
         wanted: &wire::InventoryWanted,
     ) -> Option<wire::NodeInventory> {
         let layout = &self.layout;
-        let mut inventory = wire::NodeInventory {
-            volume: volume_id(&layout.claims).unwrap_or_default(),
-            ..wire::NodeInventory::default()
-        };
+        let mut inventory = wire::NodeInventory::default();
         self.discard_all(&wanted.discard, &mut inventory);
+        inventory.volume = volume_id(&layout.claims).unwrap_or_default();
 
         let claims = if wanted.skip_claims { None } else { list_claims(&layout.claims).ok() };
         inventory.lists_claims = claims.is_some();
@@ -92,6 +90,7 @@ impl NodeData {
     }
 
     fn discard_all(&self, discard: &[wire::DataName], inventory: &mut wire::NodeInventory) {
+        let _deleting = self.deleting.lock();
         let mut taken = Vec::new();
         for data in discard {
             match self.layout.discard(data) {

@@ -118,3 +118,16 @@ fn moved_outputs_do_not_replace_the_folder_of_a_running_job() {
     assert!(data.layout.place(&root.path().join("arrival"), &tree, &request).is_err());
     assert!(root.path().join("folders/job/copy/project/train.py").exists());
 }
+
+#[test]
+fn a_claim_is_not_sent_to_a_node_that_has_the_same_directory() {
+    let (root, data) = node();
+    let tree = DataTree::from(name(DataKind::Claim, "team", "results"));
+    write(&root, "claims/.arriving-here/6-team-results/claim/file", 1);
+    write(&root, "claims/.arriving-there/7-team-other/claim/file", 1);
+    data.layout.check_target_is_elsewhere(&tree).unwrap();
+
+    write(&root, "claims/.arriving-there/8-team-results/claim/file", 1);
+    let error = data.layout.check_target_is_elsewhere(&tree).unwrap_err().to_string();
+    assert!(error.starts_with("nodes here and there have the same directory"), "{error}");
+}

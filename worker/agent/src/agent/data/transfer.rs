@@ -8,7 +8,9 @@ use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +20,7 @@ use muster_blobs::{BlobRequest, Chunks, Source};
 use muster_disk::Durability;
 use muster_folders::tree::{self, Sender};
 use muster_model::NAMESPACE_IDS;
+use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -36,6 +39,7 @@ const TRANSFER: TaskKind =
     TaskKind { name: "move-data", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 /// A transfer that the coordinator has not asked about for this long has been given up.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
+const ARRIVALS_PREFIX: &str = ".arriving-";
 /// The file in a job's folder in which its account travels.
 const ACCOUNT_FILE: &str = "account";
 
@@ -200,7 +204,14 @@ impl NodeData {
 
         let account = self.layout.account_of(name);
         if kind == DataKind::Outputs && account.exists() {
-            fs::copy(account, path_in(&directory, ACCOUNT_FILE))?;
+            // Whatever has that name may be a link.
+            let copy = path_in(&directory, ACCOUNT_FILE);
+            let _ = fs::remove_file(&copy);
+            let mut copy = File::options().write(true).create_new(true).mode(0o600).open(copy)?;
+            io::copy(&mut File::open(account)?, &mut copy)?;
+        }
+        if kind == DataKind::Claim {
+            self.layout.check_target_is_elsewhere(tree)?;
         }
         sender.write(directory.as_fd())
     }
@@ -209,7 +220,32 @@ impl NodeData {
 impl Layout {
     /// The directory in which transfers arrive. Nodes may share the directory of claims.
     fn arrivals(&self, kind: DataKind) -> PathBuf {
-        self.root(kind).join(format!(".arriving-{}", self.node))
+        self.root(kind).join(format!("{ARRIVALS_PREFIX}{}", self.node))
+    }
+
+    /// Refuses to send a claim to a node that has the same directory of claims, which the
+    /// coordinator cannot always tell. Deleting the source would then delete the copy too.
+    pub(super) fn check_target_is_elsewhere(&self, tree: &DataTree) -> io::Result<()> {
+        let wanted = format!("{}-{}", tree.namespace, tree.name);
+        let is_this_claim = |entry: fs::DirEntry| {
+            let name = entry.file_name();
+            name.to_string_lossy().split_once('-').is_some_and(|(_, claim)| claim == wanted)
+        };
+        for entry in fs::read_dir(&self.claims)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if let Some(node) = name.strip_prefix(ARRIVALS_PREFIX)
+                && node != self.node
+                && fs::read_dir(entry.path())?.flatten().any(is_this_claim)
+            {
+                return Err(io::Error::other(format!(
+                    "nodes {} and {node} have the same directory of claims; set the label \
+                     {SHARED_CLAIMS}=true on both",
+                    self.node
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Moves the files that have arrived to their place. It never replaces other files.
