@@ -5497,7 +5497,10 @@ pub struct ExecConnect {
 pub struct Question {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "question::About", tags = "2, 3, 4, 5, 10, 11, 12, 13, 20, 30, 31")]
+    #[prost(
+        oneof = "question::About",
+        tags = "2, 3, 4, 5, 10, 11, 12, 13, 14, 20, 30, 31"
+    )]
     pub about: ::core::option::Option<question::About>,
 }
 /// Nested message and enum types in `Question`.
@@ -5527,6 +5530,9 @@ pub mod question {
         /// Makes the node keep a copy of a folder. The answer is copy_error.
         #[prost(message, tag = "13")]
         CopyStep(super::StepTransfer),
+        /// The present sizes of what a step has written.
+        #[prost(message, tag = "14")]
+        EntrySizes(super::StepFolder),
         /// Makes the agent forget the faults that it remembers, and check its devices again.
         #[prost(bool, tag = "20")]
         ClearFaults(bool),
@@ -5603,6 +5609,12 @@ pub struct OriginalFolder {
     pub identity: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EntrySizes {
+    /// The bytes in the files at or below each entry of a step's folder, by name. Empty if the folder cannot be read.
+    #[prost(map = "string, uint64", tag = "1")]
+    pub bytes: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepTransfer {
     #[prost(message, optional, tag = "1")]
     pub folder: ::core::option::Option<StepFolder>,
@@ -5673,7 +5685,7 @@ pub struct Answer {
     /// As in Question.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "answer::What", tags = "2, 3, 4, 5, 11, 12, 13, 20, 30, 31")]
+    #[prost(oneof = "answer::What", tags = "2, 3, 4, 5, 11, 12, 13, 14, 20, 30, 31")]
     pub what: ::core::option::Option<answer::What>,
 }
 /// Nested message and enum types in `Answer`.
@@ -5696,6 +5708,8 @@ pub mod answer {
         /// Empty if the node now has the copy.
         #[prost(string, tag = "13")]
         CopyError(::prost::alloc::string::String),
+        #[prost(message, tag = "14")]
+        EntrySizes(super::EntrySizes),
         /// The faults that remain, as in Heartbeat.
         #[prost(bytes, tag = "20")]
         Faults(::prost::alloc::vec::Vec<u8>),

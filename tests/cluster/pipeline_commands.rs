@@ -89,6 +89,33 @@ fn results_are_taken_again_as_long_as_their_files_are_there() {
 }
 
 #[test]
+fn a_result_whose_directory_has_lost_contents_is_computed_again() {
+    let instance = Instance::up();
+    let write = r#"mkdir -p "$0/part"; echo 1 > "$0/part/a"; echo 2 > "$0/part/b""#;
+    let file = instance.data().join("pipeline.yaml");
+    let pipeline = muster_tests::ShellPipeline::new("rows").step("write", &[], write);
+    fs::write(&file, pipeline.to_yaml()).expect("the file system is writable");
+    let run = |name: &str| {
+        let file = file.display().to_string();
+        states(&instance.muster(&["pipeline", "run", &file, "--name", name, "-o", "json"]))
+    };
+    let part = |name: &str| {
+        let artifacts = instance.muster(&["pipeline", "artifacts", name, "-o", "json"]).ok().json();
+        format!("{}/part", artifacts["items"][0]["uri"].as_str().expect("it is listed"))
+    };
+
+    assert_eq!(run("first"), ["SUCCEEDED"]);
+    assert_eq!(run("intact"), ["CACHED"]);
+
+    fs::remove_file(format!("{}/a", part("first"))).expect("it exists");
+    assert_eq!(run("deleted"), ["SUCCEEDED"]);
+
+    fs::write(format!("{}/b", part("deleted")), "").expect("the file system is writable");
+    assert_eq!(run("truncated"), ["SUCCEEDED"]);
+    assert_eq!(run("repaired"), ["CACHED"]);
+}
+
+#[test]
 fn a_failure_is_told_and_only_what_has_failed_runs_again() {
     let instance = Instance::up();
     let script = format!(

@@ -305,5 +305,27 @@ pub fn in_bucket(uri: &str) -> bool {
 /// reported files.
 pub fn written_entries(files: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
     let names = files.get(LISTING_KEY).into_iter().flat_map(|listing| listing.split('/'));
-    names.filter(|name| !["", OUTPUT_FILE].contains(name) && !name.starts_with("parameter."))
+    names.filter(|name| is_written_entry(name))
+}
+
+/// Returns the bytes that each of the [`written_entries`] had when its step ended. Nodes of version
+/// 0.3 report none.
+pub fn written_sizes(files: &BTreeMap<String, String>) -> BTreeMap<String, u64> {
+    let mut sizes = BTreeMap::new();
+    let (Some(listing), Some(listed_sizes)) = (files.get(LISTING_KEY), files.get(SIZES_KEY)) else {
+        return sizes;
+    };
+
+    for (name, size) in listing.split('/').zip(listed_sizes.split('/')) {
+        if is_written_entry(name)
+            && let Ok(size) = size.parse()
+        {
+            sizes.insert(name.to_owned(), size);
+        }
+    }
+    sizes
+}
+
+fn is_written_entry(name: &str) -> bool {
+    !["", OUTPUT_FILE].contains(&name) && !name.starts_with("parameter.")
 }

@@ -28,7 +28,7 @@ mod values;
 pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
 pub use contract::{
     Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, listed_folder, local_path,
-    step_folder, written_entries,
+    step_folder, written_entries, written_sizes,
 };
 pub use error::DEADLINE_EXCEEDED;
 pub use folder::{CLAIM_ROOT, StepFolder};

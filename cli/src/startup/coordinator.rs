@@ -37,7 +37,7 @@ pub(crate) struct Listeners {
     /// --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
-    /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share.
+    /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory on the nodes.
     /// [default: artifacts in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) pipeline_root: Option<PathBuf>,

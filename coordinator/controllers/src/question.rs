@@ -28,10 +28,15 @@ pub enum Question {
         /// The time of the previous check, which distinguishes one request from the next.
         previous: Option<Timestamp>,
     },
-    /// Asks whether every one of these files exists on a node or in its bucket.
+    /// Asks whether every one of these files exists on a node or in its bucket, and has lost no
+    /// contents.
     FilesExist {
         /// The absolute paths or bucket URIs of the files.
         uris: BTreeSet<String>,
+        /// The folder of the step that wrote them.
+        folder: String,
+        /// The bytes that the entries of that folder had when the step ended, by name.
+        sizes: BTreeMap<String, u64>,
     },
 }
 

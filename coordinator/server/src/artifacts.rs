@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use crate::backup::KnownRuns;
 
 pub(crate) use claims::sweep_claims;
-pub(crate) use existing::all_exist;
+pub(crate) use existing::{all_exist, is_complete};
 pub(crate) use transfers::copy_from_node;
 pub(crate) use transfers::locate_inputs;
 

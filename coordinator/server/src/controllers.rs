@@ -17,7 +17,7 @@ use muster_state::State;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use crate::artifacts::all_exist;
+use crate::artifacts::{all_exist, is_complete};
 use crate::checks::run_preflights;
 use crate::notebooks::activity;
 
@@ -162,9 +162,10 @@ async fn ask(
         Question::Activity { job, base_path, .. } => {
             activity(&tunnels, state.ready_replica(*job), base_path).await
         }
-        Question::FilesExist { uris } => {
-            Answer::FilesExist(all_exist(&agents, &state, namespace, uris).await)
-        }
+        Question::FilesExist { uris, folder, sizes } => Answer::FilesExist(
+            all_exist(&agents, &state, namespace, uris).await
+                && is_complete(&agents, &state, namespace, folder, sizes).await,
+        ),
     };
     Answered { object, question, answer }
 }

@@ -255,7 +255,7 @@ impl Collector {
 }
 
 /// Returns the total length of the files at or below a path. Follows no link.
-fn bytes_in(path: &Path) -> u64 {
+pub fn bytes_in(path: &Path) -> u64 {
     let mut bytes = 0;
     let mut pending = vec![path.to_owned()];
     while let Some(path) = pending.pop() {

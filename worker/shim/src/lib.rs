@@ -50,6 +50,7 @@ mod training;
 pub mod warm;
 pub mod watch;
 
+pub use collector::bytes_in;
 pub use failure::Failure;
 pub use image::names_file_in;
 pub use mounts::{has_own_tmp, is_shared as is_shared_file_system};

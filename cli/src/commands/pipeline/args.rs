@@ -51,7 +51,7 @@ pub(crate) struct PipelineFile {
     /// A parameter. Lists and objects are written in JSON.
     #[arg(long = "parameter", short = 'p', value_name = "NAME=VALUE")]
     pub(crate) parameters: Vec<String>,
-    /// Where to store artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share. [default:
+    /// Where to store artifacts: s3://BUCKET/PREFIX, or a directory on the nodes. [default:
     /// that of the pipeline or the coordinator]
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<String>,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::pipelines::CachedResult;
-use muster_pipelines::{Progress, TaskProgress, in_bucket, written_entries};
+use muster_pipelines::{Progress, TaskProgress, in_bucket, written_entries, written_sizes};
 
 use crate::controller::View;
 use crate::question::{Answer, Question};
@@ -33,7 +33,11 @@ pub(super) fn check(
         if files.is_empty() {
             continue;
         }
-        let question = Question::FilesExist { uris: files };
+        let question = Question::FilesExist {
+            uris: files,
+            folder: result.folder.clone(),
+            sizes: written_sizes(&result.files),
+        };
         match view.answers.get(&question) {
             Some(Answer::FilesExist(true)) => {}
             Some(_) => drop(check.gone.insert(task.path.clone())),

@@ -1,6 +1,6 @@
 //! Checks whether artifacts still exist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use tokio::time::timeout;
 /// Timeouts for looking up a file on the nodes and in a bucket.
 const NODE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const BUCKET_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node reads the metadata of every file to measure an artifact.
+const MEASURING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Limits concurrent lookups, because a large parallel loop checks all of its results at once.
 static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(16);
@@ -44,6 +46,42 @@ pub(crate) async fn all_exist(
         }
     }
     true
+}
+
+/// Returns whether the entries of a step's folder still have at least their recorded sizes, on
+/// every node from which a step could get them. A clean-up by age, for example, deletes some files
+/// of a directory and leaves the directory.
+pub(crate) async fn is_complete(
+    agents: &Arc<AgentCalls>,
+    state: &State,
+    namespace: &str,
+    folder: &str,
+    sizes: &BTreeMap<String, u64>,
+) -> bool {
+    let Some(folder) = StepFolder::parse(folder) else { return true };
+    if sizes.is_empty() {
+        return true;
+    }
+
+    let _permit = LOOKUP_PERMITS.acquire().await;
+    let mut survey = FolderSurvey::new(agents, state, namespace, [folder]);
+    survey.search().await;
+    let nodes = match survey.locate(folder) {
+        Whereabouts::Whole(nodes) => nodes,
+        // The recorded sizes are those on the node of the first rank.
+        Whereabouts::Spread(nodes) => nodes.into_iter().take(1).collect(),
+        Whereabouts::Missing(_) => return false,
+    };
+
+    let about = question::About::EntrySizes(survey.to_wire(folder));
+    let questions = nodes.iter().map(|node| (*node, about.clone())).collect();
+    let answers = agents.ask_each(questions, MEASURING_TIMEOUT).await;
+    nodes.iter().all(|node| match answers.get(node) {
+        Some(answer::What::EntrySizes(present)) => sizes
+            .iter()
+            .all(|(name, recorded)| present.bytes.get(name).is_some_and(|bytes| bytes >= recorded)),
+        _ => false,
+    })
 }
 
 /// Returns whether a step could get an artifact, from the nodes that wrote it or from a copy.

@@ -177,18 +177,44 @@ impl StepFolders {
         runtime: &dyn Runtime,
         sender: &mut Sender,
     ) -> io::Result<()> {
+        self.read(namespace, path, runtime, |directory| sender.write(directory.as_fd()))
+    }
+
+    /// Returns the bytes in each entry of the folder that [`Self::send`] would send. Blocks.
+    pub(super) fn entry_sizes(
+        &self,
+        folder: &wire::StepFolder,
+        runtime: &dyn Runtime,
+    ) -> io::Result<BTreeMap<String, u64>> {
+        self.read(&folder.namespace, &folder.path, runtime, |directory| {
+            let mut sizes = BTreeMap::new();
+            for entry in fs::read_dir(directory.path())? {
+                let entry = entry?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                sizes.insert(name, muster_shim::bytes_in(&entry.path()));
+            }
+            Ok(sizes)
+        })
+    }
+
+    /// Calls `read` with the copy of a folder, or else with the original.
+    fn read<T: Send>(
+        &self,
+        namespace: &str,
+        path: &str,
+        runtime: &dyn Runtime,
+        read: impl FnOnce(Directory) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
         let (namespace, folder) = parse(namespace, path)?;
         if let Some(copy) = self.find_copy(&namespace, folder) {
-            return sender.write(open_step(&copy)?.as_fd());
+            return read(open_step(&copy)?);
         }
         // A job chooses any other root, and so could name files that are not its own.
         let rights = match folder.in_claim() {
             Some(_) => None,
             None => self.rights_of_step(folder, runtime)?,
         };
-        access_files(rights.as_ref(), || {
-            sender.write(self.open_original(&namespace, folder)?.as_fd())
-        })?
+        access_files(rights.as_ref(), || read(self.open_original(&namespace, folder)?))?
     }
 
     fn rights_of_step(

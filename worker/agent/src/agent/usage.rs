@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 use super::data::NodeData;
 use super::step_folders::StepFolders;
+use super::trees::TreeSource;
 use super::{artifacts, convert};
 use crate::machine::{self, GpuActivity, GpuMonitor};
 use crate::runtime::{ProcessUsage, Runtime};
@@ -41,12 +42,11 @@ pub(super) struct NodeInspector {
 impl NodeInspector {
     pub(super) fn new(
         gpus: Arc<OnceLock<GpuMonitor>>,
-        runtime: Arc<dyn Runtime>,
         isolates_users: bool,
         claims: PathBuf,
-        steps: StepFolders,
-        data: Arc<NodeData>,
+        trees: TreeSource,
     ) -> Self {
+        let TreeSource { steps, data, runtime } = trees;
         Self { gpus, runtime, isolates_users, claims, steps, data }
     }
 
@@ -85,6 +85,13 @@ impl NodeInspector {
                 }
                 question::About::StepFolders(wire::StepFolders { namespace, paths }) => {
                     Some(answer::What::StepFolders(inspector.steps.states(&namespace, &paths)))
+                }
+                question::About::EntrySizes(folder) => {
+                    let sizes = inspector.steps.entry_sizes(&folder, &*inspector.runtime);
+                    let bytes = sizes.unwrap_or_default();
+                    Some(answer::What::EntrySizes(wire::EntrySizes {
+                        bytes: bytes.into_iter().collect(),
+                    }))
                 }
                 question::About::CopyStep(_) => Some(answer::What::CopyError(copy_error)),
                 question::About::Inventory(wanted) => {

@@ -60,8 +60,7 @@ impl Agent {
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
         let mut checks = HealthChecks::of(&config)?;
-        std::fs::create_dir_all(&config.data)
-            .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
+        std::fs::create_dir_all(&config.data).map_err(|error| directory_error(&config, error))?;
 
         // Authenticate before adopting replicas, so that a rejected agent changes nothing.
         let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
@@ -84,38 +83,24 @@ impl Agent {
         let mut runtime_config = runtime_config(&config, &address, &machine, &variables);
         runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
         let claims = runtime_config.claims.clone();
-        let OpenedRuntime { runtime, adopted, events } = ProcessRuntime::open(
-            runtime_config,
-            Arc::<MappedImages>::clone(&images),
-            tasks.clone(),
-        )
-        .await?;
+        let provider = Arc::<MappedImages>::clone(&images);
+        let opened = ProcessRuntime::open(runtime_config, provider, tasks.clone()).await?;
+        let OpenedRuntime { runtime, adopted, events } = opened;
         let replicas = adopt(adopted);
 
         let promise = config.promise();
         let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let data = node_data(&config, &claims, &folders, &link);
-        let trees = TreeSource {
-            steps: steps.clone(),
-            data: Arc::clone(&data),
-            runtime: Arc::clone(&runtime),
+        let trees = TreeSource { steps: steps.clone(), data, runtime: Arc::clone(&runtime) };
+        // Without TLS, every local user could connect.
+        let served = certificate.is_some().then(|| trees.clone());
+        let listener =
+            bind_peer_listener(&config, &address, &mut identity, certificate.as_ref()).await?;
+        let peer_address = match listener {
+            Some(bound) => serve_peers(bound, &config, &folders, served, &lease_tracker, &tasks)?,
+            None => String::new(),
         };
-        let mut peer_address = String::new();
-        if let Some(listener) =
-            bind_peer_listener(&config, &address, &mut identity, certificate.as_ref()).await?
-        {
-            if matches!(promise, FencingPromise::StopAfter(_)) {
-                peer_address.clone_from(&listener.address);
-            }
-            let mut blobs = blob_service(&config, &folders, &tasks)?;
-            // Without TLS, every local user could connect.
-            if certificate.is_some() {
-                steps.announce(listener.address.clone());
-                blobs.trees = Some(Arc::new(trees));
-            }
-            listener.open(&lease_tracker, blobs, &tasks);
-        }
         let watcher = bind_watcher(&config, &peer_address, &mut identity)?;
 
         let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
@@ -141,20 +126,13 @@ impl Agent {
         let calls = Calls::new(
             Arc::clone(&runtime),
             folders,
-            steps.clone(),
+            steps,
             link.clone(),
             tunnels.clone(),
             tasks.clone(),
         );
         let monitor = Arc::clone(&gpus.monitor);
-        let inspector = NodeInspector::new(
-            monitor,
-            Arc::clone(&runtime),
-            config.isolates_users,
-            claims,
-            steps,
-            data,
-        );
+        let inspector = NodeInspector::new(monitor, config.isolates_users, claims, trees);
 
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
@@ -245,6 +223,10 @@ impl HealthChecks {
     }
 }
 
+fn directory_error(config: &Config, source: std::io::Error) -> Error {
+    Error::DataDirectory { path: config.data.clone(), source }
+}
+
 async fn authenticate(
     config: &Config,
     identity: &Identity,
@@ -276,11 +258,33 @@ fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
 }
 
 fn step_folders(config: &Config, machine: &Machine, link: &Link) -> Result<StepFolders, Error> {
-    let data = std::fs::canonicalize(&config.data)
-        .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
+    let data =
+        std::fs::canonicalize(&config.data).map_err(|error| directory_error(config, error))?;
     let claims = config.claims.clone().unwrap_or_else(|| data.join(crate::runtime::CLAIMS));
     let credentials = link.credentials().clone();
     Ok(StepFolders::new(&data, claims, config.isolates_users, machine.boot_id.clone(), credentials))
+}
+
+/// Starts to answer other agents. Returns the address at which they can ask this agent as a
+/// witness, which is empty if it does not promise to stop its ranks.
+fn serve_peers(
+    listener: PeerListener,
+    config: &Config,
+    folders: &SentFolders,
+    trees: Option<TreeSource>,
+    lease_tracker: &SharedLeaseTracker,
+    tasks: &Tasks,
+) -> Result<String, Error> {
+    let address = listener.address.clone();
+    let mut blobs = blob_service(config, folders, tasks)?;
+    if let Some(trees) = trees {
+        trees.steps.announce(address.clone());
+        blobs.trees = Some(Arc::new(trees));
+    }
+    listener.open(lease_tracker, blobs, tasks);
+
+    let is_witness = matches!(config.promise(), FencingPromise::StopAfter(_));
+    Ok(if is_witness { address } else { String::new() })
 }
 
 fn node_caches(config: &Config) -> NodeCaches {
