@@ -66,10 +66,13 @@ fn a_copy_of_a_running_member_exits_for_good_and_the_original_keeps_its_place() 
     original.start(Role::Coordinator);
     original.wait_until_ready();
     let address = original.own_server().replace("http://", "");
+    // The members have joined at the same time, so their ids may be in any order.
+    let listed = until("the members are listed", || members.list());
+    let id = &listed.iter().find(|member| member["address"] == address).unwrap()["id"];
 
     let refused =
         copy.muster(&["coordinator", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]);
-    let reason = format!("a copy of member 3, which still runs at {address}");
+    let reason = format!("a copy of member {id}, which still runs at {address}");
     assert!(refused.stderr.contains(&reason) && refused.stderr.contains("--join"), "{refused:?}");
     assert!(members.list().unwrap().iter().any(|member| member["address"] == address));
 

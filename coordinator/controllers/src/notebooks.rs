@@ -144,6 +144,10 @@ fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
 
 /// Whether the records of a claim could lead to other files than those that were used on `home`.
 fn may_stray(view: &View<'_>, claim: &str, home: &Node) -> bool {
+    if view.state.is_per_node(&view.key.namespace, claim) {
+        return false;
+    }
+
     let copies = view.state.copies_of_claim(&view.key.namespace, claim).map(|(_, copy)| copy);
     let copies: Vec<_> = copies.filter(|copy| copy.phase != DataPhase::Discarded).collect();
     match copies.iter().find(|copy| copy.node == home.name.as_str()) {

@@ -88,12 +88,16 @@ impl Guard {
         issued: Issuance,
     ) -> Result<Caller, Status> {
         if self.auth_cache.snapshot().is_revoked(&subject.to_string(), issued) {
+            let preparation = match subject {
+                Subject::Agent { .. } => "delete agent/trust in the node's data directory and ",
+                _ => "",
+            };
             return Err(with_code(
                 Code::Unauthenticated,
                 ErrorCode::UNAUTHENTICATED,
                 format!(
-                    "the certificate of {subject} was revoked; if that was a mistake, join again \
-                     with a token"
+                    "the certificate of {subject} was revoked; if that was a mistake, \
+                     {preparation}join again with a token"
                 ),
             ));
         }

@@ -144,6 +144,16 @@ fn a_restarted_notebook_is_held_to_its_node_if_its_home_has_equal_copies() {
 
     let (_, job) = cluster.member.state.tables().jobs.iter().next_back().unwrap();
     assert_eq!(job.gang.roles[0].pod.node_selector["kubernetes.io/hostname"], "n");
+
+    // The copies of a claim that is meant to be on each node are all equally good.
+    cluster.annotate(&notebook, json!({STOPPED_ANNOTATION: ""}));
+    let resource = "persistentvolumeclaims".into();
+    let claim = ObjectKey { resource, namespace: "team".into(), name: "lab-workspace".into() };
+    cluster.annotate(&claim, json!({"muster.dev/per-node": "true"}));
+    cluster.annotate(&notebook, json!({}));
+
+    let (_, job) = cluster.member.state.tables().jobs.iter().next_back().unwrap();
+    assert!(job.gang.roles[0].pod.node_selector.is_empty());
 }
 
 #[test]

@@ -194,7 +194,7 @@ impl<'s> Claim<'s> {
 
 impl State {
     /// Whether a claim is meant to be a separate directory on each node.
-    pub(super) fn is_per_node(&self, namespace: &str, name: &str) -> bool {
+    pub fn is_per_node(&self, namespace: &str, name: &str) -> bool {
         let object = self.tables().objects.get(&claim_object(namespace, name));
         // This is asked for each waiting job, and few claims need to be parsed.
         let Some(object) = object.filter(|object| object.json.contains(PER_NODE)) else {

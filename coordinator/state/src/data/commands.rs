@@ -271,6 +271,7 @@ impl State {
         }
         match (key.kind, data.get(key).map(|record| record.role)) {
             (DataKind::Home, _) | (DataKind::Claim, Some(DataRole::Extra)) => true,
+            (DataKind::Claim, _) if self.is_per_node(&key.namespace, &key.name) => true,
             (DataKind::Claim, Some(DataRole::Found)) => {
                 own.is_some_and(|own| own.has_files() && own.role != DataRole::Extra)
             }

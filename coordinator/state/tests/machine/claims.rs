@@ -236,14 +236,7 @@ fn job_that_selects_another_node() -> (World, NodeId, JobId) {
     (world, nodes[1], job)
 }
 
-#[test]
-fn the_annotation_that_a_waiting_job_names_lets_it_run_on_any_node() {
-    let (mut world, selected, job) = job_that_selects_another_node();
-    let Demand::Blocked(Wait::Claim(wait)) = world.state.job_view(job).unwrap().demand else {
-        panic!("the job waits for its claim");
-    };
-    assert!(wait.to_string().contains("annotate pvc results muster.dev/per-node=true"), "{wait}");
-
+fn annotate_as_per_node(world: &mut World) {
     let resource = "persistentvolumeclaims".to_owned();
     let put = PutObject {
         key: ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
@@ -255,6 +248,31 @@ fn the_annotation_that_a_waiting_job_names_lets_it_run_on_any_node() {
         owner: None,
     };
     world.command(Body::PutObject(put)).into_result().unwrap();
+}
+
+#[test]
+fn a_claim_that_became_per_node_can_be_moved_to_a_node_with_its_own_copy() {
+    let (mut world, nodes) = listed_world(&[1, 1]);
+    list(&mut world, nodes[0], Some(4096));
+    let job = submit(&mut world, "job", &Shape::ddp(0));
+    settle(&mut world);
+    finish(&mut world, job);
+    list(&mut world, nodes[1], Some(4096));
+    assert!(!world.state.may_nest(&key(nodes[0]), nodes[1]));
+
+    annotate_as_per_node(&mut world);
+    assert!(world.state.may_nest(&key(nodes[0]), nodes[1]));
+}
+
+#[test]
+fn the_annotation_that_a_waiting_job_names_lets_it_run_on_any_node() {
+    let (mut world, selected, job) = job_that_selects_another_node();
+    let Demand::Blocked(Wait::Claim(wait)) = world.state.job_view(job).unwrap().demand else {
+        panic!("the job waits for its claim");
+    };
+    assert!(wait.to_string().contains("annotate pvc results muster.dev/per-node=true"), "{wait}");
+
+    annotate_as_per_node(&mut world);
     settle(&mut world);
     assert_eq!(nodes_of(&world, job), [selected]);
     finish(&mut world, job);
