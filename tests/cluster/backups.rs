@@ -42,6 +42,8 @@ fn scheduled_backups_are_limited_in_number_and_the_newest_restores() {
             (index >= applied).then_some(())
         });
     }
+    // The oldest backup is deleted only after the new one is complete.
+    until("the oldest are deleted", || (backups(folder.path()).len() == 2).then_some(()));
     let metrics = instance.get_http("/metrics").unwrap();
     let value = |name: &str| -> u64 {
         metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
