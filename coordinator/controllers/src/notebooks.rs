@@ -7,7 +7,6 @@ mod status;
 use muster_kinds::notebooks::{
     self, NOTEBOOKS, NotebookPhase, NotebookPod, NotebookStatus, REQUEST_HEADERS, REWRITE_URI,
 };
-use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
 use muster_model::service::Upstream;
@@ -120,13 +119,10 @@ fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
     let claims: Vec<&str> = volumes
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
         .collect();
-    let node = view.state.node_id(home).and_then(|id| view.state.node(id));
-    let label = |node: &Node| match node.set_labels.get(SHARED_CLAIMS) {
-        Some(set) => set.clone(),
-        None => node.labels.get(SHARED_CLAIMS).cloned(),
-    };
+    let node_id = view.state.node_id(home);
+    let node = node_id.and_then(|id| view.state.node(id));
     if claims.is_empty()
-        || node.and_then(label).is_some_and(|value| value == "true")
+        || node_id.is_some_and(|id| view.state.shares_claims(id))
         || !spec["nodeSelector"][HOSTNAME_LABEL].is_null()
     {
         return false;

@@ -146,7 +146,9 @@ fn imported_and_cached_artifacts_travel_within_their_team_and_are_deleted_with_t
 #[test]
 #[ignore = "long: starts a cluster of its own"]
 fn the_files_of_all_ranks_reach_later_steps_and_the_workspace_stays_on_one_node() {
-    let Some(cluster) = up(&["--capacity=cpu=1"]) else { return };
+    let Some(cluster) = up(&["--capacity=cpu=1", "--label=muster.dev/shared-claims=false"]) else {
+        return;
+    };
     let shard = r#"mkdir -p "$0"; hostname > "$0/rank-$RANK""#;
     let list = r#"cat "$1"/rank-* | sort"#;
     let gangs = ShellPipeline::new("gangs")

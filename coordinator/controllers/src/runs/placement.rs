@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use muster_model::annotations::{SHARED_CLAIMS, STEP_NODE};
+use muster_model::annotations::STEP_NODE;
 use muster_model::{
     GangSpec, HostPathKind, JobId, JobPhase, NameRule, NodeId, NodeTerm, Rank, ReplicaId,
     TopologyRequest, Uid, VolumeSource,
@@ -43,7 +43,7 @@ impl<'v> Placement<'v> {
     pub(super) fn new(view: &'v View<'v>, run: &Run, is_root_private: bool) -> Self {
         let mut nodes = view.state.tables().nodes.iter();
         let is_workspace_local = if run.folder().starts_with(CLAIM_ROOT) {
-            nodes.any(|(_, node)| node.label(SHARED_CLAIMS).is_none())
+            nodes.any(|(id, _)| !view.state.shares_claims(*id))
         } else {
             is_root_private
         };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use muster_model::annotations::{COPY_ON_WRITE, STEP_INPUTS};
+pub(crate) use muster_model::data::ARTIFACT_CLAIM;
 use muster_model::{ExitStatus, Failure, JobId, PodSpec, ReplicaId, StartFailure};
 pub(crate) use muster_pipelines::CLAIM_ROOT;
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
@@ -17,9 +18,6 @@ use super::job::merge;
 pub(crate) const SECRET: &str = "pipeline-storage";
 /// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
-/// The name of the claim, and of its volume, that holds a namespace's artifacts where users are
-/// isolated.
-pub(crate) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 /// The prefix of the names of the volumes of input artifacts.
 const INPUT_VOLUME_PREFIX: &str = "input-";
 

@@ -10,11 +10,11 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use muster_model::data::ARTIFACT_CLAIM;
 use muster_proto::v1::ArtifactSweep;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use tracing::warn;
 
-const CLAIM: &str = "pipeline-artifacts";
 /// A file among the namespaces that holds the uid of the cluster that deletes artifacts there.
 const OWNER_FILE: &str = ".muster-artifacts";
 /// The same for a pipeline root.
@@ -69,7 +69,7 @@ impl Directory {
 }
 
 fn open_claim(claims: &Path, namespace: &str) -> io::Result<Directory> {
-    Directory::open(claims)?.child(&format!("{namespace}/{CLAIM}"), OFlags::DIRECTORY)
+    Directory::open(claims)?.child(&format!("{namespace}/{ARTIFACT_CLAIM}"), OFlags::DIRECTORY)
 }
 
 /// Opens a directory in a namespace's claim.
@@ -88,7 +88,9 @@ pub(super) fn exists(claims: &Path, path: &str) -> bool {
 pub(super) fn sweep(claims: &Path, copies: &Path, sweep: &ArtifactSweep) -> Vec<String> {
     let mut roots = Vec::new();
     if let Ok(namespaces) = Directory::open(claims) {
-        let claim = |(_, namespace): (_, Directory)| namespace.child(CLAIM, OFlags::DIRECTORY).ok();
+        let claim = |(_, namespace): (_, Directory)| {
+            namespace.child(ARTIFACT_CLAIM, OFlags::DIRECTORY).ok()
+        };
         roots.extend(namespaces.subdirectories().filter_map(claim));
         if !roots.is_empty() && !is_owner(&claims.join(OWNER_FILE), &sweep.cluster) {
             roots.clear();
