@@ -12,19 +12,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The stamp in microseconds, which most file systems can store. It is odd, so that one with
-/// coarser times never shows it.
-static STAMP: LazyLock<u32> = LazyLock::new(|| {
-    let boot_id = fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    (xxh3_64(&boot_id) % 1_000_000) as u32 | 1
+/// coarser times never shows it. Without a boot id there is no stamp, so every file is verified.
+static STAMP: LazyLock<Option<u32>> = LazyLock::new(|| {
+    let boot_id = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
+    Some((xxh3_64(&boot_id) % 1_000_000) as u32 | 1)
 });
 
 /// A file without a stamp is only verified again, so errors are ignored.
 pub(crate) fn set(path: &Path) {
+    let Some(stamp) = *STAMP else { return };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let time = UNIX_EPOCH + Duration::new(now.as_secs().saturating_sub(1), *STAMP * 1_000);
+    let time = UNIX_EPOCH + Duration::new(now.as_secs().saturating_sub(1), stamp * 1_000);
     let _ = File::open(path).and_then(|file| file.set_modified(time));
 }
 
 pub(crate) fn is_set(metadata: &Metadata) -> bool {
-    metadata.mtime_nsec() == i64::from(*STAMP) * 1_000
+    STAMP.is_some_and(|stamp| metadata.mtime_nsec() == i64::from(stamp) * 1_000)
 }

@@ -86,7 +86,8 @@ impl Layer {
     /// Reads the layer in a directory. Returns `None` if it is incomplete.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
         let marker: Marker = json::read(&folder.join(MARKER_FILE))?;
-        let is_valid = marker.boot == boot_id() || folder.join(SYNCED_FILE).exists();
+        let is_of_this_boot = boot_id().is_ok_and(|id| id == marker.boot);
+        let is_valid = is_of_this_boot || folder.join(SYNCED_FILE).exists();
         let files = folder.join("fs");
         let folder = folder.to_owned();
         is_valid.then_some(Self { folder, files, size: marker.size, implied: marker.implied })
@@ -154,7 +155,7 @@ fn create_files_dir(folder: &Path) -> Result<PathBuf, Error> {
 
 fn write_marker(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
     let Unpacked { size, implied } = unpacked;
-    json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot: boot_id() })
+    json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot: boot_id()? })
 }
 
 /// Flushes new layers to disk on a background thread.
@@ -176,6 +177,7 @@ pub(crate) fn sync(layers: &[Layer]) {
 }
 
 /// Returns an id that changes with every reboot.
-fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+fn boot_id() -> Result<String, Error> {
+    let path = Path::new("/proc/sys/kernel/random/boot_id");
+    fs::read_to_string(path).map_err(Error::io("read", path))
 }

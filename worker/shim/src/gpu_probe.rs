@@ -93,9 +93,8 @@ fn suitable_versions(driver_cuda: u32) -> String {
 /// Returns the commands that could probe the program `argv`, best first.
 pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
     let program = Path::new(&argv[0]);
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
     let mut pythons = Vec::new();
-    if is_python(&name) {
+    if crate::program::is_python(&argv[0]) {
         pythons.push(argv[0].clone());
     } else {
         if argv[0].contains('/') {
@@ -110,13 +109,6 @@ pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
         [&start, argv].concat()
     };
     pythons.into_iter().map(command).collect()
-}
-
-/// Whether a file name is that of an interpreter. A script such as `python_train.sh` must not be
-/// run as one.
-fn is_python(name: &str) -> bool {
-    let Some(version) = name.strip_prefix("python") else { return false };
-    version.trim_end_matches('t').chars().all(|c| c.is_ascii_digit() || c == '.')
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use muster_nccl::CudaStart;
 pub const CUDA_PROBE_COMMAND: &str = "cuda-probe";
 
 /// Without persistence mode, the driver takes seconds for each card.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const CUDA_INIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why CUDA does not start.
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) enum CudaFault {
     #[error("cuInit fails with error {0}")]
     Failed(i32),
-    #[error("cuInit does not return within {} s", TIMEOUT.as_secs())]
+    #[error("cuInit does not return within {} s", CUDA_INIT_TIMEOUT.as_secs())]
     Hung,
     #[error("cuInit crashes")]
     Crashed,
@@ -77,7 +77,7 @@ pub(super) fn start_cuda(variables: &[(String, String)]) -> Option<CudaFault> {
 
 /// Returns whether the child has exited in time. Otherwise it is killed.
 fn wait_for(mut child: Child) -> bool {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + CUDA_INIT_TIMEOUT;
     while matches!(child.try_wait(), Ok(None)) {
         if Instant::now() >= deadline {
             let _ = child.kill();

@@ -47,7 +47,7 @@ impl PassRecord {
 impl Supervisor {
     /// Starts the probe if the replica needs one, and returns whether it runs.
     pub(super) fn start_gpu_probe(&mut self) -> bool {
-        if !self.launch.probes_gpus || self.pass_record().exists() {
+        if !self.launch.probes_gpus || self.pass_record().is_some_and(|passed| passed.exists()) {
             return false;
         }
         // The check of the programs reports a container that cannot be started.
@@ -117,19 +117,21 @@ impl Supervisor {
         }
 
         // Without the record, the next start probes again.
-        let passed = self.pass_record();
-        let _ = record::write(&passed.folder, &passed.name, &passed.conditions);
+        if let Some(passed) = self.pass_record() {
+            let _ = record::write(&passed.folder, &passed.name, &passed.conditions);
+        }
         self.become_ready();
     }
 
-    fn pass_record(&self) -> PassRecord {
-        let boot = fs::read_to_string(BOOT_ID_FILE).unwrap_or_default();
+    /// Returns `None` if the boot id cannot be read, because a reboot would then go unnoticed.
+    fn pass_record(&self) -> Option<PassRecord> {
+        let boot = fs::read_to_string(BOOT_ID_FILE).ok()?;
         let environment = self.launch.containers[self.main_index()].described.clone();
-        PassRecord {
+        Some(PassRecord {
             folder: self.launch.log.file.with_file_name(""),
             name: format!(".gpu-probe-{}", self.launch.spec.role_index.0),
             conditions: [boot, environment],
-        }
+        })
     }
 }
 
