@@ -73,6 +73,18 @@ pub(super) fn add_default_resources(container: &mut Value, has_limits: bool) {
     }
 }
 
+/// Points the probes that name no port to the server's, as KServe does.
+pub(super) fn default_probe_ports(container: &mut Value, port: u16) {
+    for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        for handler in ["httpGet", "tcpSocket", "grpc"] {
+            let given = &container[probe][handler];
+            if given.is_object() && (given["port"].is_null() || given["port"] == 0) {
+                container[probe][handler]["port"] = port.into();
+            }
+        }
+    }
+}
+
 /// Returns the value of the last `--name=VALUE` or `--name VALUE` in the command or the arguments.
 pub(super) fn option<'c>(container: &'c Value, name: &str) -> Option<&'c str> {
     let words = items(&container["command"]).iter().chain(items(&container["args"]));

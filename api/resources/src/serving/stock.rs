@@ -61,6 +61,9 @@ const RUNTIMES: [Runtime; 11] = [
 /// sets none.
 pub(super) const UNIVERSAL_RUNTIME: &str = "muster-model-server";
 
+/// The runtimes that give the library's result where KServe's own servers give another.
+pub(super) const LIBRARY_RESULT_RUNTIMES: [&str; 2] = [UNIVERSAL_RUNTIME, "kserve-mlserver"];
+
 /// The only runtime whose image tag is the version of a framework.
 pub(super) const TENSORFLOW_SERVING: &str = "kserve-tensorflow-serving";
 

@@ -1,5 +1,7 @@
 //! Renders a component as a template: its pod, its models and its backend at the gateway.
 
+use std::path::Path;
+
 use muster_model::routes::Backend;
 use muster_model::{MODEL_DIR, MODEL_SERVER_IMAGE};
 use serde::{Deserialize, Serialize};
@@ -29,8 +31,12 @@ pub(super) const STORAGE_VARIABLE: &str = "STORAGE_URI";
 /// The label that holds `predictor.name`.
 const VARIANT_LABEL: &str = "serving.kserve.io/predictor-name";
 
+/// Where a model in one of the manifest's own volumes is mounted. That volume may be at
+/// [`MODEL_DIR`].
+const VOLUME_MODEL_DIR: &str = "/mnt/served-model";
+
 /// The ports of KServe's servers.
-const HTTP_PORT: u16 = 8080;
+pub(super) const HTTP_PORT: u16 = 8080;
 const GRPC_PORT: u16 = 8081;
 /// The first port to try for the connection of a transformer or an explainer to its predictor.
 const PREDICTOR_PORT: u16 = 8090;
@@ -60,6 +66,21 @@ pub struct ReplicaTemplate {
     pub runtime: Option<RuntimeName>,
     /// The path at which the server predicts.
     pub predict_path: String,
+}
+
+impl ReplicaTemplate {
+    /// Returns the variables that the built-in server gets from its runtime. They are not in the
+    /// pod, so that an upgrade that adds one does not roll out every service.
+    pub fn server_variables(&self) -> Vec<(&'static str, String)> {
+        let Some(RuntimeName::Cluster(runtime)) = &self.runtime else { return Vec::new() };
+        let mut variables = Vec::new();
+        if is_built_in(&self.pod["spec"]["containers"][0])
+            && stock::LIBRARY_RESULT_RUNTIMES.contains(&runtime.as_str())
+        {
+            variables.push(("MUSTER_MODEL_RESULTS", "library".to_owned()));
+        }
+        variables
+    }
 }
 
 /// The ports of a replica.
@@ -140,6 +161,7 @@ pub(super) fn render(
     draft.add(&component.spec);
     draft.put_server_first();
     draft.add_storage(component);
+    draft.add_model_in_volume();
     draft.label(component);
     if let Some(protocol) = protocol {
         draft.expand_templates(component, format, protocol);
@@ -313,6 +335,20 @@ impl Draft {
         }
     }
 
+    /// Gives the built-in server the model that `--model_dir` names in a claim or a path of the
+    /// node, if it has no other.
+    fn add_model_in_volume(&mut self) {
+        if !self.models.is_empty() || !is_built_in(self.server()) {
+            return;
+        }
+        let Some(uri) = address_in_volume(&self.containers[0], &self.spec["volumes"]) else {
+            return;
+        };
+        container::append_args(self.server(), [format!("--model_dir={VOLUME_MODEL_DIR}")]);
+        self.models
+            .push(Model { location: Location::Uri(uri), mount_path: VOLUME_MODEL_DIR.into() });
+    }
+
     fn label(&mut self, component: &ComponentSpec<'_>) {
         let labels = json!({
             SERVICE_LABEL: component.service.name(),
@@ -437,6 +473,9 @@ impl Draft {
     fn add_probes(&mut self, http_port: u16) {
         let entry = self.containers.iter().position(|c| c["name"] == COLLOCATED_TRANSFORMER);
         let behind = entry.and_then(|_| port_option(&self.containers[0], "--http_port"));
+        let server_port = if entry.is_some() { behind.unwrap_or(HTTP_PORT) } else { http_port };
+        container::default_probe_ports(self.server(), server_port);
+
         for (index, port) in [(entry.unwrap_or(0), Some(http_port)), (0, behind)] {
             let container = &mut self.containers[index];
             if port.is_some() && container["readinessProbe"].is_null() {
@@ -456,6 +495,24 @@ impl Draft {
             }
         }
     }
+}
+
+/// Returns the address of a server's `--model_dir`, if that is in a claim or a path of the node.
+fn address_in_volume(server: &Value, volumes: &Value) -> Option<String> {
+    let folder = Path::new(option(server, "--model_dir")?);
+    let mounts = items(&server["volumeMounts"]).iter().filter_map(|mount| {
+        let inside = folder.strip_prefix(mount["mountPath"].as_str()?).ok()?;
+        Some((mount, inside))
+    });
+    let (mount, inside) = mounts.min_by_key(|(_, inside)| inside.components().count())?;
+    let volume = items(volumes).iter().find(|volume| volume["name"] == mount["name"])?;
+
+    let root = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(claim) => format!("pvc://{claim}"),
+        None => format!("file://{}", volume["hostPath"]["path"].as_str()?),
+    };
+    let path = Path::new(mount["subPath"].as_str().unwrap_or_default()).join(inside);
+    Some(format!("{root}/{}", path.display()))
 }
 
 /// Returns `storage` with the bucket and the path of a `storageUri` that is given beside it.

@@ -370,6 +370,57 @@ fn a_canary_has_one_server_whatever_the_forms() {
     }
 }
 
+#[test]
+fn a_probe_without_a_port_checks_the_server() {
+    let probes = "readinessProbe: {httpGet: {path: /a}}, livenessProbe: {tcpSocket: {}}, \
+                  startupProbe: {httpGet: {path: /b, port: 7}}";
+    for (form, port) in [
+        (format!("sklearn: {{storageUri: 's3://m/a', {probes}}}"), 8080),
+        (format!("containers: [{{image: a, ports: [{{containerPort: 90}}], {probes}}}]"), 90),
+    ] {
+        let template = template(&service(&format!("predictor: {{{form}}}")));
+        assert_eq!(server(&template)["readinessProbe"]["httpGet"]["port"], port);
+        assert_eq!(server(&template)["livenessProbe"]["tcpSocket"]["port"], port);
+        assert_eq!(server(&template)["startupProbe"]["httpGet"]["port"], 7);
+    }
+}
+
+#[test]
+fn a_model_in_a_volume_gets_an_address_or_is_refused() {
+    let with_volume = |source: &str| {
+        service(&format!(
+            "predictor: {{volumes: [{{name: v, {source}}}], sklearn: {{args: \
+             ['--model_dir=/data/iris'], volumeMounts: [{{name: v, mountPath: /data, subPath: \
+             all}}]}}}}"
+        ))
+    };
+    for (source, uri) in [
+        ("persistentVolumeClaim: {claimName: models}", "pvc://models/all/iris"),
+        ("hostPath: {path: /srv}", "file:///srv/all/iris"),
+    ] {
+        let template = template(&with_volume(source));
+        let [model] = &template.replica.models[..] else { panic!("{template:?}") };
+        assert_eq!(model.location, Location::Uri(uri.into()));
+        assert_eq!(container::option(server(&template), "--model_dir"), Some(&*model.mount_path));
+    }
+
+    let errors = admit(&with_volume("emptyDir: {}"), &[]).unwrap_err();
+    assert!(errors[0].contains("persistentVolumeClaim or hostPath"), "{errors:?}");
+}
+
+#[test]
+fn only_the_universal_runtime_and_mlserver_give_the_results_of_the_library() {
+    for (runtime, count) in
+        [("muster-model-server", 1), ("kserve-mlserver", 1), ("kserve-xgbserver", 0)]
+    {
+        let spec = format!(
+            "predictor: {{model: {{modelFormat: {{name: xgboost}}, runtime: {runtime}, storageUri: \
+             a}}}}"
+        );
+        assert_eq!(template(&service(&spec)).replica.server_variables().len(), count, "{runtime}");
+    }
+}
+
 /// What every component has.
 const EXTENSIONS: &str = "
 minReplicas: 2

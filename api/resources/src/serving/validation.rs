@@ -234,8 +234,14 @@ fn check_built_in(
     }
 
     match template.replica.models.first().map(|first| &first.location) {
-        None if is_built_in(server) && items(&server["volumeMounts"]).is_empty() => {
-            findings.required(model.field("storageUri").path(), "name the model's address");
+        None if is_built_in(server) => {
+            let advice = if items(&server["volumeMounts"]).is_empty() {
+                "name the model's address"
+            } else {
+                "name the model's address, or give --model_dir a path in a persistentVolumeClaim \
+                 or hostPath volume"
+            };
+            findings.required(model.field("storageUri").path(), advice);
         }
         // The address comes from `--model_id`.
         Some(Location::Uri(uri)) if StorageUri::parse(uri).is_err() => {
@@ -266,6 +272,9 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
         let is_unnamed = container["name"].as_str().is_none_or(str::is_empty);
         if index == model_index || (model.is_none() && index == 0 && is_unnamed) {
             merge(container, &json!({"name": SERVER_CONTAINER}));
+        }
+        if container["name"] == SERVER_CONTAINER || (model.is_none() && index == 0) {
+            super::container::default_probe_ports(container, super::template::HTTP_PORT);
         }
         let base = items(&runtime["containers"]).iter().find(|c| c["name"] == container["name"]);
         if (index == model_index || base.is_some()) && container["image"].is_null() {

@@ -46,6 +46,8 @@ pub(super) struct WantedSet {
     pub(super) upstreams: Vec<Upstream>,
     pub(super) models: Vec<ModelMount>,
     pub(super) owner: Option<UserName>,
+    /// Defaults for the variables of the server. A change does not replace the replicas.
+    pub(super) variables: Vec<(&'static str, String)>,
 }
 
 pub(super) fn notice(severity: Severity, reason: &str, message: String) -> Notice {
@@ -210,6 +212,7 @@ impl<'v> Deployment<'v> {
                     .into_iter()
                     .collect(),
                 owner: revision.owner.clone(),
+                variables: revision.template.replica.server_variables(),
                 models: revision.mounts.clone().unwrap_or_default(),
             })
         };

@@ -8,8 +8,8 @@ use muster_kinds::serving::{
     ConditionType, Conditions, ROLLOUTS_FIELD, RUNTIMES, RuntimeName, SERVICES, Service,
     ServiceStatus,
 };
-use muster_model::Severity;
 use muster_model::routes::{Route, Routing, Target};
+use muster_model::{EnvSource, EnvVar, Severity};
 use muster_state::Notice;
 use serde::Deserialize;
 use serde_json::Value;
@@ -210,6 +210,12 @@ fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &m
     for job in &mut outcome.step.create {
         let set = wanted.iter().find(|set| job.gang.service().is_some_and(|it| it.set == set.name));
         job.owner = set.and_then(|set| set.owner.clone());
+        for (name, value) in set.iter().flat_map(|set| &set.variables) {
+            let variable = EnvVar { name: (*name).into(), source: EnvSource::Value(value.clone()) };
+            for role in &mut job.gang.roles {
+                role.pod.containers[0].env.insert(0, variable.clone());
+            }
+        }
     }
     for deployment in deployments {
         deployment.observe(&mut statuses);
