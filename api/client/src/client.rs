@@ -7,6 +7,7 @@ use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
 use muster_proto::v1::folders_client::FoldersClient;
 use muster_proto::v1::members_client::MembersClient;
+use muster_proto::v1::models_client::ModelsClient;
 use muster_proto::v1::muster_client::MusterClient;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{Credentials, Seed};
@@ -140,6 +141,11 @@ impl Client {
         let (address, connection) = self.channel.current();
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         (address, FoldersClient::new(connection).max_decoding_message_size(limit))
+    }
+
+    fn models(&self) -> (String, ModelsClient<Connection>) {
+        let (address, connection) = self.channel.current();
+        (address, ModelsClient::new(connection))
     }
 
     fn members_service(&self) -> (String, MembersClient<Connection>) {
@@ -398,6 +404,22 @@ impl Client {
         let request =
             api::DeleteDataRequest { data: Some(data), nodes, request_id: new_request_id() };
         call!(self, muster, delete_data, request).map(|_| ())
+    }
+
+    /// Changes the versions or aliases of a model. The call has no timeout, because it may copy
+    /// large files.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn change_model(
+        &self,
+        request: api::ChangeModelRequest,
+    ) -> Result<api::ChangeModelReply, Error> {
+        let request = api::ChangeModelRequest { request_id: new_request_id(), ..request };
+        with_retries!(self, |address, service: models| async {
+            let mut service = service;
+            service.change_model(request.clone()).await.map(Response::into_inner)
+        })
     }
 
     /// Returns a job's checkpoints, generations and goodput.

@@ -12,6 +12,7 @@ mod cluster;
 pub mod experiments;
 mod jobs;
 mod metadata;
+pub mod models;
 pub mod notebooks;
 mod object;
 mod parse;

@@ -35,6 +35,7 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &serving::InferenceGraph,
     &serving::ServingRuntime::Namespaced,
     &serving::ServingRuntime::Cluster,
+    &crate::models::Model,
     &crate::notebooks::Notebook { version: "v1" },
     &crate::notebooks::Notebook { version: "v1beta1" },
     &crate::notebooks::Notebook { version: "v1alpha1" },

@@ -111,7 +111,7 @@ pub use node_fault::{NodeFault, NodeFaultKind};
 pub use node_rules::{
     Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule,
 };
-pub use origin::JobOrigin;
+pub use origin::{COMMIT_VARIABLE, DIRTY_VARIABLE, JobOrigin};
 pub use outputs::StepOutputs;
 pub use phase::{AfterStop, GangPhase, GangStage, JobPhase, ReplicaPhase};
 pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, Slot, Victim};

@@ -39,6 +39,8 @@ pub enum StorageUri<'a> {
     JobFile { job: &'a str, path: &'a str },
     /// `run://RUN/TASK/OUTPUT`: an artifact of a pipeline run.
     Artifact { run: &'a str, task: &'a str, output: &'a str },
+    /// `model://NAME@VERSION[/PATH]`: a stored version of a model, by its number or an alias.
+    Version { model: &'a str, version: &'a str, path: &'a str },
 }
 
 /// Why a text is not a `storageUri`.
@@ -46,7 +48,7 @@ pub enum StorageUri<'a> {
 pub enum StorageUriError {
     #[error(
         "{0}:// is not supported; use pvc://, file://, http(s)://, s3://, gs://, hf://, \
-         checkpoint://, job:// or run://"
+         checkpoint://, job://, run:// or model://"
     )]
     Scheme(String),
     /// The address does not have the form that this holds.
@@ -97,6 +99,10 @@ impl<'a> StorageUri<'a> {
                 let (task, output) = path.rsplit_once('/').unwrap_or(("", path));
                 (Self::Artifact { run: first, task, output }, "run://RUN/TASK/OUTPUT")
             }
+            "model" => {
+                let (model, version) = first.split_once('@').unwrap_or((first, ""));
+                (Self::Version { model, version, path }, "model://NAME@VERSION[/PATH]")
+            }
             _ => return Err(StorageUriError::Scheme(scheme.to_owned())),
         };
 
@@ -110,6 +116,7 @@ impl<'a> StorageUri<'a> {
                     && !revision.is_empty()
             }
             Self::Checkpoint { job, pin, .. } => !job.is_empty() && pin != Some(""),
+            Self::Version { model, version, .. } => !model.is_empty() && !version.is_empty(),
             Self::Artifact { run, task, .. } => !run.is_empty() && !task.is_empty(),
             Self::S3 | Self::Gcs | Self::Claim { .. } | Self::JobFile { .. } => !first.is_empty(),
         };
@@ -165,6 +172,8 @@ pub enum ModelLocation {
     Path(String),
     /// A path in the node's copies of the folder that was sent with another job of the namespace.
     JobFolder { job: Uid, path: String },
+    /// A path in the sent folder that holds a version of a model. `folder` is its digest.
+    Version { folder: String, path: String },
 }
 
 impl ModelSource {
@@ -246,6 +255,7 @@ mod tests {
                 "checkpoint://t:best/m",
                 StorageUri::Checkpoint { job: "t", pin: Some("best"), path: "m" },
             ),
+            ("model://m@3/a", StorageUri::Version { model: "m", version: "3", path: "a" }),
             ("job://t", StorageUri::JobFile { job: "t", path: "" }),
             ("run://r/loop/t/m", StorageUri::Artifact { run: "r", task: "loop/t", output: "m" }),
         ] {
@@ -267,6 +277,8 @@ mod tests {
             "https://host",
             "https://host/r.git",
             "run://r/m",
+            "model://m",
+            "model://@3",
             "job://t/\n",
         ] {
             assert!(StorageUri::parse(text).is_err(), "{text:?}");

@@ -1,5 +1,10 @@
 //! How a job was submitted, so that messages about it can use the terms that its owner typed.
 
+/// The variable with the commit that a program runs.
+pub const COMMIT_VARIABLE: &str = "MUSTER_GIT_COMMIT";
+/// The variable that says whether tracked files differ from that commit.
+pub const DIRTY_VARIABLE: &str = "MUSTER_GIT_DIRTY";
+
 /// How a job was submitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum JobOrigin {

@@ -5,10 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The variable with the commit that a program runs.
-pub const COMMIT_VARIABLE: &str = "MUSTER_GIT_COMMIT";
-/// The variable that says whether tracked files differ from that commit.
-pub const DIRTY_VARIABLE: &str = "MUSTER_GIT_DIRTY";
+use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE};
 
 /// Returns the variables that tell a program which commit it runs.
 pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {

@@ -47,6 +47,7 @@ pub use jobs::{
     shown_job,
 };
 pub use manager::{Concern, Manager, Task};
+pub use models::versions as model_versions;
 pub use models::{ModelAddress, ModelError, ModelRequest, resolve_model};
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod outputs;
+pub mod versions;
 
 use std::collections::BTreeMap;
 
@@ -60,6 +61,8 @@ pub enum ModelError {
         if .found.is_empty() { "none so far".to_owned() } else { .found.join(", ") }
     )]
     NoArtifact { run: String, wanted: String, found: Vec<String> },
+    #[error(transparent)]
+    Version(#[from] versions::VersionError),
     #[error(transparent)]
     Unreadable(#[from] UnreadableStatus),
 }
@@ -134,6 +137,9 @@ pub fn resolve_model(
                 StorageUri::JobFile { job, path } => outputs::job_file(scope, job, path)?,
                 StorageUri::Artifact { run, task, output } => {
                     outputs::artifact(scope, run, task, output)?
+                }
+                StorageUri::Version { model, version, path } => {
+                    Place::from(versions::locate(scope, model, version, path)?)
                 }
             };
 

@@ -148,6 +148,8 @@ pub enum Feature {
     LimitedParallelism,
     /// Metrics that are read from a job.
     Metrics,
+    /// Models with their versions, and replicas that mount one.
+    ModelVersions,
     /// The faults of nodes, and the moves of gangs away from them.
     NodeFaults,
     /// The topology and the measured bandwidth of nodes.
@@ -225,6 +227,7 @@ impl Feature {
             | Self::Usage
             | Self::Watchers => Level::V0_3,
             Self::DataRecords
+            | Self::ModelVersions
             | Self::NodeFaults
             | Self::Evictions
             | Self::RestartHistory
@@ -272,6 +275,7 @@ impl fmt::Display for Feature {
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::Metrics => "metrics",
+            Self::ModelVersions => "versions of models",
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",

@@ -18,6 +18,7 @@ const SOURCES: &[&str] = &[
     "muster/v1/trust.proto",
     "muster/v1/folder.proto",
     "muster/v1/blobs.proto",
+    "muster/v1/models.proto",
     "muster/v1/gateway.proto",
     "muster/v1/tunnel.proto",
     "katib/v1beta1/api.proto",

@@ -31,13 +31,14 @@ impl FolderCache {
         }
     }
 
-    /// The folders that are complete or in use.
+    /// The folders that must not be evicted.
+    fn held(&self) -> HashSet<Digest> {
+        &self.store.kept() | &self.in_use
+    }
+
+    /// The folders that are complete or held.
     fn folders(&self) -> HashSet<Digest> {
-        let markers =
-            fs::read_dir(self.store.root().join("folders")).into_iter().flatten().flatten();
-        let marked = markers
-            .filter_map(|marker| format!("sha256:{}", marker.file_name().to_str()?).parse().ok());
-        marked.chain(self.in_use.iter().copied()).collect()
+        &self.store.marked("folders") | &self.held()
     }
 
     /// The paths and sizes of a folder's list and parts.
@@ -56,6 +57,7 @@ impl Cache for FolderCache {
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
+        let held = self.held();
         let entries = self.folders().into_iter().map(|folder| {
             let last_used =
                 fs::metadata(self.store.marker_path(folder)).and_then(|marker| marker.modified());
@@ -63,7 +65,7 @@ impl Cache for FolderCache {
                 id: folder.to_string(),
                 size: 0,
                 last_used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
-                is_held: self.in_use.contains(&folder),
+                is_held: held.contains(&folder),
             }
         });
         let mut entries: Vec<Entry> = entries.collect();

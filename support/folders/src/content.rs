@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_blobs::{Digest, Hasher};
 
 /// The size of a part. The last part of a file may be smaller.
-const PART_BYTES: u64 = 4 << 20;
+pub(crate) const PART_BYTES: u64 = 4 << 20;
 /// The size of the read buffer. It must divide [`PART_BYTES`].
 const BUFFER_BYTES: usize = 256 << 10;
 /// A file whose status changed more than this many seconds after its stamp may have been rewritten

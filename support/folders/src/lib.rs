@@ -20,6 +20,7 @@ mod scan;
 mod serve;
 mod store;
 pub mod tree;
+mod writer;
 
 pub use arrivals::Arrivals;
 pub use cache::FolderCache;
@@ -32,6 +33,7 @@ pub use parts::PartReceiver;
 pub use scan::{Additions, Limits, Scan};
 pub use serve::FolderSource;
 pub use store::{CacheLock, Store};
+pub use writer::FolderWriter;
 
 #[cfg(test)]
 mod tests;

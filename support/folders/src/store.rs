@@ -3,11 +3,13 @@
 //! ```text
 //! ROOT/parts/01/23…   the bytes of a part
 //! ROOT/folders/0123…  an empty marker for each complete folder; its mtime is the time of last use
+//! ROOT/kept/0123…     an empty marker for each folder that must not be evicted
 //! ROOT/new/           temporary files
 //! ROOT/ready/0123…/   a spare unpacked copy for the next job
 //! ROOT/lock           locked exclusively during eviction
 //! ```
 
+use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -43,7 +45,7 @@ impl Store {
         // The store holds users' code, which may contain secrets.
         let mut private = DirBuilder::new();
         private.mode(0o700).recursive(true);
-        for folder in ["parts", "folders", "new", "ready"] {
+        for folder in ["parts", "folders", "kept", "new", "ready"] {
             let folder = root.join(folder);
             private.create(&folder).map_err(Error::io(&folder))?;
         }
@@ -81,6 +83,35 @@ impl Store {
         Ok(CacheLock(file))
     }
 
+    /// Keeps exactly these folders from being evicted, also after a restart.
+    ///
+    /// # Errors
+    /// If a marker cannot be written or deleted.
+    pub fn keep(&self, folders: &HashSet<Digest>) -> Result<(), Error> {
+        let before = self.kept();
+        let marker = |folder: &Digest| self.root.join("kept").join(folder.digits());
+        for path in folders.difference(&before).map(marker) {
+            File::create(&path).map_err(Error::io(&path))?;
+        }
+        for path in before.difference(folders).map(marker) {
+            fs::remove_file(&path).map_err(Error::io(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the folders of the latest call of [`Store::keep`].
+    pub fn kept(&self) -> HashSet<Digest> {
+        self.marked("kept")
+    }
+
+    /// Returns the folders that have a marker in a directory of the store.
+    pub(crate) fn marked(&self, directory: &str) -> HashSet<Digest> {
+        let markers = fs::read_dir(self.root.join(directory)).into_iter().flatten().flatten();
+        markers
+            .filter_map(|marker| format!("sha256:{}", marker.file_name().to_str()?).parse().ok())
+            .collect()
+    }
+
     /// Returns the list of a folder, or `None` if it is missing or does not match its digest.
     ///
     /// # Errors
@@ -112,7 +143,7 @@ impl Store {
     }
 
     /// Returns whether a part is intact. One from before the machine started is hashed once.
-    fn has(&self, part: Digest, size: u64) -> bool {
+    pub(crate) fn has(&self, part: Digest, size: u64) -> bool {
         let path = self.part_path(part);
         let Ok(metadata) = fs::metadata(&path) else { return false };
         if metadata.len() == size && boot_stamp::is_set(&metadata) {

@@ -23,6 +23,7 @@ mod health;
 mod identity;
 mod image_puller;
 pub mod isolation;
+mod kept_folders;
 mod leader_probe;
 mod lighthouse;
 mod link;

@@ -20,6 +20,7 @@ mod server;
 mod settings;
 mod store;
 mod task;
+mod versions;
 
 pub use child::TaskError;
 pub use fetcher::run;

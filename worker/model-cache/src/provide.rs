@@ -25,6 +25,9 @@ const MIN_SHARED_BYTES: u64 = 16 << 20;
 /// A download leaves a twentieth of the disk free, but no more than this.
 const MAX_RESERVED_BYTES: u64 = 2 << 30;
 
+/// Fetches the sent folder with a digest, and writes it to an empty directory.
+type UnpackFolder<'a> = dyn Fn(&LaunchSpec, &str, &Path) -> Result<(), String> + 'a;
+
 /// What the node offers for the models of one replica.
 pub struct Node<'a> {
     pub store: &'a Store,
@@ -42,6 +45,7 @@ pub struct Node<'a> {
     pub rights: Option<&'a Confinement>,
     /// Another node that probably has the models.
     pub peer: Option<Arc<dyn Source>>,
+    pub unpack_folder: &'a UnpackFolder<'a>,
     pub is_cancelled: &'a dyn Fn() -> bool,
     pub progress: &'a dyn Fn(String),
 }
@@ -201,6 +205,14 @@ impl<'a> Provider<'a> {
             }
             ModelLocation::JobFolder { job, path } => {
                 let root = (self.node.copies_of)(job);
+                (Some(root.clone()), root.join(path))
+            }
+            ModelLocation::Version { folder, path } => {
+                let unpacked = crate::versions::unpack(self.node, spec, folder);
+                let cached = unpacked.and_then(|(key, lease)| self.use_cached(key, lease));
+                let unusable = |source| Error::Unusable { uri: model.uri.clone(), source };
+                let root = cached.map_err(unusable)?.path;
+                self.provided.has_grown = true;
                 (Some(root.clone()), root.join(path))
             }
             ModelLocation::Path(path) | ModelLocation::Remote { uri: path, .. } => {

@@ -49,6 +49,7 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
             "the pods of a job are always placed together; remove the PodGroup, and name the queue \
              and the priority class in the job"
         }
+        ("muster.dev", "Model") => crate::models::READ_ONLY_ADVICE,
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
         ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
             "use an InferenceService with the format huggingface, which runs vLLM on a GPU \

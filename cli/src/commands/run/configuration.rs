@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use muster_folders::Digest;
-use muster_launch::git::{COMMIT_VARIABLE, DIRTY_VARIABLE};
 use muster_launch::shell::shell_line;
+use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE};
 use serde_json::Value;
 
 use crate::commands::checkpoints::saved::DescribedRun;

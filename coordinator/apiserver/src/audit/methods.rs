@@ -10,6 +10,7 @@ const RECORDED: &[&str] = &[
     "Members/RemoveMember",
     "Members/ResetTime",
     "Members/TransferLeader",
+    "Models/ChangeModel",
     "Muster/Apply",
     "Muster/CheckNodes",
     "Muster/CordonNode",

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::copies::Durability;
 use muster_model::{
     ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
@@ -188,5 +187,5 @@ fn only_node_with(scope: Scope<'_>, uri: &str) -> Option<String> {
     let job = scope.state.job_by_uid(&Uid(StepFolder::of_artifact(uri)?.step.to_owned()))?;
     let (_, replica) = scope.state.replicas_of(job).next()?;
     let node = scope.state.node(replica.node)?;
-    node.label(SHARED_CLAIMS).is_none().then(|| node.name.to_string())
+    (!scope.state.shares_claims(replica.node)).then(|| node.name.to_string())
 }

@@ -21,6 +21,9 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     if key.resource.ends_with(".serving.kserve.io") {
         draft.require(Feature::Services)?;
     }
+    if key.resource == "models.muster.dev" {
+        draft.require(Feature::ModelVersions)?;
+    }
     if key.resource == "retentionpolicies.muster.dev" {
         draft.require(Feature::Archive)?;
     }

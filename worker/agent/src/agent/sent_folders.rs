@@ -154,7 +154,22 @@ impl SentFolders {
         self.store().ok()?.list(folder.parse().ok()?).ok()?
     }
 
-    fn store(&self) -> Result<Store, muster_folders::Error> {
+    /// Fetches a folder from the members of the coordinator.
+    pub(super) async fn fetch_from_members(
+        &self,
+        store: &Store,
+        folder: Digest,
+    ) -> Result<(), FetchError> {
+        let members: Vec<_> = self.members().collect();
+        fetch(store, &self.arrivals, folder, &members).await
+    }
+
+    fn members(&self) -> impl Iterator<Item = Arc<dyn Source>> {
+        let connections = self.link.connections().into_iter();
+        connections.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) })
+    }
+
+    pub(super) fn store(&self) -> Result<Store, muster_folders::Error> {
         Store::open(&self.caches.path(CacheKind::Folders))
     }
 
@@ -165,10 +180,7 @@ impl SentFolders {
 
     fn sources(&self, spec: &LaunchSpec) -> Vec<Arc<dyn Source>> {
         let agent = |address: &String| self.agent(address);
-        let members = self.link.connections().into_iter();
-        let members =
-            members.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) });
         let gang = spec.witnesses.iter().filter(|address| !address.is_empty()).map(agent);
-        spec.fetch_from.iter().map(agent).chain(members).chain(gang).collect()
+        spec.fetch_from.iter().map(agent).chain(self.members()).chain(gang).collect()
     }
 }

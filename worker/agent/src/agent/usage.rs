@@ -16,6 +16,7 @@ use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
 use super::data::NodeData;
+use super::kept_folders::KeptFolders;
 use super::step_folders::StepFolders;
 use super::trees::TreeSource;
 use super::{artifacts, convert};
@@ -37,6 +38,7 @@ pub(super) struct NodeInspector {
     claims: PathBuf,
     steps: StepFolders,
     data: Arc<NodeData>,
+    kept: KeptFolders,
 }
 
 impl NodeInspector {
@@ -45,9 +47,10 @@ impl NodeInspector {
         isolates_users: bool,
         claims: PathBuf,
         trees: TreeSource,
+        kept: KeptFolders,
     ) -> Self {
         let TreeSource { steps, data, runtime } = trees;
-        Self { gpus, runtime, isolates_users, claims, steps, data }
+        Self { gpus, runtime, isolates_users, claims, steps, data, kept }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -67,6 +70,11 @@ impl NodeInspector {
                 && let Err(error) = inspector.steps.keep_copy(transfer).await
             {
                 copy_error = error.to_string();
+            }
+
+            let mut kept = wire::KeptFolders::default();
+            if let Some(question::About::KeepFolders(request)) = &question.about {
+                kept = inspector.kept.keep(request).await;
             }
 
             // Calls to the GPU driver or the file system may block.
@@ -94,6 +102,7 @@ impl NodeInspector {
                     }))
                 }
                 question::About::CopyStep(_) => Some(answer::What::CopyError(copy_error)),
+                question::About::KeepFolders(_) => Some(answer::What::KeptFolders(kept)),
                 question::About::Inventory(wanted) => {
                     inspector.data.inventory(&wanted).map(answer::What::Inventory)
                 }

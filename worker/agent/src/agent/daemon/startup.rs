@@ -35,6 +35,7 @@ use crate::agent::gpus::{GpuSettings, GpuWatch};
 use crate::agent::health::{BlockingCall, HealthScript, Source};
 use crate::agent::identity::Identity;
 use crate::agent::image_puller::{ImagePuller, images_folder};
+use crate::agent::kept_folders::KeptFolders;
 use crate::agent::lighthouse;
 use crate::agent::link::Link;
 use crate::agent::sent_folders::SentFolders;
@@ -123,6 +124,7 @@ impl Agent {
         let node = config.node_name.to_string();
         let credentials = link.credentials().clone();
         let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
+        let kept = KeptFolders::new(folders.clone());
         let calls = Calls::new(
             Arc::clone(&runtime),
             folders,
@@ -132,7 +134,7 @@ impl Agent {
             tasks.clone(),
         );
         let monitor = Arc::clone(&gpus.monitor);
-        let inspector = NodeInspector::new(monitor, config.isolates_users, claims, trees);
+        let inspector = NodeInspector::new(monitor, config.isolates_users, claims, trees, kept);
 
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),

@@ -56,6 +56,10 @@ pub(super) async fn provide(
             isolates_users: shared.config.isolates_users,
             rights: rights.as_ref(),
             peer: spec.fetch_from.as_deref().and_then(|address| shared.images.peer(address)),
+            unpack_folder: &|spec, folder, target| {
+                let unpacked = shared.images.materialize_folder(spec, folder, None, target);
+                unpacked.map_err(|error| error.reason)
+            },
             is_cancelled: &|| cancel.is_cancelled(),
             progress: &|text| shared.report_progress(key, text),
         };

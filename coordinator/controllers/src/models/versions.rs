@@ -1,0 +1,330 @@
+//! The versions and aliases of models: how they are found and changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_kinds::models::{MODELS, ModelSpec, ModelVersion};
+use muster_kinds::serving::{Location, Template};
+use muster_model::{ModelLocation, ObjectKey, StorageUri, is_dns1035_label};
+use muster_state::{Object, State};
+use serde::Deserialize;
+
+use super::Scope;
+
+const MAX_VERSIONS: usize = 500;
+const MAX_ALIASES: usize = 50;
+/// After a restore, numbers continue at the next multiple of this, because the backup does not know
+/// those that were given after it.
+const NUMBERS_PER_EPOCH: u32 = 1000;
+/// How many versions an error lists.
+const MAX_VERSIONS_SHOWN: usize = 10;
+
+/// The services that use each version of a model, by its number.
+pub type VersionUsers = BTreeMap<u32, BTreeSet<String>>;
+
+/// Why a version cannot be found, or a model cannot be changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VersionError {
+    #[error(
+        "namespace {namespace} has no model {model}; `muster model list` shows its models, and \
+         `muster model add {model} SOURCE` adds one"
+    )]
+    NoModel { namespace: String, model: String },
+    #[error(
+        "model {model} has no version or alias {wanted}; it has {}",
+        if .found.is_empty() { "none: use `muster model add`".into() } else { .found.join(", ") }
+    )]
+    NoVersion { model: String, wanted: String, found: Vec<String> },
+    #[error(
+        "{0:?} cannot be a name or an alias: use at most 63 lower-case letters, digits and '-', \
+         starting with a letter and not ending with '-'"
+    )]
+    InvalidName(String),
+    #[error("model {0} has as many versions as it can hold; remove some with `muster model rm`")]
+    TooManyVersions(String),
+    #[error("model {0} has {MAX_ALIASES} aliases; remove one with `muster model alias --remove`")]
+    TooManyAliases(String),
+    #[error(
+        "{model}@{number} is used by the service {}; serve another version there, or run `muster \
+         delete isvc NAME`",
+        .services.join(", ")
+    )]
+    VersionInUse { model: String, number: u32, services: Vec<String> },
+    #[error(
+        "{model}@{number} has the alias {alias}; move it to another version, or run `muster model \
+         alias {model} {alias} --remove`"
+    )]
+    HasAlias { model: String, number: u32, alias: String },
+    #[error(
+        "{model}@{alias} is named by the service {}; serve a version or another alias there first",
+        .services.join(", ")
+    )]
+    AliasInUse { model: String, alias: String, services: Vec<String> },
+    #[error("model {model} cannot be read: {cause}; upgrade to the version that has written it")]
+    Unreadable { model: String, cause: String },
+}
+
+/// A model, as read from the state or about to be stored.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Model {
+    pub key: ObjectKey,
+    pub spec: ModelSpec,
+}
+
+/// Checks the name of a model or of an alias. An alias cannot be mistaken for a number.
+///
+/// # Errors
+/// If it is not a DNS label that starts with a letter.
+pub fn check_name(name: &str) -> Result<(), VersionError> {
+    if is_dns1035_label(name) { Ok(()) } else { Err(VersionError::InvalidName(name.to_owned())) }
+}
+
+impl Model {
+    /// Returns a model without versions.
+    pub fn new(namespace: &str, name: &str) -> Self {
+        let key =
+            ObjectKey { resource: MODELS.into(), namespace: namespace.into(), name: name.into() };
+        Self { key, spec: ModelSpec::default() }
+    }
+
+    /// Reads a stored model.
+    ///
+    /// # Errors
+    /// If it does not exist, or this version cannot read it.
+    pub fn read(state: &State, namespace: &str, name: &str) -> Result<Self, VersionError> {
+        let key = Self::new(namespace, name).key;
+        let missing = || VersionError::NoModel { namespace: namespace.into(), model: name.into() };
+        Self::parse(&key, state.tables().objects.get(&key).ok_or_else(missing)?)
+    }
+
+    /// Parses a stored object.
+    ///
+    /// # Errors
+    /// If this version cannot read it.
+    pub fn parse(key: &ObjectKey, object: &Object) -> Result<Self, VersionError> {
+        #[derive(Deserialize)]
+        struct Manifest {
+            spec: ModelSpec,
+        }
+        match serde_json::from_str(&object.json) {
+            Ok(Manifest { spec }) => Ok(Self { key: key.clone(), spec }),
+            Err(error) => {
+                Err(VersionError::Unreadable { model: key.name.clone(), cause: error.to_string() })
+            }
+        }
+    }
+
+    /// Returns the manifest to store.
+    pub fn to_json(&self) -> String {
+        let manifest = serde_json::json!({
+            "apiVersion": "muster.dev/v1",
+            "kind": "Model",
+            "metadata": {"name": self.key.name, "namespace": self.key.namespace},
+            "spec": self.spec,
+        });
+        manifest.to_string()
+    }
+
+    /// Returns the version that a number or an alias names.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn version(&self, wanted: &str) -> Result<&ModelVersion, VersionError> {
+        self.spec.find(wanted).ok_or_else(|| self.no_version(wanted))
+    }
+
+    fn no_version(&self, wanted: &str) -> VersionError {
+        let newest = self.spec.versions.iter().rev().take(MAX_VERSIONS_SHOWN);
+        let numbers = newest.map(|version| version.number.to_string());
+        let found = self.spec.aliases.keys().cloned().chain(numbers).collect();
+        VersionError::NoVersion { model: self.key.name.clone(), wanted: wanted.to_owned(), found }
+    }
+
+    /// Adds a version under the next number, and returns that. `epoch` is the cluster's.
+    ///
+    /// # Errors
+    /// If the model has too many versions.
+    pub fn add(&mut self, version: ModelVersion, epoch: u64) -> Result<u32, VersionError> {
+        let spec = &mut self.spec;
+        if spec.versions.len() >= MAX_VERSIONS {
+            return Err(VersionError::TooManyVersions(self.key.name.clone()));
+        }
+        let mut number = spec.last_number + 1;
+        if spec.last_number > 0 && spec.epoch != epoch {
+            number = number.next_multiple_of(NUMBERS_PER_EPOCH);
+        }
+        spec.last_number = number;
+        spec.epoch = epoch;
+        spec.versions.push(ModelVersion { number, ..version });
+        Ok(number)
+    }
+
+    /// Points an alias to a version, and returns its number.
+    ///
+    /// # Errors
+    /// If the alias is invalid or one too many, or the version does not exist.
+    pub fn set_alias(&mut self, alias: &str, version: &str) -> Result<u32, VersionError> {
+        check_name(alias)?;
+        let number = self.version(version)?.number;
+        if self.spec.aliases.len() >= MAX_ALIASES && !self.spec.aliases.contains_key(alias) {
+            return Err(VersionError::TooManyAliases(self.key.name.clone()));
+        }
+        self.spec.aliases.insert(alias.to_owned(), number);
+        Ok(number)
+    }
+
+    /// Removes an alias, and returns the number that it had. `uses` are those of
+    /// [`crate::model_uses`].
+    ///
+    /// # Errors
+    /// If it does not exist, or a service names it.
+    pub fn remove_alias(&mut self, alias: &str, uses: &[ModelUse]) -> Result<u32, VersionError> {
+        let users = uses.iter().filter(|it| it.model == self.key.name && it.version == alias);
+        let services: Vec<String> = users.map(|it| it.service.clone()).collect();
+        if !services.is_empty() && self.spec.aliases.contains_key(alias) {
+            let model = self.key.name.clone();
+            return Err(VersionError::AliasInUse { model, alias: alias.to_owned(), services });
+        }
+        self.spec.aliases.remove(alias).ok_or_else(|| self.no_version(alias))
+    }
+
+    /// Removes these versions, or without any, all versions and aliases. Returns their numbers.
+    ///
+    /// # Errors
+    /// If one does not exist, is in use or has an alias. Nothing is removed then.
+    pub fn remove(&mut self, numbers: &[u32], uses: &[ModelUse]) -> Result<Vec<u32>, VersionError> {
+        let is_all = numbers.is_empty();
+        let mut removed: BTreeSet<u32> = numbers.iter().copied().collect();
+        if is_all {
+            removed.extend(self.spec.versions.iter().map(|version| version.number));
+        }
+
+        let users = self.users(uses);
+        for &number in &removed {
+            self.version(&number.to_string())?;
+            let model = self.key.name.clone();
+            if let Some(services) = users.get(&number) {
+                let services = services.iter().cloned().collect();
+                return Err(VersionError::VersionInUse { model, number, services });
+            }
+            if !is_all && let Some(alias) = self.spec.aliases_of(number).first() {
+                return Err(VersionError::HasAlias { model, number, alias: (*alias).to_owned() });
+            }
+        }
+
+        self.spec.versions.retain(|version| !removed.contains(&version.number));
+        self.spec.aliases.retain(|_, number| !removed.contains(number));
+        Ok(removed.into_iter().collect())
+    }
+
+    fn users(&self, uses: &[ModelUse]) -> VersionUsers {
+        let mut users = VersionUsers::new();
+        for found in uses.iter().filter(|it| it.model == self.key.name) {
+            if let Some(version) = self.spec.find(&found.version) {
+                users.entry(version.number).or_default().insert(found.service.clone());
+            }
+        }
+        users
+    }
+}
+
+/// A version or an alias that a service names in its manifest, or runs in a revision.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ModelUse {
+    pub service: String,
+    pub model: String,
+    pub version: String,
+}
+
+pub(super) fn locate(
+    scope: Scope<'_>,
+    model: &str,
+    version: &str,
+    path: &str,
+) -> Result<ModelLocation, VersionError> {
+    let model = Model::read(scope.state, scope.namespace.as_str(), model)?;
+    let version = model.version(version)?;
+    // Naming a single file lets the node unpack it if it is an archive.
+    let path = if path.is_empty() { version.file.as_deref().unwrap_or_default() } else { path };
+    Ok(ModelLocation::Version { folder: version.digest.clone(), path: path.to_owned() })
+}
+
+/// Replaces the aliases in a template by their present numbers. A revision so keeps its version,
+/// and an alias that moves creates another revision.
+pub(crate) fn resolve_aliases(state: &State, namespace: &str, template: &mut Template) {
+    for model in &mut template.replica.models {
+        if let Location::Uri(uri) = &mut model.location
+            && let Ok(StorageUri::Version { model, version, path }) = StorageUri::parse(uri)
+            && let Ok(found) = Model::read(state, namespace, model)
+            && let Some(ModelVersion { number, .. }) = found.spec.find(version)
+        {
+            let separator = if path.is_empty() { "" } else { "/" };
+            *uri = format!("model://{model}@{number}{separator}{path}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn model_with(versions: u32) -> Model {
+        let mut model = Model::new("team", "churn");
+        for number in 1..=versions {
+            assert_eq!(model.add(ModelVersion::default(), 0), Ok(number));
+        }
+        model
+    }
+
+    fn use_of(version: &str) -> ModelUse {
+        ModelUse { service: "api".into(), model: "churn".into(), version: version.into() }
+    }
+
+    #[test]
+    fn numbers_are_not_reused_after_a_removal_or_a_restore() {
+        let mut model = model_with(3);
+        assert_eq!(model.remove(&[3], &[]), Ok(vec![3]));
+        assert_eq!(model.add(ModelVersion::default(), 0), Ok(4));
+        assert_eq!(model.remove(&[], &[]), Ok(vec![1, 2, 4]));
+        assert_eq!(model.add(ModelVersion::default(), 0), Ok(5));
+        assert_eq!(model.add(ModelVersion::default(), 7), Ok(1000));
+        assert_eq!(model.add(ModelVersion::default(), 7), Ok(1001));
+        assert_eq!(model.add(ModelVersion::default(), 8), Ok(2000));
+    }
+
+    #[test]
+    fn versions_and_aliases_in_use_are_not_removed() {
+        let mut model = model_with(3);
+        model.set_alias("production", "2").unwrap();
+        let before = model.clone();
+        let uses = [use_of("production"), use_of("3")];
+
+        for numbers in [&[1, 2][..], &[3], &[]] {
+            let refused = model.remove(numbers, &uses);
+            assert!(matches!(refused, Err(VersionError::VersionInUse { .. })), "{numbers:?}");
+        }
+        assert!(matches!(model.remove(&[2], &[]), Err(VersionError::HasAlias { .. })));
+        assert!(matches!(model.remove(&[1, 9], &[]), Err(VersionError::NoVersion { .. })));
+        let refused = model.remove_alias("production", &uses);
+        assert!(matches!(refused, Err(VersionError::AliasInUse { .. })));
+        assert_eq!(model, before);
+
+        assert_eq!(model.remove(&[1], &uses), Ok(vec![1]));
+        assert_eq!(model.remove(&[], &[]), Ok(vec![2, 3]));
+        assert!(model.spec.aliases.is_empty());
+    }
+
+    #[test]
+    fn invalid_aliases_and_those_above_the_limits_are_refused() {
+        let mut model = model_with(MAX_VERSIONS as u32);
+        let refused = model.add(ModelVersion::default(), 0);
+        assert!(matches!(refused, Err(VersionError::TooManyVersions(_))));
+        for alias in ["", "7", "Best", "a@b"] {
+            assert!(matches!(model.set_alias(alias, "1"), Err(VersionError::InvalidName(_))));
+        }
+        for index in 0..MAX_ALIASES {
+            model.set_alias(&format!("a{index}"), "1").unwrap();
+        }
+        assert!(matches!(model.set_alias("b", "1"), Err(VersionError::TooManyAliases(_))));
+        assert_eq!(model.set_alias("a0", "2"), Ok(2));
+    }
+}
