@@ -57,6 +57,11 @@ const SECTIONS: [Section; 4] = [
                  GPUs](gpus.md#whether-a-job-can-use-its-gpus)",
             ),
             (
+                "MUSTER_PEER_GPUS",
+                "In a job: with `1`, Docker and Podman give a replica [the cards of its \
+                 gang](gpus.md#shared-memory) on the node",
+            ),
+            (
                 "MUSTER_PREFERRED_GPUS",
                 "In a job: the [GPUs](gpus.md#topology) that it gets if they are free, by index or \
                  UUID",

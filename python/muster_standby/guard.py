@@ -57,7 +57,7 @@ def is_opened_for_writing(arguments: tuple[Any, ...]) -> bool:
 
 def held_resource() -> str | None:
     """Describes what this process holds and a waiting standby must not."""
-    if any(path.startswith("/dev/nvidia") for path in open_descriptors().values()):
+    if any(path.startswith(("/dev/nvidia", "/dev/kfd")) for path in open_descriptors().values()):
         return "opens a GPU, which the running job needs"
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)

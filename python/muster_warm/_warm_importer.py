@@ -117,7 +117,7 @@ def import_modules(modules: list[str]) -> dict[str, object]:
             error = f"import {name}: {failure!r}"
     if threading.active_count() > 1:
         error = "the modules start threads, which a fork would lack"
-    if any(file.startswith("/dev/nvidia") for file in open_files()):
+    if any(file.startswith(("/dev/nvidia", "/dev/kfd")) for file in open_files()):
         error = "the modules open GPUs, which a fork cannot use"
     return {"error": error, "reads": list(names)}
 

@@ -1,12 +1,15 @@
 """Finds out whether a replica's command can use its GPUs.
 
 It runs in the replica's container, with the command as its arguments, and prints one line of JSON.
-It needs only the standard library of Python 3.7, and imports torch only if that looks unsuitable.
+On a node with AMD GPUs, `--amd` precedes the command.
+It needs only the standard library of Python 3.7, and for CUDA imports torch only if that looks
+unsuitable.
 """
 
 from __future__ import annotations
 
 import ctypes
+import glob
 import importlib
 import importlib.util
 import json
@@ -26,7 +29,7 @@ TORCH_IMPORT = re.compile(
     r"|pytorch_lightning|deepspeed|accelerate|trl|vllm)\b|\bvllm serve\b"
     r"|\bfrom transformers import [^\n]*Trainer"
 )
-OTHER_IMPORT = re.compile(r"\b(?:import|from) +(?:jax|flax|tensorflow|paddle|cupy)\b")
+OTHER_IMPORT = re.compile(r"\b(?:import|from) +(jax|flax|tensorflow|paddle|cupy)\b")
 # These can use a GPU without torch, and some of them work without one.
 GPU_LIBRARY_IMPORT = re.compile(
     r"\b(?:import|from) +(?:keras|mxnet|xgboost|lightgbm|catboost|cudf|cuml|numba|pycuda|cuda|warp"
@@ -94,11 +97,7 @@ def has_other_interpreter(program: str) -> bool:
     return os.path.dirname(words[0]) != os.path.dirname(sys.executable)
 
 
-def find_problem() -> dict[str, object] | None:
-    # The job has hidden its GPUs on purpose.
-    if os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
-        return None
-
+def find_cuda_problem() -> dict[str, object] | None:
     try:
         cuda = ctypes.CDLL("libcuda.so.1")
     except OSError as error:
@@ -138,6 +137,40 @@ def find_torch_problem(driver_cuda: int) -> dict[str, object] | None:
     }
 
 
+def find_rocm_problem(command: list[str]) -> dict[str, object] | None:
+    try:
+        os.close(os.open("/dev/kfd", os.O_RDWR))
+    except OSError as error:
+        return {"kind": "ClosedAmdDriver", "reason": error.strerror}
+
+    text = "\n".join(read_sources(command).values())
+    for name in sorted(set(OTHER_IMPORT.findall(text))):
+        if not has_rocm_package("jax" if name == "flax" else name):
+            return find_rocm_torch_problem() or {"kind": "FrameworkWithoutRocm", "name": name}
+    return find_rocm_torch_problem()
+
+
+def has_rocm_package(framework: str) -> bool:
+    """Returns whether a package such as `jax_rocm7_plugin` or `tensorflow_rocm` is installed."""
+    patterns = (os.path.join(glob.escape(folder), f"{framework}*rocm*") for folder in sys.path)
+    return any(glob.glob(pattern) for pattern in patterns)
+
+
+def find_rocm_torch_problem() -> dict[str, object] | None:
+    spec = importlib.util.find_spec("torch")
+    if spec is None or spec.origin is None:
+        return None
+
+    # ROCm comes with torch, so only torch can tell whether it starts.
+    torch = importlib.import_module("torch")
+    if not getattr(torch.version, "hip", None):
+        return {"kind": "TorchWithoutRocm", "version": str(torch.__version__)}
+    signal.alarm(CUDA_TIMEOUT_SECONDS)
+    is_available = torch.cuda.is_available()
+    signal.alarm(0)
+    return None if is_available else {"kind": "RocmFindsNoGpu", "version": str(torch.__version__)}
+
+
 def is_fatal(problem: dict[str, object], command: list[str]) -> bool:
     """Returns whether the command is known to need what does not work."""
     sources = read_sources(command)
@@ -150,15 +183,26 @@ def is_fatal(problem: dict[str, object], command: list[str]) -> bool:
 
     uses_torch = TORCH_IMPORT.search(text) is not None
     uses_other = OTHER_IMPORT.search(text) is not None
-    if problem["kind"] == "UnsuitableTorch":
+    if problem["kind"] == "FrameworkWithoutRocm":
+        return False
+    if problem["kind"] in ("UnsuitableTorch", "TorchWithoutRocm", "RocmFindsNoGpu"):
         # A program of another framework may use torch only to load data.
         return uses_torch and not uses_other and GPU_LIBRARY_IMPORT.search(text) is None
     return uses_torch or uses_other
 
 
 def main() -> None:
-    problem = find_problem()
-    fatal = problem is not None and is_fatal(problem, sys.argv[1:])
+    is_amd = sys.argv[1:2] == ["--amd"]
+    command = sys.argv[2:] if is_amd else sys.argv[1:]
+    if os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
+        # The job has hidden its GPUs on purpose.
+        problem = None
+    elif is_amd:
+        problem = find_rocm_problem(command)
+    else:
+        problem = find_cuda_problem()
+
+    fatal = problem is not None and is_fatal(problem, command)
     print("\n" + json.dumps({"problem": problem, "is_fatal": fatal}), flush=True)
 
 

@@ -10,7 +10,7 @@ use crate::ids::Rank;
 use crate::metrics::MetricsSpec;
 use crate::names::JobName;
 use crate::policy::{RestartPolicy, RunPolicy};
-use crate::resources::{ResourceName, Resources};
+use crate::resources::Resources;
 use crate::scheduling::SchedulingPolicy;
 use crate::template::{EnvTemplate, FileTemplate, Template};
 
@@ -80,9 +80,8 @@ impl RoleSpec {
 
     /// Whether its replicas request GPUs, or a part of one.
     pub fn uses_gpus(&self) -> bool {
-        let is_gpu = |name: &ResourceName| name.is_nvidia_device() || name.0 == "amd.com/gpu";
         self.gpu_share() > 0
-            || self.pod.request().iter().any(|(name, amount)| amount > 0 && is_gpu(name))
+            || self.pod.request().iter().any(|(name, amount)| amount > 0 && name.is_gpu())
     }
 
     /// Whether the role's only replica has the name and the uid of its job, as a bare `Pod` has.

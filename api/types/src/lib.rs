@@ -120,7 +120,9 @@ pub use probe::{Check, Probe, ProbeKind, Probes};
 pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
 pub use reason::Reason;
-pub use resources::{ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis};
+pub use resources::{
+    GpuVendor, ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis,
+};
 pub use restart::{RestartArguments, SetAside, UnfinishedQuote};
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
 pub use security::SecurityContext;

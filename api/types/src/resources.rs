@@ -20,6 +20,55 @@ const MIG_PREFIX: &str = "nvidia.com/mig-";
 #[serde(transparent)]
 pub struct ResourceName(pub String);
 
+/// The maker of a node's GPUs. An agent assigns those of only one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum GpuVendor {
+    #[default]
+    Nvidia,
+    Amd,
+}
+
+impl GpuVendor {
+    /// Returns the vendor whose GPUs a node with this capacity assigns.
+    pub fn of(capacity: &Resources) -> Self {
+        let offers =
+            |vendor: Self| capacity.iter().any(|(name, amount)| amount > 0 && vendor.makes(name));
+        if offers(Self::Amd) && !offers(Self::Nvidia) { Self::Amd } else { Self::Nvidia }
+    }
+
+    /// The resource of its whole GPUs.
+    pub fn resource(self) -> ResourceName {
+        match self {
+            Self::Nvidia => ResourceName::nvidia_gpu(),
+            Self::Amd => ResourceName("amd.com/gpu".into()),
+        }
+    }
+
+    /// Whether a resource stands for its GPUs, or for slices of them.
+    pub fn makes(self, resource: &ResourceName) -> bool {
+        match self {
+            Self::Nvidia => resource.is_nvidia_device(),
+            Self::Amd => *resource == self.resource(),
+        }
+    }
+
+    /// The node label that names the model of its GPUs, as its own node labeller does.
+    pub fn model_label(self) -> &'static str {
+        match self {
+            Self::Nvidia => "nvidia.com/gpu.product",
+            Self::Amd => "amd.com/gpu.product-name",
+        }
+    }
+
+    /// The variable that chooses among its GPUs.
+    pub fn visibility_variable(self) -> &'static str {
+        match self {
+            Self::Nvidia => "CUDA_VISIBLE_DEVICES",
+            Self::Amd => "HIP_VISIBLE_DEVICES",
+        }
+    }
+}
+
 /// The unit of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
@@ -49,8 +98,13 @@ impl ResourceName {
         Self(format!("{MIG_PREFIX}{profile}"))
     }
 
-    /// Whether it is `nvidia.com/gpu` or the resource of MIG slices. Agents assign these devices to
-    /// containers; other extended resources are only counted.
+    /// Whether it stands for GPUs that agents assign to containers. Other extended resources are
+    /// only counted.
+    pub fn is_gpu(&self) -> bool {
+        GpuVendor::Nvidia.makes(self) || GpuVendor::Amd.makes(self)
+    }
+
+    /// Whether it is `nvidia.com/gpu` or the resource of MIG slices.
     pub fn is_nvidia_device(&self) -> bool {
         *self == Self::nvidia_gpu() || self.0.starts_with(MIG_PREFIX)
     }

@@ -54,6 +54,8 @@ pub enum Transport {
     InfiniBand,
     /// RDMA over Ethernet.
     RoCE,
+    /// The Elastic Fabric Adapter of AWS.
+    Efa,
 }
 
 impl Topology {

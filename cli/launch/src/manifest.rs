@@ -172,7 +172,7 @@ impl TrainingSpec {
 
         let mut limits = Map::new();
         if self.gpus > 0 && self.gpu_share.is_none() {
-            limits.insert("nvidia.com/gpu".into(), self.gpus.into());
+            limits.insert(self.selection.gpu_vendor.resource().0, self.gpus.into());
         }
 
         let sizes = [("cpu", &self.cpus), ("memory", &self.memory)];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_agent::agent::default_node_name;
 use muster_agent::machine::{self, Overrides};
-use muster_model::ResourceName;
+use muster_model::{GpuVendor, ResourceName};
 
 /// The capacity of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +17,7 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelledNode {
     pub size: Node,
+    pub gpu_vendor: GpuVendor,
     /// Empty if they are not known.
     pub labels: BTreeMap<String, String>,
     /// The node's name, and what is wrong with its GPUs.
@@ -25,7 +26,7 @@ pub struct LabelledNode {
 
 impl LabelledNode {
     /// Whether the node has the name that an agent on this machine has by default.
-    pub(crate) fn is_this_machine(&self) -> bool {
+    pub fn is_this_machine(&self) -> bool {
         let name = self.labels.get("kubernetes.io/hostname");
         default_node_name().is_ok_and(|own| name.is_some_and(|name| name == own.as_str()))
     }
@@ -33,12 +34,13 @@ impl LabelledNode {
 
 /// Returns the capacity of this machine, as an agent would report it.
 pub fn this_machine() -> Vec<LabelledNode> {
-    let machine = machine::detect(&std::env::temp_dir(), &Overrides::default());
-    let node = machine.map(|machine| Node {
-        gpus: machine.capacity.get(&ResourceName::nvidia_gpu()),
+    let Ok(machine) = machine::detect(&std::env::temp_dir(), &Overrides::default()) else {
+        return Vec::new();
+    };
+    let gpu_vendor = GpuVendor::of(&machine.capacity);
+    let size = Node {
+        gpus: machine.capacity.get(&gpu_vendor.resource()),
         cores: machine.capacity.get(&ResourceName::cpu()) / 1000,
-    });
-    node.into_iter()
-        .map(|size| LabelledNode { size, labels: BTreeMap::new(), gpu_fault: None })
-        .collect()
+    };
+    vec![LabelledNode { size, gpu_vendor, labels: BTreeMap::new(), gpu_fault: None }]
 }

@@ -2,21 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{LabelChange, is_label_value};
+use muster_model::{GpuVendor, LabelChange, is_label_value};
 use serde_json::{Value, json};
 
 use crate::nodes::{LabelledNode, Node};
 use crate::options::Program;
 
-/// The label in which agents report the model of their GPUs.
-const GPU_MODEL_LABEL: &str = "nvidia.com/gpu.product";
-
 /// The requirements on the nodes of a training.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selection {
     labels: BTreeMap<String, String>,
-    /// The accepted values of [`GPU_MODEL_LABEL`]; any if empty.
+    /// The accepted models of GPUs; any if empty.
     gpu_models: BTreeSet<String>,
+    /// Whose GPUs the training requests: AMD's if the selected nodes have no others.
+    pub(crate) gpu_vendor: GpuVendor,
 }
 
 impl Selection {
@@ -50,7 +49,7 @@ impl Selection {
             }
         }
 
-        let known = values_of(GPU_MODEL_LABEL);
+        let known: BTreeSet<String> = nodes.iter().filter_map(model_of).cloned().collect();
         for model in &flags.gpu_model {
             let matching: Vec<String> =
                 known.iter().filter(|label| names_model(model, label)).cloned().collect();
@@ -64,6 +63,14 @@ impl Selection {
             }
         }
 
+        let has_gpus_of = |vendor: GpuVendor| {
+            let mut selected = nodes.iter().filter(|node| selection.selects(node));
+            selected.any(|node| node.gpu_vendor == vendor && node.size.gpus > 0)
+        };
+        if has_gpus_of(GpuVendor::Amd) && !has_gpus_of(GpuVendor::Nvidia) {
+            selection.gpu_vendor = GpuVendor::Amd;
+        }
+
         if are_labels_known && selection.sizes(nodes).is_empty() {
             problems.push(
                 "no ready node satisfies all of --node-selector and --gpu-model; `muster get nodes \
@@ -75,9 +82,16 @@ impl Selection {
         selection
     }
 
-    /// Returns the sizes of the selected nodes, in the same order.
+    /// Returns the sizes of the selected nodes, the largest first. GPUs of another vendor do not
+    /// count.
     pub(crate) fn sizes(&self, nodes: &[LabelledNode]) -> Vec<Node> {
-        nodes.iter().filter(|node| self.selects(node)).map(|node| node.size).collect()
+        let mut sizes = Vec::new();
+        for node in nodes.iter().filter(|node| self.selects(node)) {
+            let gpus = if node.gpu_vendor == self.gpu_vendor { node.size.gpus } else { 0 };
+            sizes.push(Node { gpus, ..node.size });
+        }
+        sizes.sort_by_key(|size| std::cmp::Reverse(*size));
+        sizes
     }
 
     /// Returns a refusal if faults leave too few nodes with a GPU. The training would otherwise run
@@ -101,13 +115,14 @@ impl Selection {
 
     /// Whether the GPUs of the first selected node, which has the most, are MIG slices.
     pub(crate) fn has_slices(&self, nodes: &[LabelledNode]) -> bool {
-        let first = nodes.iter().find(|node| self.selects(node));
-        let model = first.and_then(|node| node.labels.get(GPU_MODEL_LABEL));
+        let first =
+            nodes.iter().find(|node| self.selects(node) && node.gpu_vendor == self.gpu_vendor);
+        let model = first.and_then(model_of);
         model.is_some_and(|model| names_model("MIG", model))
     }
 
     fn selects(&self, node: &LabelledNode) -> bool {
-        let model = node.labels.get(GPU_MODEL_LABEL);
+        let model = model_of(node);
         self.labels.iter().all(|(key, value)| node.labels.get(key) == Some(value))
             && (self.gpu_models.is_empty()
                 || model.is_some_and(|model| self.gpu_models.contains(model)))
@@ -119,11 +134,16 @@ impl Selection {
             pod["nodeSelector"] = json!(self.labels);
         }
         if !self.gpu_models.is_empty() {
-            let rule = json!({"key": GPU_MODEL_LABEL, "operator": "In", "values": self.gpu_models});
+            let label = self.gpu_vendor.model_label();
+            let rule = json!({"key": label, "operator": "In", "values": self.gpu_models});
             pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
                 json!({"nodeSelectorTerms": [{"matchExpressions": [rule]}]});
         }
     }
+}
+
+fn model_of(node: &LabelledNode) -> Option<&String> {
+    node.labels.get(node.gpu_vendor.model_label())
 }
 
 /// Whether `model` is a sequence of whole words of a label, so that A10 does not select an A100.
@@ -141,10 +161,13 @@ fn describe(values: &BTreeSet<String>) -> String {
 mod tests {
     use super::*;
 
+    const GPU_MODEL_LABEL: &str = "nvidia.com/gpu.product";
+
     /// Returns the GPU counts of the selected nodes, or the problems.
     fn select(labels: &[&str], models: &[&str]) -> Result<Vec<u64>, String> {
         let node = |gpus, model: &str, zone: &str| LabelledNode {
             size: Node { gpus, cores: 8 },
+            gpu_vendor: GpuVendor::Nvidia,
             gpu_fault: None,
             labels: [(GPU_MODEL_LABEL.into(), model.into()), ("zone".into(), zone.into())].into(),
         };
@@ -181,6 +204,7 @@ mod tests {
     fn a_run_is_refused_only_if_a_fault_leaves_too_few_nodes_with_gpus() {
         let node = |gpus, fault: Option<&str>| LabelledNode {
             size: Node { gpus, cores: 8 },
+            gpu_vendor: GpuVendor::Nvidia,
             labels: [].into(),
             gpu_fault: fault.map(Into::into),
         };
@@ -207,5 +231,28 @@ mod tests {
         assert!(select(&["zone=a", "zone=b"], &[]).unwrap_err().contains("only one value"));
         assert!(select(&[], &["H100"]).unwrap_err().contains("nodes have NVIDIA-A10, "));
         assert!(select(&["zone=a"], &["A10"]).unwrap_err().contains("satisfies all"));
+    }
+
+    #[test]
+    fn amd_gpus_are_requested_only_if_the_selected_nodes_have_no_others() {
+        let node = |gpu_vendor: GpuVendor, gpus, model: &str| LabelledNode {
+            size: Node { gpus, cores: 8 },
+            gpu_vendor,
+            labels: [(gpu_vendor.model_label().into(), model.into())].into(),
+            gpu_fault: None,
+        };
+        let nodes =
+            [node(GpuVendor::Amd, 8, "AMD_Instinct_MI300X"), node(GpuVendor::Nvidia, 4, "H200")];
+        let choose = |nodes: &[LabelledNode], models: &[&str]| {
+            let gpu_model = models.iter().map(|model| (*model).to_owned()).collect();
+            let flags = Program { gpu_model, ..Program::default() };
+            let selection = Selection::read(&flags, nodes, &mut Vec::new());
+            let gpus: Vec<u64> = selection.sizes(nodes).iter().map(|size| size.gpus).collect();
+            (selection.gpu_vendor, gpus)
+        };
+
+        assert_eq!(choose(&nodes, &[]), (GpuVendor::Nvidia, vec![4, 0]));
+        assert_eq!(choose(&nodes, &["mi300x"]), (GpuVendor::Amd, vec![8]));
+        assert_eq!(choose(&nodes[..1], &[]), (GpuVendor::Amd, vec![8]));
     }
 }

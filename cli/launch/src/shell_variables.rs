@@ -14,6 +14,7 @@ use crate::variables;
 const FAMILIES: &str = "NCCL_* GLOO_* UCX_* FI_* CUDA_* CUBLAS_* CUDNN_* NVIDIA_TF32_OVERRIDE \
     TORCH_* PYTORCH_* TORCHDYNAMO_* TORCHINDUCTOR_* TRITON_* OMP_* MKL_* HF_* HUGGING_FACE_* \
     TRANSFORMERS_* TOKENIZERS_* ACCELERATE_* DEEPSPEED_* WANDB_* MLFLOW_* COMET_* NEPTUNE_* JAX_* \
+    HIP_* ROCR_* HSA_* RCCL_* MIOPEN_* \
     XLA_* TF_CPP_* TF_FORCE_* TF_ENABLE_* KERAS_* PYTHONPATH PYTHONHASHSEED PYTHONWARNINGS \
     PYTHONFAULTHANDLER";
 /// Variables of the login session and of launchers, for which a rank has its own values.
@@ -117,7 +118,7 @@ impl Rules<'_> {
 }
 
 /// Whether a variable has the name of a secret, or a URL with a login.
-pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
+pub fn may_be_secret(name: &str, value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
     let is_switch = matches!(&*value.to_ascii_lowercase(), "" | "0" | "1" | "true" | "false");
     let name = name.to_ascii_uppercase();

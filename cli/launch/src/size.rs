@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use muster_model::{Quantity, parse_gpu_share};
+use muster_model::{GpuVendor, Quantity, parse_gpu_share};
 
 use crate::nodes::Node;
 use crate::options::Program;
@@ -74,26 +74,38 @@ impl Size {
         let memory = flags.memory.as_deref().and_then(|text| memory(text, problems));
         Self { nodes: max_nodes, min_nodes: nodes, processes, gpus, gpu_share, cpus, memory }
     }
+
+    /// Checks that the nodes can share the GPUs of `vendor`, if a fraction of one is requested.
+    pub(crate) fn check_share(&self, vendor: GpuVendor, problems: &mut Vec<String>) {
+        if self.gpu_share.is_some() && vendor == GpuVendor::Amd {
+            problems.push("--gpus: AMD GPUs cannot be shared; ask for a whole number".to_owned());
+        }
+    }
 }
 
-/// The GPUs of this machine that the shell's `CUDA_VISIBLE_DEVICES` names.
+/// The GPUs of this machine that a variable of the shell names.
 #[derive(Debug)]
 pub(crate) struct ChosenGpus {
+    pub(crate) variable: &'static str,
     pub(crate) list: String,
     count: usize,
 }
 
 impl ChosenGpus {
     /// Returns `None` unless the variable names some of the GPUs of `node`.
-    pub(crate) fn of_shell(node: Node) -> Option<Self> {
-        let list = std::env::var("CUDA_VISIBLE_DEVICES").ok()?;
+    pub(crate) fn of_shell(node: Node, vendor: GpuVendor) -> Option<Self> {
+        // ROCm falls back to CUDA's variable.
+        let variables = [vendor, GpuVendor::Nvidia].map(GpuVendor::visibility_variable);
+        let (variable, list) =
+            variables.into_iter().find_map(|name| Some((name, std::env::var(name).ok()?)))?;
         let is_gpu = |name: &str| {
             name.trim().parse::<u32>().is_ok()
                 || name.starts_with("GPU-")
                 || name.starts_with("MIG-")
         };
         let count = list.split(',').count();
-        (list.split(',').all(is_gpu) && count as u64 <= node.gpus).then_some(Self { list, count })
+        let is_choice = list.split(',').all(is_gpu) && count as u64 <= node.gpus;
+        is_choice.then_some(Self { variable, list, count })
     }
 }
 
@@ -107,8 +119,8 @@ pub(crate) enum DefaultGpus<'a> {
     OnePerTrial,
     /// The nodes are unknown, but the queue hands out GPUs. This has the number of processes.
     OnePerProcess(u32),
-    /// As many as the `CUDA_VISIBLE_DEVICES` of the shell names.
-    OfShell(usize),
+    /// As many as this variable of the shell names.
+    OfShell(usize, &'static str),
     OneSlice,
     WholeNodes,
     /// No node is ready, or the user may not list nodes.
@@ -142,7 +154,7 @@ impl<'a> DefaultGpus<'a> {
     /// Takes less than whole nodes if their GPUs are MIG slices, or the shell has chosen some.
     pub(crate) fn narrow(self, are_slices: bool, chosen: Option<&ChosenGpus>) -> Self {
         match (self, chosen) {
-            (Self::WholeNodes, Some(chosen)) => Self::OfShell(chosen.count),
+            (Self::WholeNodes, Some(chosen)) => Self::OfShell(chosen.count, chosen.variable),
             (Self::WholeNodes, None) if are_slices => Self::OneSlice,
             _ => self,
         }
@@ -153,7 +165,7 @@ impl<'a> DefaultGpus<'a> {
         let gpus = match self {
             Self::OfQueue(gpus) => Some(gpus.to_owned()),
             Self::OnePerIndex | Self::OnePerTrial | Self::OneSlice => Some("1".to_owned()),
-            Self::OfShell(count) => Some(count.to_string()),
+            Self::OfShell(count, _) => Some(count.to_string()),
             Self::OnePerProcess(count) => Some(count.to_string()),
             Self::None | Self::WholeNodes | Self::UnknownNodes => flags.gpus.clone(),
         };
@@ -167,7 +179,7 @@ impl<'a> DefaultGpus<'a> {
             Self::OnePerIndex => "1 for each index".to_owned(),
             Self::OnePerTrial => "1 for each trial".to_owned(),
             Self::OnePerProcess(_) => "1 for each process".to_owned(),
-            Self::OfShell(count) => format!("{count}, as in CUDA_VISIBLE_DEVICES"),
+            Self::OfShell(count, variable) => format!("{count}, as in {variable}"),
             Self::OneSlice => "1 MIG slice, because NCCL does not support slices".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
             Self::UnknownNodes => {

@@ -65,7 +65,8 @@ pub fn build(
     let is_local = is_shared
         && !cluster_nodes.is_empty()
         && cluster_nodes.iter().all(LabelledNode::is_this_machine);
-    let chosen = if is_local { ChosenGpus::of_shell(cluster_nodes[0].size) } else { None };
+    let vendor = selection.gpu_vendor;
+    let chosen = if is_local { ChosenGpus::of_shell(cluster_nodes[0].size, vendor) } else { None };
     let are_slices = selection.has_slices(cluster_nodes);
     let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes)
         .narrow(are_slices, chosen.as_ref());
@@ -74,6 +75,7 @@ pub fn build(
         return Err(Error::InvalidOptions(problems));
     }
     let size = Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
+    size.check_share(vendor, &mut problems);
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
@@ -270,7 +272,8 @@ fn all_variables(
     let is_given = |name: &str| {
         attachments.secret_variables.contains(name) || given.iter().any(|(other, _)| other == name)
     };
-    let is_used = |name: &str| is_given(name) || chosen.is_some() && name == "CUDA_VISIBLE_DEVICES";
+    let choice_variable = chosen.as_ref().map(|chosen| chosen.variable);
+    let is_used = |name: &str| is_given(name) || choice_variable == Some(name);
     let mut env = rules.select(is_used, notify);
     if let Some(chosen) = chosen
         && !is_given(PREFERRED_GPUS_VARIABLE)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_launch::nodes::{LabelledNode, Node};
-use muster_model::{NodeFaultKind, Quantity};
+use muster_model::{GpuVendor, NodeFaultKind, Quantity};
 use serde_json::Value;
 
 use super::objects::parse_all;
@@ -95,13 +95,16 @@ fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
                 text.parse::<Quantity>().ok().and_then(Quantity::millis).unwrap_or(0) / 1000
             };
             let labels = serde_json::from_value(node["metadata"]["labels"].clone());
-            let size = Node { gpus: amount("nvidia.com/gpu"), cores: amount("cpu") };
+            let gpus_of = |vendor: GpuVendor| amount(&vendor.resource().0);
+            let is_amd = gpus_of(GpuVendor::Nvidia) == 0 && gpus_of(GpuVendor::Amd) > 0;
+            let gpu_vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
+            let size = Node { gpus: gpus_of(gpu_vendor), cores: amount("cpu") };
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
             let faults = faults_of(node).into_iter().filter(|fault| fault.kind.affects_gpus());
             let faults: Vec<String> = faults.map(|fault| fault.message).collect();
             let gpu_fault =
                 (!faults.is_empty()).then(|| format!("node {name}: {}", faults.join(" ")));
-            LabelledNode { size, labels: labels.unwrap_or_default(), gpu_fault }
+            LabelledNode { size, gpu_vendor, labels: labels.unwrap_or_default(), gpu_fault }
         })
         .collect();
     nodes.sort_by_key(|node| std::cmp::Reverse(node.size));

@@ -261,6 +261,7 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
 
     let capacity = &node["status"]["capacity"];
     let free = &node["status"]["free"];
+    let is_amd = capacity["nvidia.com/gpu"].is_null() && !capacity["amd.com/gpu"].is_null();
     let share = |name: &str| match &capacity[name] {
         Value::Null => "-".to_owned(),
         total if name == "memory" => {
@@ -291,7 +292,7 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
         text(&node["status"]["replicas"]),
         share("cpu"),
         share("memory"),
-        share("nvidia.com/gpu"),
+        share(if is_amd { "amd.com/gpu" } else { "nvidia.com/gpu" }),
         text(&node["status"]["addresses"][0]["address"]),
         if node["metadata"]["labels"][muster_model::ISOLATION_LABEL] == "true" {
             "yes"

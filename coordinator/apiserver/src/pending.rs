@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::{Resource, rfc3339};
-use muster_model::{JobId, Namespace, Pending, Timestamp, Wait};
+use muster_model::{GpuVendor, JobId, Namespace, Pending, Timestamp, Wait};
 use muster_state::{Job, State};
 use parking_lot::Mutex;
 
@@ -120,10 +120,25 @@ pub fn wait_text(state: &State, wait: &Wait, reader: Reader<'_>) -> String {
         return format!("{wait}; {full_disk}");
     }
     match wait.other_job().and_then(|id| state.job(id)) {
-        None => format!("{wait}{}", gpu_faults(state, wait)),
+        None => format!("{wait}{}{}", gpu_faults(state, wait), amd_alternative(state, wait)),
         Some(job) if reader.may_list(job) => format!("{wait} ({})", job.key),
         Some(_) => format!("{wait} (a job of another team)"),
     }
+}
+
+/// Points to AMD's resource if a job waits for NVIDIA GPUs in a cluster that has only AMD's.
+fn amd_alternative(state: &State, wait: &Wait) -> &'static str {
+    let Wait::NeverFits { shortage, .. } = wait else { return "" };
+    let is_offered = |vendor: GpuVendor| {
+        state.tables().nodes.iter().any(|(_, node)| node.capacity.get(&vendor.resource()) > 0)
+    };
+    if shortage.resource.is_nvidia_device()
+        && is_offered(GpuVendor::Amd)
+        && !is_offered(GpuVendor::Nvidia)
+    {
+        return "; the nodes have AMD GPUs, which a manifest requests as amd.com/gpu";
+    }
+    ""
 }
 
 /// Names the faults that may be the reason why no node has enough GPUs.

@@ -132,6 +132,8 @@ pub enum Feature {
     Curves,
     /// The records of the data on the nodes' disks.
     DataRecords,
+    /// EFA ports in the topology of nodes.
+    EfaPorts,
     /// Gangs whose size changes.
     ElasticScaling,
     /// The exit status of a replica that has exceeded its ephemeral storage.
@@ -229,6 +231,7 @@ impl Feature {
             Self::DataRecords
             | Self::ModelVersions
             | Self::NodeFaults
+            | Self::EfaPorts
             | Self::Evictions
             | Self::RestartHistory
             | Self::TrainingSequences => Level::V0_4,
@@ -267,6 +270,7 @@ impl fmt::Display for Feature {
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::Curves => "curves of its values",
             Self::DataRecords => "the records of data on nodes",
+            Self::EfaPorts => "the EFA ports of nodes",
             Self::ElasticScaling => "elastic scaling",
             Self::Evictions => "the reason of an eviction",
             Self::ExtendedCheckpoints => "pinned checkpoints",

@@ -1,5 +1,6 @@
 //! The agent's machine: its resources, and how much of them jobs may use.
 
+mod amd;
 mod capacity;
 mod cuda;
 pub mod doctor;
@@ -13,6 +14,7 @@ mod topology;
 mod usage;
 mod xid;
 
+pub use amd::AmdGpu;
 pub(crate) use capacity::detect_without_gpus;
 pub use capacity::{Error, Machine, detect, is_disk_full};
 pub use cuda::{CUDA_PROBE_COMMAND, cuda_error};

@@ -135,7 +135,7 @@ impl Engine {
                 cpu_quota: (limits.cpu_limit > 0).then(|| number(limits.quota())),
                 memory: positive(limits.memory_limit),
                 memory_swap: positive(limits.memory_limit),
-                devices: infiniband(),
+                devices: Some(devices(container)),
                 device_requests: (!container.gpus.is_empty()).then(|| vec![gpus(&container.gpus)]),
                 ..HostConfig::default()
             }),
@@ -226,15 +226,15 @@ fn gpus(gpus: &[u32]) -> DeviceRequest {
     }
 }
 
-/// Returns the InfiniBand devices that NCCL uses between nodes, if the host has any.
-fn infiniband() -> Option<Vec<DeviceMapping>> {
-    let path = "/dev/infiniband";
-    let device = || DeviceMapping {
+/// Returns the container's device files, and those of InfiniBand, which NCCL uses between nodes.
+fn devices(container: &NewContainer) -> Vec<DeviceMapping> {
+    let infiniband = Some("/dev/infiniband").filter(|path| std::path::Path::new(path).exists());
+    let device = |path: &str| DeviceMapping {
         path_on_host: Some(path.into()),
         path_in_container: Some(path.into()),
         cgroup_permissions: Some("rwm".into()),
     };
-    std::path::Path::new(path).exists().then(|| vec![device()])
+    container.devices.iter().map(String::as_str).chain(infiniband).map(device).collect()
 }
 
 /// Returns the limits that a host process would get. An engine that may not raise its own limits

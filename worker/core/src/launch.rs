@@ -18,7 +18,9 @@ pub use base::{
 };
 pub use command::{StartDirectory, argv, candidates, command_and_args, start_directory};
 pub use content::{ProjectedFile, logins, projected_files};
-pub use environment::{Inputs, NodeFacts, ProgressEndpoint, Toolbox, compose, fill, value_of};
+pub use environment::{
+    Inputs, NodeFacts, ProgressEndpoint, Toolbox, compose, fill, value_of, visibility_variables,
+};
 pub use error::Error;
 pub use expand::expand;
 pub use field::field_value;

@@ -4,7 +4,7 @@
 //! scripts and configuration contain its path. An existing directory without a marker is left over
 //! from a killed build. It is discarded, which is cheap because uv or pip has cached the downloads.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -218,6 +218,12 @@ impl Build<'_> {
             TorchBackend::Cuda { driver } => {
                 // Pass the known driver version, so that uv does not query the driver again.
                 variables.insert("UV_CUDA_DRIVER_VERSION".into(), driver.into());
+                Some("auto")
+            }
+            TorchBackend::Rocm { architecture } => {
+                // A CUDA driver would take precedence.
+                variables.remove(OsStr::new("UV_CUDA_DRIVER_VERSION"));
+                variables.insert("UV_AMD_GPU_ARCHITECTURE".into(), architecture.into());
                 Some("auto")
             }
             TorchBackend::Build(name) | TorchBackend::Named(name) => Some(name.as_str()),

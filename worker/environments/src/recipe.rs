@@ -85,6 +85,11 @@ pub enum TorchBackend {
     },
     /// PyTorch's builds for the specific CUDA version that the machine's GPUs need.
     Build(String),
+    /// PyTorch's builds for the ROCm versions that support these AMD GPUs.
+    Rocm {
+        /// Such as `gfx942`.
+        architecture: String,
+    },
     /// The backend named by the machine's `UV_TORCH_BACKEND`.
     Named(String),
 }
@@ -102,6 +107,7 @@ impl TorchBackend {
         let torch = requirements.iter().find(|requirement| requirement.name() == "torch");
         match gpu {
             Gpu::None => Self::Cpu,
+            Gpu::Rocm { architecture } => Self::Rocm { architecture: architecture.clone() },
             // All builds of torch before 2.6 support old GPUs.
             Gpu::Cuda { driver, is_before_turing: true }
                 if !is_older(&driver.to_string(), CUDA_FAMILIES[1])
@@ -134,7 +140,7 @@ impl TorchBackend {
             Self::Cuda { .. } if cuda == 11 => Some("2.8"),
             Self::Cuda { .. } if cuda == 12 => Some("2.15"),
             Self::Build(_) => Some("2.15"),
-            Self::Cuda { .. } | Self::Cpu | Self::Named(_) => None,
+            Self::Cuda { .. } | Self::Cpu | Self::Rocm { .. } | Self::Named(_) => None,
         }
     }
 }
@@ -155,6 +161,7 @@ impl fmt::Display for TorchBackend {
             Self::Index => f.write_str("index"),
             Self::Cpu => f.write_str("cpu"),
             Self::Cuda { driver } => write!(f, "cuda for driver {driver}"),
+            Self::Rocm { architecture } => write!(f, "rocm for {architecture}"),
             Self::Build(name) | Self::Named(name) => f.write_str(name),
         }
     }

@@ -14,7 +14,7 @@ pub struct EnvironmentSpec {
     pub needs_python: bool,
     /// The packages to install. pip itself is always there.
     pub packages: Vec<Requirement>,
-    /// Replaces `packages` on a machine with a usable GPU, if set.
+    /// Replaces `packages` on a machine with a usable NVIDIA GPU, if set.
     pub gpu_packages: Option<Vec<Requirement>>,
     /// The modules that must import before the environment counts as built. If empty, the
     /// well-known modules of the packages are imported.
@@ -59,6 +59,11 @@ pub enum Gpu {
         /// Whether one of them is older than Turing: PyTorch's builds for CUDA 12.8 and newer have
         /// no code for those.
         is_before_turing: bool,
+    },
+    /// AMD GPUs of an architecture that PyTorch has builds for.
+    Rocm {
+        /// Such as `gfx942`.
+        architecture: String,
     },
 }
 

@@ -184,7 +184,13 @@ impl EnvironmentStore {
 impl EnsureCall<'_> {
     fn ensure(&self, reporter: &mut Reporter<'_>) -> Result<Environment, Error> {
         let candidates = self.torch_candidates();
-        for torch in &candidates {
+        // The ordinary index has no build for ROCm. Its environment serves only jobs without GPUs,
+        // and must not keep a suitable one from being built.
+        let suitable = match candidates[0] {
+            TorchBackend::Rocm { .. } => &candidates[..1],
+            _ => &candidates[..],
+        };
+        for torch in suitable {
             if let Some(environment) = self.find_built(&self.recipe(torch))? {
                 return Ok(environment);
             }
@@ -266,6 +272,10 @@ impl EnsureCall<'_> {
         }
         let machine = self.store_context.machine;
         if let Some(named) = machine.text("UV_TORCH_BACKEND") {
+            // uv detects AMD GPUs only if ROCm is installed on the machine.
+            if named == "auto" && matches!(self.context.gpu, Gpu::Rocm { .. }) {
+                return vec![TorchBackend::for_machine(&self.context.gpu, &self.requirements)];
+            }
             return vec![TorchBackend::Named(named.to_owned())];
         }
         let uv_index = ["UV_DEFAULT_INDEX", "UV_INDEX_URL"];
@@ -297,7 +307,7 @@ impl EnsureCall<'_> {
     }
 
     fn may_fall_back(&self, torch: &TorchBackend) -> bool {
-        matches!(torch, TorchBackend::Cpu | TorchBackend::Cuda { .. } | TorchBackend::Build(_))
+        !matches!(torch, TorchBackend::Index | TorchBackend::Named(_))
     }
 
     /// Returns uv if it is installed or can be fetched.

@@ -1,6 +1,6 @@
 //! Restricts the GPUs that the members of a v2 control group can open.
 //!
-//! Other cards answer `EPERM`, as under Slurm, which NVIDIA's libraries take for absent cards. In
+//! Other cards answer `EPERM`, as under Slurm, which CUDA and ROCm take for absent cards. In
 //! the v2 tree the rules are a BPF program: see "Device controller" in the kernel's
 //! `Documentation/admin-guide/cgroup-v2.rst`. The numbers are from `linux/bpf.h`.
 #![allow(unsafe_code, reason = "bpf(2) has no wrapper in the C library")]
@@ -16,6 +16,8 @@ use nix::libc;
 const NVIDIA_MAJOR: i32 = 195;
 /// From this minor number on, the files belong to the driver and not to a card.
 const FIRST_CONTROL_MINOR: i32 = 254;
+/// The major number of the files in `/dev/dri`, through which ROCm reaches a card.
+const DRM_MAJOR: i32 = 226;
 
 const PROG_LOAD: i32 = 5;
 const PROG_ATTACH: i32 = 8;
@@ -37,8 +39,10 @@ const EXIT: u8 = 0x95;
 #[derive(Debug, Clone, Copy)]
 pub enum Cards<'a> {
     All,
-    /// Those with these minor numbers.
-    Only(&'a [u32]),
+    /// Of NVIDIA's, those with these minor numbers.
+    Nvidia(&'a [u32]),
+    /// Of the files in `/dev/dri`, those with these minor numbers.
+    Amd(&'a [u32]),
 }
 
 /// `struct bpf_insn`, on a little-endian machine.
@@ -106,23 +110,28 @@ fn compile(cards: Cards<'_>) -> Vec<Instruction> {
     let load_field = |offset| Instruction { code: LOAD_WORD, registers: 0x12, offset, value: 0 };
     let exit_unless = |code, value| [Instruction { code, registers: 2, offset: 1, value }, exit];
 
-    let mut program = vec![set_result(1)];
-    if let Cards::Only(minors) = cards {
-        program.extend([
-            load_field(0),
-            Instruction { code: AND, registers: 2, offset: 0, value: 0xffff },
-        ]);
-        program.extend(exit_unless(JUMP_IF_EQUAL, CHARACTER_DEVICE));
-        program.push(load_field(4));
-        program.extend(exit_unless(JUMP_IF_EQUAL, NVIDIA_MAJOR));
-        program.push(load_field(8));
-        program.extend(exit_unless(JUMP_IF_LESS, FIRST_CONTROL_MINOR));
-        for minor in minors {
-            program.extend(exit_unless(JUMP_IF_NOT_EQUAL, minor.cast_signed()));
-        }
-        program.push(set_result(0));
+    let (major, minors, first_control_minor) = match cards {
+        Cards::All => return vec![set_result(1), exit],
+        Cards::Nvidia(minors) => (NVIDIA_MAJOR, minors, Some(FIRST_CONTROL_MINOR)),
+        Cards::Amd(minors) => (DRM_MAJOR, minors, None),
+    };
+
+    let mut program = vec![
+        set_result(1),
+        load_field(0),
+        Instruction { code: AND, registers: 2, offset: 0, value: 0xffff },
+    ];
+    program.extend(exit_unless(JUMP_IF_EQUAL, CHARACTER_DEVICE));
+    program.push(load_field(4));
+    program.extend(exit_unless(JUMP_IF_EQUAL, major));
+    program.push(load_field(8));
+    if let Some(first) = first_control_minor {
+        program.extend(exit_unless(JUMP_IF_LESS, first));
     }
-    program.push(exit);
+    for minor in minors {
+        program.extend(exit_unless(JUMP_IF_NOT_EQUAL, minor.cast_signed()));
+    }
+    program.extend([set_result(0), exit]);
     program
 }
 

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use muster_model::GpuVendor;
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -39,6 +40,19 @@ pub(super) enum Problem {
         /// The newest major version of CUDA that the driver runs.
         driver_cuda: u32,
     },
+    ClosedAmdDriver {
+        reason: String,
+    },
+    TorchWithoutRocm {
+        version: String,
+    },
+    RocmFindsNoGpu {
+        version: String,
+    },
+    /// The program imports a framework other than torch, which has no package for ROCm installed.
+    FrameworkWithoutRocm {
+        name: String,
+    },
 }
 
 impl Problem {
@@ -66,6 +80,27 @@ impl Problem {
                  for CUDA {driver_cuda}{}",
                 suitable_versions(*driver_cuda)
             ),
+            Self::ClosedAmdDriver { reason } => format!(
+                "the job cannot open /dev/kfd on node {node} ({reason}); give that file and those \
+                 in /dev/dri to a group such as render, with mode 660, and restart the agent"
+            ),
+            Self::TorchWithoutRocm { version } => format!(
+                "torch {version} was built without ROCm, so it cannot use the AMD GPUs of node \
+                 {node}; use an image such as rocm/pytorch, or a virtual environment with a build \
+                 for ROCm. Muster installs one only from PyTorch's own index, which the node must \
+                 reach; if it has a mirror of packages, also set UV_TORCH_BACKEND=auto for its \
+                 agent"
+            ),
+            Self::RocmFindsNoGpu { version } => format!(
+                "torch {version} finds no AMD GPU on node {node}; do not set ROCR_VISIBLE_DEVICES \
+                 for the job, and check that its version of ROCm supports the node's cards and \
+                 driver"
+            ),
+            Self::FrameworkWithoutRocm { name } => format!(
+                "the program imports {name}, and no package of that for ROCm is installed, so it \
+                 does not use the AMD GPUs of node {node}; Muster chooses only torch for them, so \
+                 use one of AMD's images or your own virtual environment"
+            ),
         }
     }
 
@@ -78,7 +113,12 @@ impl Problem {
         match self {
             // Another node may work.
             Self::CudaError { .. } => Failure::transient(reason),
-            Self::NoLibrary { .. } | Self::UnsuitableTorch { .. } => Failure::permanent(reason),
+            Self::NoLibrary { .. }
+            | Self::UnsuitableTorch { .. }
+            | Self::ClosedAmdDriver { .. }
+            | Self::TorchWithoutRocm { .. }
+            | Self::RocmFindsNoGpu { .. }
+            | Self::FrameworkWithoutRocm { .. } => Failure::permanent(reason),
         }
     }
 }
@@ -91,7 +131,7 @@ fn suitable_versions(driver_cuda: u32) -> String {
 }
 
 /// Returns the commands that could probe the program `argv`, best first.
-pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
+pub(super) fn commands(argv: &[String], vendor: GpuVendor) -> Vec<Vec<String>> {
     let program = Path::new(&argv[0]);
     let mut pythons = Vec::new();
     if crate::program::is_python(&argv[0]) {
@@ -105,8 +145,11 @@ pub(super) fn commands(argv: &[String]) -> Vec<Vec<String>> {
 
     // A fork server leaves a call with `-B` to a fresh Python.
     let command = |python: String| {
-        let start = [python, "-B".into(), "-c".into(), SCRIPT.into()];
-        [&start, argv].concat()
+        let mut command = vec![python, "-B".into(), "-c".into(), SCRIPT.into()];
+        if vendor == GpuVendor::Amd {
+            command.push("--amd".into());
+        }
+        [&command, argv].concat()
     };
     pythons.into_iter().map(command).collect()
 }
@@ -117,7 +160,8 @@ mod tests {
 
     #[test]
     fn the_probe_runs_the_commands_program_only_if_that_is_an_interpreter() {
-        let first = |program: &str| commands(&[program.to_owned()])[0][0].clone();
+        let first =
+            |program: &str| commands(&[program.to_owned()], GpuVendor::Nvidia)[0][0].clone();
         assert_eq!(first("/env/bin/python3.13t"), "/env/bin/python3.13t");
         assert_eq!(first("/env/bin/torchrun"), "/env/bin/python");
         assert_eq!(first("./python_train.sh"), "./python");

@@ -17,7 +17,6 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use muster_model::MetricsSource;
-use muster_privileges::device_cgroup::Cards;
 use muster_privileges::{Account, devices};
 use nix::sched::{CloneFlags, unshare};
 use rustix::process::{Pid, WaitOptions, waitpid};
@@ -151,7 +150,7 @@ impl Keeper {
         let _ = rustix::io::retry_on_intr(|| waitpid(Some(self.shim), WaitOptions::empty()));
         if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
             // The account can still move processes into the groups, whose cards go to other jobs.
-            let _ = launch.groups.allow_cards(Cards::Only(&[]));
+            let _ = launch.groups.allow_cards(launch.only_cards(&[]));
         }
         if !launch.groups.is_empty() {
             launch.groups.kill();
@@ -163,7 +162,7 @@ impl Keeper {
         let gpus = crate::mounts::gang_gpus(launch, replicas.as_ref())?;
         let minors = launch.minors(&gpus);
         if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
-            launch.groups.allow_cards(Cards::Only(&minors))?;
+            launch.groups.allow_cards(launch.only_cards(&minors))?;
         }
         let reopened = self.closed_cards.extract_if(.., |minor| minors.contains(minor));
         for minor in reopened {

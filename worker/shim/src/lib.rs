@@ -7,6 +7,7 @@ mod children;
 mod collector;
 mod control;
 mod driver;
+pub mod engine_gpus;
 mod events;
 mod exception;
 mod exec;

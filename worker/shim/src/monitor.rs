@@ -60,8 +60,11 @@ pub struct NewContainer {
     /// The path and size limit in bytes of each private tmpfs.
     pub memory: Vec<(String, Option<u64>)>,
     pub limits: Limits,
-    /// The indices of its GPUs.
+    /// The indices of its NVIDIA GPUs, which NVIDIA's container toolkit provides.
     pub gpus: Vec<u32>,
+    /// Further device files of the host, or folders of them.
+    #[serde(default)]
+    pub devices: Vec<String>,
     #[serde(default)]
     pub security: SecurityContext,
 }

@@ -33,7 +33,8 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
-use muster_model::{Exit, LaunchSpec, Metric, Millis, StepOutputs};
+use muster_model::{Exit, GpuVendor, LaunchSpec, Metric, Millis, StepOutputs};
+use muster_privileges::device_cgroup::Cards;
 use muster_privileges::{Confinement, untrusted};
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +105,8 @@ pub struct Launch {
     /// How they are hidden.
     #[serde(default)]
     pub gpu_isolation: GpuIsolation,
+    #[serde(default)]
+    pub amd_devices: AmdDevices,
     /// Whether the shim checks that the main container can use its GPUs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub probes_gpus: bool,
@@ -148,10 +151,28 @@ pub enum GpuIsolation {
 /// A card with one GPU, or with slices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Card {
-    /// Its position when the cards are sorted by bus id.
+    /// Its position in the order of the driver's library, which for NVIDIA's is by bus id.
     pub index: u32,
     /// The number of its device file.
     pub minor: u32,
+}
+
+/// The device files of a node's AMD cards. Empty on other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AmdDevices {
+    /// The minor number of each card's render file, by the card's index.
+    pub render_minors: BTreeMap<u32, u32>,
+    /// The groups that a process needs to open them.
+    pub groups: BTreeSet<u32>,
+}
+
+impl AmdDevices {
+    /// The file through which programs reach the driver.
+    pub const DRIVER_FILE: &str = "/dev/kfd";
+
+    pub fn render_file(minor: u32) -> String {
+        format!("/dev/dri/renderD{minor}")
+    }
 }
 
 /// The agent's plan for one container.
@@ -250,6 +271,14 @@ impl Launch {
     /// The minor numbers of the cards that have these GPUs.
     pub fn minors(&self, gpus: &[u32]) -> Vec<u32> {
         gpus.iter().filter_map(|gpu| self.cards.get(gpu)).map(|card| card.minor).collect()
+    }
+
+    /// The rule of a device cgroup that leaves open only the node's cards with these minor numbers.
+    pub fn only_cards<'a>(&self, minors: &'a [u32]) -> Cards<'a> {
+        match self.node.gpu_vendor {
+            GpuVendor::Nvidia => Cards::Nvidia(minors),
+            GpuVendor::Amd => Cards::Amd(minors),
+        }
     }
 }
 

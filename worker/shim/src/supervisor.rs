@@ -18,6 +18,7 @@
 //! success when all of them have succeeded. Later exits of sidecars, or a later SIGKILL, do not
 //! change it. If a rank behind a launcher was killed, the replica counts as killed.
 
+mod amd;
 mod blame;
 mod checkpoint;
 mod containers;

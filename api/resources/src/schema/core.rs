@@ -85,7 +85,12 @@ static POD_FIELDS: [Field; 43] = [
     used("terminationGracePeriodSeconds", Int64),
     used("imagePullSecrets", List(&Obj(&LOCAL_REF))),
     unsupported("ephemeralContainers", Any, "add it to containers"),
-    unsupported("resourceClaims", Any, "ask for devices under resources.limits"),
+    unsupported(
+        "resourceClaims",
+        Any,
+        "ask for devices under resources.limits, and leave out the claim of a ComputeDomain: jobs \
+         use the IMEX channel of their nodes",
+    ),
     ignored("dnsConfig", Any),
     ignored("hostAliases", List(&Any)),
     ignored("hostIPC", Flag),

@@ -7,7 +7,7 @@ use muster_kinds::{
     WarningKind,
 };
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
-use muster_model::{FieldError, FieldPath, Problem, ResourceName, Uid};
+use muster_model::{FieldError, FieldPath, GpuVendor, Problem, ResourceName, Uid};
 use muster_state::{Apply, State};
 use serde_json::{Value, json};
 
@@ -240,38 +240,55 @@ impl Planner<'_> {
         }
     }
 
-    /// Warns if a job requests GPUs of another vendor, which agents count but do not assign.
+    /// Warns if a job requests GPUs that agents count but do not assign.
     ///
     /// Also warns if a training job requests no GPU although some are free, because a script that
     /// finds none usually falls back to the CPU silently. An explicit 0, or `muster run --gpus 0`,
     /// suppresses the warning.
     fn gpu_warning(&self, job: &Admitted, resource: Resource) -> Option<String> {
-        let gpu = ResourceName::nvidia_gpu();
         let request = job.gang.request();
         let mut names = request.iter().map(|(name, _)| name);
         let is_other_gpu = |name: &&ResourceName| {
-            !name.is_nvidia_device() && (name.0.ends_with("/gpu") || name.0.starts_with("gpu."))
+            !name.is_gpu() && (name.0.ends_with("/gpu") || name.0.starts_with("gpu."))
         };
         if let Some(name) = names.find(is_other_gpu) {
             return Some(format!(
-                "only NVIDIA GPUs are supported: {name} is counted, but no device is assigned to a \
-                 replica, and environments get the CPU build of torch"
+                "only NVIDIA and AMD GPUs are supported: {name} is counted, but no device is \
+                 assigned to a replica, and environments get the CPU build of torch"
             ));
         }
+
+        let amd = GpuVendor::Amd.resource();
+        if request.get(&amd) > 0 {
+            let (_, node) = self.state.tables().nodes.iter().find(|(_, node)| {
+                node.capacity.get(&amd) > 0 && GpuVendor::of(&node.capacity) != GpuVendor::Amd
+            })?;
+            return Some(format!(
+                "node {} also offers NVIDIA GPUs, so {amd} is counted there, but no device is \
+                 assigned to a replica",
+                node.name
+            ));
+        }
+
         let is_training_job = resource.info().group.ends_with("kubeflow.org");
-        let mut nodes = self.state.tables().nodes.iter();
-        let is_idle = is_training_job
-            && !request.iter().any(|(name, _)| name.is_nvidia_device())
-            && job.gang.roles.iter().all(|role| role.gpu_share() == 0)
-            && nodes.any(|(id, node)| node.capacity.get(&gpu) > self.state.reserved(*id).get(&gpu))
-            && JobOptions::of(&job.manifest).run.is_none()
-            && !job.manifest["spec"].to_string().contains(&gpu.to_string());
-        is_idle.then(|| {
-            format!(
-                "no replica requests a GPU, and so none sees one; to train on GPUs, set \
-                resources.limits[\"{gpu}\"]"
-            )
-        })
+        if !is_training_job
+            || job.gang.roles.iter().any(|role| role.uses_gpus())
+            || JobOptions::of(&job.manifest).run.is_some()
+        {
+            return None;
+        }
+
+        let gpu = [ResourceName::nvidia_gpu(), amd].into_iter().find(|gpu| {
+            let mut nodes = self.state.tables().nodes.iter();
+            nodes.any(|(id, node)| node.capacity.get(gpu) > self.state.reserved(*id).get(gpu))
+        })?;
+        if job.manifest["spec"].to_string().contains(&gpu.to_string()) {
+            return None;
+        }
+        Some(format!(
+            "no replica requests a GPU, and so none sees one; to train on GPUs, set \
+             resources.limits[\"{gpu}\"]"
+        ))
     }
 
     /// Annotates a job with the directory it was submitted from, unless the manifest already does.

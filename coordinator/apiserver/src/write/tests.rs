@@ -386,7 +386,8 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         warnings(&member, with.clone())
     };
     assert_eq!(with_limit("nvidia.com/mig-1g.18gb"), [""; 0]);
-    let messages = with_limit("amd.com/gpu");
+    assert_eq!(with_limit("amd.com/gpu"), [""; 0]);
+    let messages = with_limit("gpu.intel.com/i915");
     assert!(messages.len() == 1 && messages[0].contains("only NVIDIA"), "{messages:?}");
 }
 

@@ -64,7 +64,7 @@ pub fn idle_notebooks(state: &State) -> impl Iterator<Item = IdleNotebook<'_>> {
 }
 
 fn holds_gpus(job: &Job) -> bool {
-    job.gang.request().iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0)
+    job.gang.request().iter().any(|(name, amount)| name.is_gpu() && amount > 0)
         || job.gang.roles.iter().any(|role| role.gpu_share() > 0)
 }
 

@@ -60,7 +60,7 @@ fn describe(
         if state.is_pending(id) && !gang.is_under_repair() {
             summary.detail.clone_from(&reply.wait);
             summary.outlook = outlook_text(state, &pending, reader);
-            if job.gang.request().iter().any(|(name, _)| name.is_nvidia_device()) {
+            if job.gang.request().iter().any(|(name, _)| name.is_gpu()) {
                 reply.idle_notebooks = idle_notebooks(state, reader);
             }
         }

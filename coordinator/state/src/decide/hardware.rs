@@ -1,6 +1,6 @@
 //! The topology and the measured bandwidth of nodes.
 
-use muster_model::Reason;
+use muster_model::{Reason, Transport};
 
 use crate::command::{Accepted, NodeTopology, NodesMeasured};
 use crate::draft::Draft;
@@ -12,7 +12,11 @@ const MAX_MEASUREMENTS: usize = 16;
 pub(super) fn topology(draft: &mut Draft<'_>, report: &NodeTopology) -> Result<Accepted, Reason> {
     draft.require(Feature::NodeHardware)?;
     if let Some(mut node) = draft.node(report.node).cloned() {
-        node.topology = Some(report.topology.clone());
+        let mut topology = report.topology.clone();
+        if !draft.supports(Feature::EfaPorts) {
+            topology.nics.retain(|nic| nic.transport != Transport::Efa);
+        }
+        node.topology = Some(topology);
         draft.set_node(report.node, Some(node));
     }
     Ok(Accepted::Done)

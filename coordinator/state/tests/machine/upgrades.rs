@@ -51,6 +51,26 @@ fn a_refusal_names_the_feature_and_the_version() {
 }
 
 #[test]
+fn efa_ports_are_stored_only_once_all_members_can_read_them() {
+    use muster_model::{Nic, PciPlace, Topology, Transport};
+
+    for (version, expected) in [("0.3.0", 1), ("0.4.0", 2)] {
+        let mut world = World::new();
+        announce(&mut world, version).unwrap();
+        world.submit("ddp", &Shape::ddp(0));
+        let node = *world.agents.keys().next().unwrap();
+        let nic =
+            |transport| Nic { name: "a".into(), transport, mbps: None, pci: PciPlace::default() };
+        let nics = vec![nic(Transport::Socket), nic(Transport::Efa)];
+        let topology = Topology { gpus: Vec::new(), nics };
+        world.command(Body::NodeTopology(NodeTopology { node, topology })).into_result().unwrap();
+
+        let stored = world.state.node(node).unwrap().topology.as_ref().unwrap();
+        assert_eq!(stored.nics.len(), expected, "{version}");
+    }
+}
+
+#[test]
 fn options_of_a_run_that_an_older_leader_would_ignore_are_refused() {
     for (version, spec, is_accepted) in [
         ("0.2.0", r#"{"keepGoing":true}"#, false),

@@ -43,6 +43,11 @@ pub enum Error {
 /// detected GPU is offered to replicas: capacity overrides can hide real GPUs or declare GPUs that
 /// do not exist.
 pub fn gpu_target(machine: &Machine) -> Gpu {
+    if let Some(first) = machine.amd_gpus.first() {
+        let architecture = first.architecture.clone();
+        return if first.is_supported() { Gpu::Rocm { architecture } } else { Gpu::None };
+    }
+
     let offered = machine.gpu_indices();
     if !machine.gpus.iter().any(|gpu| offered.contains(&gpu.index)) {
         return Gpu::None;
@@ -233,7 +238,7 @@ impl MappedImages {
 
         let lacks_libraries = selected == RunFrom::Environment
             && wishes.environment.is_none()
-            && *self.gpu.lock() != Gpu::None
+            && matches!(*self.gpu.lock(), Gpu::Cuda { .. })
             && self.map.approximates_nvidia_image(image);
         if lacks_libraries
             && wishes.packages.is_empty()
@@ -369,6 +374,7 @@ mod tests {
             gpus: indices.iter().map(gpu).collect(),
             driver: driver.map(str::to_owned),
             needs_gpu_uuids: false,
+            amd_gpus: Vec::new(),
         }
     }
 

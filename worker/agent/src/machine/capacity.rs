@@ -9,14 +9,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_model::annotations::GPU_SHARING;
-use muster_model::{ResourceName, Resources};
+use muster_model::{GpuVendor, ResourceName, Resources};
 use muster_shim::machine::cgroup;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use thiserror::Error;
+use tracing::warn;
 
+use super::amd::{self, AmdGpu};
 use super::extended;
 use super::gpu::{self, DetectedGpus, Gpu};
+use super::gpu_health::has_nvidia_card;
 use super::gpu_offer::by_resource;
 use super::overrides::Overrides;
 
@@ -44,8 +47,10 @@ pub struct Machine {
     pub labels: BTreeMap<String, String>,
     /// An id that changes with every boot.
     pub boot_id: String,
-    /// The detected GPUs, regardless of overrides.
+    /// The detected NVIDIA GPUs, regardless of overrides.
     pub gpus: Vec<Gpu>,
+    /// The AMD GPUs that may be allocated.
+    pub amd_gpus: Vec<AmdGpu>,
     /// The version of the NVIDIA driver, such as `550.54.15`, if it is known.
     pub driver: Option<String>,
     /// Whether a card is unusable or in MIG mode, so that CUDA may not count it.
@@ -66,6 +71,14 @@ impl Machine {
     /// Returns the indices of the GPUs of each resource, as many as the capacity specifies. If the
     /// capacity exceeds the detected GPUs, the extra indices refer to no real device.
     pub(super) fn offered_gpus(&self) -> BTreeMap<ResourceName, Vec<u32>> {
+        if GpuVendor::of(&self.capacity) == GpuVendor::Amd {
+            let resource = GpuVendor::Amd.resource();
+            let found = self.amd_gpus.iter().map(|gpu| gpu.index);
+            let unused = found.clone().map(|index| index + 1).max().unwrap_or(0)..;
+            let count = usize::try_from(self.capacity.get(&resource)).unwrap_or(usize::MAX);
+            return [(resource, found.chain(unused).take(count).collect())].into();
+        }
+
         let detected = by_resource(&self.gpus, &self.capacity);
         let mut unused = self.gpus.iter().map(|gpu| gpu.index + 1).max().unwrap_or(0)..;
         let resources = self.capacity.iter().filter(|(name, _)| name.is_nvidia_device());
@@ -103,7 +116,7 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
     for (name, group) in &groups {
         detected.set(name.clone(), group.len() as u64);
     }
-    let capacity = overrides.apply(detected);
+    let (capacity, amd_gpus) = with_amd_gpus(detected, overrides, Path::new(&sysfs));
     let mut labels = labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice));
     if capacity.get(&ResourceName::nvidia_gpu()) > 0 {
         labels.insert(GPU_SHARING.into(), "true".into());
@@ -111,14 +124,51 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
     if let Some(clique) = gpu::clique(&gpus) {
         labels.insert("nvidia.com/gpu.clique".into(), clique);
     }
+    if let Some(first) = amd_gpus.first() {
+        // AMD's node labeller joins words with underscores.
+        let model = label_value(&first.model.replace(' ', "_"));
+        labels.insert(GpuVendor::Amd.model_label().into(), model);
+    }
     Ok(Machine {
         capacity,
+        amd_gpus,
         labels,
         needs_gpu_uuids: needs_uuids,
         boot_id: read("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
         gpus,
         driver,
     })
+}
+
+/// Returns the capacity after the overrides, and the AMD GPUs that it offers. A machine with NVIDIA
+/// cards offers those instead, even while their driver does not work.
+fn with_amd_gpus(
+    mut detected: Resources,
+    overrides: &Overrides,
+    sysfs: &Path,
+) -> (Resources, Vec<AmdGpu>) {
+    let mut gpus = amd::detect(sysfs);
+    if gpus.iter().any(|gpu| gpu.is_denied && gpu.is_supported()) {
+        warn!("AMD GPUs are not offered, because this user may not open them; see `muster doctor`");
+    }
+    gpus.retain(|gpu| !gpu.is_denied);
+
+    let resource = GpuVendor::Amd.resource();
+    let supported = gpus.iter().filter(|gpu| gpu.is_supported()).count() as u64;
+    let has_nvidia = || {
+        has_nvidia_card(sysfs)
+            || overrides.apply(detected.clone()).iter().any(|(name, _)| name.is_nvidia_device())
+    };
+    if supported > 0 && !has_nvidia() {
+        detected.set(resource.clone(), supported);
+    }
+
+    let capacity = overrides.apply(detected);
+    match GpuVendor::of(&capacity) {
+        GpuVendor::Amd => gpus.truncate(capacity.get(&resource).try_into().unwrap_or(usize::MAX)),
+        GpuVendor::Nvidia => gpus.clear(),
+    }
+    (capacity, gpus)
 }
 
 fn read(path: &str) -> Result<String, Error> {

@@ -1,5 +1,6 @@
 //! The checks of `muster doctor`: what would keep jobs on this machine from running, or slow them.
 
+mod devices;
 mod gpus;
 mod limits;
 mod network;
@@ -58,6 +59,7 @@ pub fn diagnose(environments: &Path) -> Vec<Finding> {
     let sysfs = std::env::var_os("MUSTER_SYSFS").unwrap_or_else(|| "/sys".into());
     let sysfs = Path::new(&sysfs);
     let mut findings = gpus::check(sysfs, environments);
+    findings.extend(devices::check(sysfs));
     findings.extend(network::check_interfaces());
     let ports = network::rdma_ports(sysfs);
     findings.extend(network::check_rdma(&ports));

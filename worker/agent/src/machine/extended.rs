@@ -1,11 +1,10 @@
 //! The resources besides GPUs that training manifests request: EFA adapters and huge pages.
 
-use std::fs;
 use std::path::Path;
 
 use muster_model::Resources;
 
-use super::topology::{entries, file_name, read_text};
+use super::topology::{entries, is_efa, read_text};
 
 /// The name that the device plug-in of AWS uses.
 const EFA: &str = "vpc.amazonaws.com/efa";
@@ -16,9 +15,7 @@ const HUGE_PAGES: [(u64, &str); 2] = [(2 << 10, "hugepages-2Mi"), (1 << 20, "hug
 /// Returns the amounts that the machine has. They are counted, but not assigned to replicas.
 pub(super) fn detect(sysfs: &Path) -> Resources {
     let mut adapters = entries(&sysfs.join("class/infiniband"));
-    adapters.retain(|adapter| {
-        fs::read_link(adapter.join("device/driver")).is_ok_and(|driver| file_name(&driver) == "efa")
-    });
+    adapters.retain(|adapter| is_efa(adapter));
     let mut resources = Resources::new().with(EFA, adapters.len() as u64);
 
     for (kib, name) in HUGE_PAGES {

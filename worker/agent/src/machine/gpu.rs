@@ -141,6 +141,13 @@ pub(super) fn clique(gpus: &[Gpu]) -> Option<String> {
     cliques.all(|other| other.as_ref() == Some(&first)).then_some(first)
 }
 
+/// Whether a card shares NVLink with other nodes.
+pub(super) fn is_in_clique() -> bool {
+    let Some(library) = load_nvml() else { return false };
+    let clique = |card: u32| clique_of(&library.device_by_index(card).ok()?);
+    (0..library.device_count().unwrap_or(0)).any(|card| clique(card).is_some())
+}
+
 /// Returns the indices of the cards of whose memory more than a tenth is in use.
 pub(crate) fn busy_cards() -> Vec<u32> {
     let Some(library) = load_nvml() else { return Vec::new() };

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use muster_agent_core::launch::value_of;
-use muster_model::{ResourceName, Resources, Topology};
-use muster_shim::record::Card;
+use muster_model::{GpuVendor, ResourceName, Resources, Topology};
+use muster_shim::record::{AmdDevices, Card};
 
+use super::amd::{self, AmdGpu};
 use super::capacity::Machine;
 use super::gpu::{self, Gpu};
 
@@ -30,10 +31,16 @@ pub struct GpuOffer {
     pub topology: Topology,
     /// The card of each GPU. Empty unless replicas are isolated from the GPUs of other jobs.
     pub cards: BTreeMap<u32, Card>,
+    pub vendor: GpuVendor,
+    pub amd_devices: AmdDevices,
 }
 
 impl GpuOffer {
     pub(crate) fn new(machine: &Machine, topology: Topology, is_isolated: bool) -> Self {
+        if GpuVendor::of(&machine.capacity) == GpuVendor::Amd {
+            return Self::of_amd(machine, topology, is_isolated);
+        }
+
         let major = machine.driver.as_deref().and_then(|text| text.split('.').next()?.parse().ok());
         Self {
             indices: machine.offered_gpus(),
@@ -42,6 +49,22 @@ impl GpuOffer {
             shows_single_slice: major.is_some_and(|major: u32| major < FIRST_MULTI_SLICE_DRIVER),
             topology,
             cards: if is_isolated { gpu::cards(&machine.gpus) } else { BTreeMap::new() },
+            ..Self::default()
+        }
+    }
+
+    fn of_amd(machine: &Machine, topology: Topology, is_isolated: bool) -> Self {
+        let gpus = &machine.amd_gpus;
+        let card = |gpu: &AmdGpu| (gpu.index, Card { index: gpu.index, minor: gpu.render_minor });
+        Self {
+            indices: machine.offered_gpus(),
+            uuids: gpus.iter().map(|gpu| (gpu.index, gpu.uuid.clone())).collect(),
+            // The links between GPUs are those of NVIDIA's cards.
+            topology: Topology { gpus: Vec::new(), ..topology },
+            cards: if is_isolated { gpus.iter().map(card).collect() } else { BTreeMap::new() },
+            vendor: GpuVendor::Amd,
+            amd_devices: amd::devices(gpus),
+            ..Self::default()
         }
     }
 }

@@ -63,12 +63,18 @@ fn rdma(device: &Path, port: &Path) -> Option<Nic> {
         transport: match &*read_text(port, "link_layer")? {
             "InfiniBand" => Transport::InfiniBand,
             "Ethernet" => Transport::RoCE,
+            _ if is_efa(device) => Transport::Efa,
             _ => return None,
         },
         // Such as `400 Gb/sec (4X NDR)`.
         mbps: read_number(port, "rate").and_then(|gigabits| gigabits.checked_mul(1000)),
         pci: pci_place(&device.join("device"))?,
     })
+}
+
+/// Whether an adapter in `class/infiniband` is an EFA, whose link layer is "Unknown".
+pub(super) fn is_efa(adapter: &Path) -> bool {
+    fs::read_link(adapter.join("device/driver")).is_ok_and(|driver| file_name(&driver) == "efa")
 }
 
 /// Locates a device on the PCI bus, or returns `None` if it is not a PCI device. The canonical

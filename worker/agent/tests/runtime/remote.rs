@@ -15,7 +15,9 @@ use muster_agent::runtime::{
 use muster_agent_core::launch::NodeFacts;
 use muster_environments::Gpu;
 use muster_images::Registries;
-use muster_model::{Exit, Fence, GenerationContext, LaunchSpec, Millis, ReplicaId, Resources};
+use muster_model::{
+    Exit, Fence, GenerationContext, GpuVendor, LaunchSpec, Millis, ReplicaId, Resources,
+};
 use serde::{Deserialize, Serialize};
 
 /// Options for opening a runtime.
@@ -50,6 +52,7 @@ impl Options {
                 address: "127.0.0.1".into(),
                 capacity: Resources::new().with("cpu", 2000),
                 has_gpus: false,
+                gpu_vendor: GpuVendor::default(),
                 shows_single_slice: false,
                 slices: BTreeMap::new(),
                 path: std::env::var("PATH").ok(),

@@ -21,8 +21,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    ContainerSpec, Datum, EnvSource, GenerationContext, LaunchSpec, ResourceName, Resources,
-    Roster, SourceRef, Template, Variable, host_of,
+    ContainerSpec, Datum, EnvSource, GenerationContext, GpuVendor, LaunchSpec, ResourceName,
+    Resources, Roster, SourceRef, Template, Variable, host_of,
 };
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,8 @@ pub struct NodeFacts {
     pub capacity: Resources,
     /// Whether it has GPUs.
     pub has_gpus: bool,
+    #[serde(default)]
+    pub gpu_vendor: GpuVendor,
     /// The CUDA names of GPUs whose name is not their index on this node: UUIDs where CUDA may
     /// count differently than NVML, and the numbers of cards beside hidden ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -336,7 +338,8 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
 
 fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     let mut amounts = inputs.container.requests.iter().chain(inputs.container.limits.iter());
-    let requests_gpus = amounts.any(|(name, _)| name.is_nvidia_device());
+    let vendor = inputs.node.gpu_vendor;
+    let requests_gpus = amounts.any(|(name, _)| vendor.makes(name));
     if !requests_gpus && !inputs.node.has_gpus {
         return;
     }
@@ -357,9 +360,26 @@ fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
         // Otherwise all processes would share the first slice.
         names = vec![names[inputs.local_rank as usize % names.len()].clone()];
     }
-    layers.set("CUDA_VISIBLE_DEVICES", &names.join(","));
-    // The indices are NVML's, which orders by bus id. CUDA's default order is fastest first.
-    layers.set("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+    for (name, value) in visibility_variables(vendor, &names) {
+        layers.set(name, &value);
+    }
+}
+
+/// Returns the variables that make a program use the GPUs with these names.
+pub fn visibility_variables(vendor: GpuVendor, names: &[String]) -> [(&'static str, String); 2] {
+    let list = names.join(",");
+    match vendor {
+        // The indices are NVML's, which orders by bus id. CUDA's default order is fastest first.
+        GpuVendor::Nvidia => {
+            [("CUDA_VISIBLE_DEVICES", list), ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".into())]
+        }
+        // HIP reads both, and Ray requires them to be equal. `ROCR_VISIBLE_DEVICES` must not be
+        // added, because these two index what it leaves. An empty list could count as unset.
+        GpuVendor::Amd => {
+            let list = if list.is_empty() { "-1".into() } else { list };
+            [("HIP_VISIBLE_DEVICES", list.clone()), ("CUDA_VISIBLE_DEVICES", list)]
+        }
+    }
 }
 
 /// Keeps calls to this node, where the gateway of a notebook and the endpoint for reports listen,

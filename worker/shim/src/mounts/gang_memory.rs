@@ -34,7 +34,7 @@ impl GangMemory {
     pub(super) fn is_wanted(launch: &Launch) -> bool {
         let gpus = launch.gpus().len() as u64;
         launch.spec.gang_size > 1
-            && (1..launch.node.capacity.get(&ResourceName::nvidia_gpu())).contains(&gpus)
+            && (1..launch.node.capacity.get(&launch.node.gpu_vendor.resource())).contains(&gpus)
     }
 
     /// `limit` is the volume's `sizeLimit` in bytes.

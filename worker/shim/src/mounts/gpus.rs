@@ -8,7 +8,6 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_privileges::device_cgroup::Cards;
 use muster_privileges::devices;
 
 use super::Namespaces;
@@ -27,7 +26,7 @@ impl Namespaces {
         let gpus = gang_gpus(launch, directory.parent().unwrap_or(directory))?;
         let open = launch.minors(&gpus);
         if launch.gpu_isolation == GpuIsolation::DeviceCgroup {
-            launch.groups.allow_cards(Cards::Only(&open))?;
+            launch.groups.allow_cards(launch.only_cards(&open))?;
         } else {
             let first = launch.spec.role.pod.init_containers.len();
             // Container engines isolate GPUs themselves.

@@ -14,7 +14,7 @@ type Variables = Vec<(String, String)>;
 
 const MAX_CALLS: usize = 64;
 /// The cards are numbered only when a generation starts, so a standby takes the earlier numbers.
-const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
+const VISIBLE_GPUS: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"];
 
 /// One start of Python.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,8 @@ fn describe(
     let named = value_of(&own, "PWD").unwrap_or(container_directory);
     let directory = start_directory(process, &command, named);
     let variables = own.into_iter().map(|(name, value)| {
-        let is_own = name == VISIBLE_GPUS || value_of(&inherited, &name) != Some(&value);
+        let is_own =
+            VISIBLE_GPUS.contains(&name.as_str()) || value_of(&inherited, &name) != Some(&value);
         (name, is_own.then_some(value))
     });
     Some(PythonCall { local_rank, command, directory, variables: variables.collect() })

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::Supervisor;
 use crate::children::{ChildKind, ExitedChild};
+use crate::engine_gpus::{self, EngineGpus};
 use crate::exec::StartError;
 use crate::failure::Failure;
 use crate::hosts;
@@ -127,6 +128,7 @@ impl Supervisor {
             binds.push(Bind { source, target: hosts::HOSTS_PATH.into(), read_only });
         }
 
+        let gpus = self.engine_gpus(index, process, &mut environment)?;
         let replica = self.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let job = &self.launch.spec.job;
         let label = |name: &str, value: &dyn std::fmt::Display| {
@@ -150,9 +152,26 @@ impl Supervisor {
             binds,
             memory,
             limits: Limits::of(spec),
-            gpus: container.plan.gpus.clone(),
+            gpus: gpus.nvidia,
+            devices: gpus.devices,
             security: spec.security.clone(),
         })
+    }
+
+    fn engine_gpus(
+        &self,
+        index: usize,
+        process: ProcessContext<'_>,
+        environment: &mut Vec<(String, String)>,
+    ) -> Result<EngineGpus, Failure> {
+        let own = &self.launch.containers[index].gpus;
+        if process.opened.is_none() {
+            return Ok(EngineGpus::new(&self.launch, own));
+        }
+        match engine_gpus::with_peers(&self.launch, &self.directory, own, environment) {
+            Ok(gpus) => Ok(EngineGpus::new(&self.launch, &gpus)),
+            Err(error) => Err(Failure::transient(format!("cannot find the gang's GPUs: {error}"))),
+        }
     }
 
     /// Prepares `muster rsh` for containers. It is needed only by job kinds with files (for

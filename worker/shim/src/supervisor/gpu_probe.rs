@@ -71,7 +71,8 @@ impl Supervisor {
         }
 
         let work_dir = self.directory.join(WORK_DIR);
-        let probe = gpu_probe::commands(&main.argv).iter().find_map(|argv| {
+        let commands = gpu_probe::commands(&main.argv, self.launch.node.gpu_vendor);
+        let probe = commands.iter().find_map(|argv| {
             let command = Command { argv, defaults: Vec::new() };
             let container = self.container(index);
             let launch = &self.launch;

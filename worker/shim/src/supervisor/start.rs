@@ -3,7 +3,7 @@
 use std::io;
 
 use muster_agent_core::launch;
-use muster_model::{Generation, GenerationContext, JobOrigin, Variable};
+use muster_model::{Generation, GenerationContext, GpuVendor, JobOrigin, Variable};
 
 use super::{Phase, Supervisor};
 use crate::children::ChildKind;
@@ -116,6 +116,7 @@ impl Supervisor {
     }
 
     fn make_namespaces(&mut self) -> Result<Namespaces, Failure> {
+        self.prepare_amd_cards();
         if self.keeper.is_some() || self.launch.gpu_isolation == GpuIsolation::DeviceCgroup {
             // Init containers can open only the replica's own cards.
             let gpus = self.launch.gpus();
@@ -125,7 +126,8 @@ impl Supervisor {
         program::expand_mounts(&mut self.launch)?;
         let has_images = self.launch.containers.iter().any(|plan| plan.image.is_some());
         let library_path = launch::value_of(&self.launch.node.host, LIBRARY_PATH);
-        let needs_driver = has_images && self.launch.node.has_gpus;
+        let node = &self.launch.node;
+        let needs_driver = has_images && node.has_gpus && node.gpu_vendor == GpuVendor::Nvidia;
         let driver = needs_driver.then(|| Driver::find(library_path)).flatten();
         let mut tools = if has_images { self.tools_for_images()? } else { Vec::new() };
         tools.extend(self.prepare_endpoint()?);

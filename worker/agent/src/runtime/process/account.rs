@@ -39,8 +39,18 @@ pub(super) async fn choose_on_node(
     }
     let shared = Arc::clone(shared);
     let spec = Box::new(spec.clone());
-    let choosing =
-        tokio::task::spawn_blocking(move || choose(&spec, &shared.config.node.name, &shared.data));
+    let choosing = tokio::task::spawn_blocking(move || {
+        let mut chosen = choose(&spec, &shared.config.node.name, &shared.data)?;
+        if let Some(chosen) = &mut chosen
+            && spec.role.uses_gpus()
+        {
+            let groups = &mut chosen.account.groups;
+            groups.extend(&shared.devices().offer.amd_devices.groups);
+            groups.sort_unstable();
+            groups.dedup();
+        }
+        Ok(chosen)
+    });
     choosing.await.unwrap_or_else(|panic| {
         Err(Failure::transient(format!("choosing the job's account has failed: {panic}")))
     })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_agent_core::launch::{
     NodeFacts, PrivateIndex, host_variables, portable_variables, private_indexes,
 };
+use muster_model::GpuVendor;
 
 use crate::machine::{CgroupOptions, GpuOffer, Machine, gpu_isolation_setting};
 
@@ -91,6 +92,7 @@ impl Config {
                 address: address.to_owned(),
                 capacity: machine.capacity.clone(),
                 has_gpus: false,
+                gpu_vendor: GpuVendor::default(),
                 shows_single_slice: false,
                 slices: BTreeMap::new(),
                 path: path.map(|(_, value)| value.clone()),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_agent_core::launch::NodeFacts;
-use muster_model::ResourceName;
+use muster_model::{GpuVendor, ResourceName};
 use muster_shim::Failure;
 
 use super::shared::Key;
@@ -147,7 +147,7 @@ impl Devices {
     /// remain.
     pub(super) fn withdraw(&mut self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
         // CUDA does not count a lost card, so the indices after it shift.
-        self.offer.needs_uuids = true;
+        self.offer.needs_uuids = self.offer.vendor == GpuVendor::Nvidia;
         self.offer.indices.clone_from(&self.all_indices);
         for indices in self.offer.indices.values_mut() {
             indices.retain(|index| !lost.contains(index));
@@ -161,6 +161,7 @@ impl Devices {
         NodeFacts {
             // Withdrawn GPUs count, because they must stay hidden from replicas.
             has_gpus: !offer.indices.is_empty(),
+            gpu_vendor: offer.vendor,
             slices: if offer.needs_uuids { offer.uuids.clone() } else { BTreeMap::new() },
             shows_single_slice: offer.shows_single_slice,
             ..node.clone()

@@ -76,14 +76,15 @@ pub(super) fn isolate(shared: &Shared, launch: &Launch, account: Option<u32>) ->
     }
 
     let own = launch.minors(&launch.gpus());
-    let closed = launch.groups.allow_cards(Cards::Only(&own)).and_then(|()| match account {
-        Some(uid) => shared.cgroups.close_cards_of_account(uid),
+    let closed = launch.groups.allow_cards(launch.only_cards(&own)).and_then(|()| match account {
+        Some(uid) => shared.cgroups.close_cards_of_account(uid, launch.only_cards(&[])),
         None => Ok(()),
     });
     match closed {
         Ok(()) => GpuIsolation::DeviceCgroup,
         Err(error) => {
-            info!(%error, "no device cgroup; mounts close the GPUs of other jobs instead");
+            info!(%error, "no device cgroup; only mounts close the GPUs of other jobs, and only \
+                NVIDIA's");
             let _ = launch.groups.allow_cards(Cards::All);
             GpuIsolation::Mounts
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use muster_agent_core::launch;
 use muster_environments::Users;
-use muster_model::{ContainerSpec, Generation, LaunchSpec, PodSpec, ResourceName};
+use muster_model::{ContainerSpec, Generation, GpuVendor, LaunchSpec, PodSpec, ResourceName};
 use muster_privileges::{Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::machine::cgroup::{Cgroups, Limits};
@@ -32,6 +32,7 @@ use super::isolation;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
+use crate::machine::GpuOffer;
 use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
@@ -216,14 +217,14 @@ fn needs_its_script(
 
 /// Returns the number of GPUs of each resource that a pod needs: the sum over its containers, or
 /// the maximum over its init containers if that is larger.
-pub(super) fn gpus_needed(pod: &PodSpec) -> BTreeMap<ResourceName, usize> {
+pub(super) fn gpus_needed(pod: &PodSpec, vendor: GpuVendor) -> BTreeMap<ResourceName, usize> {
     let needed = |resource: &ResourceName| {
         let count = |container| gpus_of(container, resource);
         let sum: usize = pod.containers.iter().map(count).sum();
         (resource.clone(), pod.init_containers.iter().map(count).fold(sum, usize::max))
     };
     let amounts = containers(pod).flat_map(|spec| spec.requests.iter().chain(spec.limits.iter()));
-    amounts.map(|(name, _)| name).filter(|name| name.is_nvidia_device()).map(needed).collect()
+    amounts.map(|(name, _)| name).filter(|name| vendor.makes(name)).map(needed).collect()
 }
 
 fn gpus_of(container: &ContainerSpec, resource: &ResourceName) -> usize {
@@ -354,7 +355,7 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
     let node = shared.devices().describe(&shared.config.node);
 
-    let cards = shared.devices().offer.cards.clone();
+    let GpuOffer { cards, amd_devices, .. } = shared.devices().offer.clone();
     let mut launch = Launch {
         reports: None,
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
@@ -364,6 +365,7 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
         groups,
         cards,
         gpu_isolation: GpuIsolation::Off,
+        amd_devices,
         probes_gpus: false,
         log: LogPlan { file: log, limit: shared.config.log_limit },
         claims: shared.config.claims.clone(),

@@ -10,6 +10,7 @@ use muster_agent_core::{Observation, Update};
 use muster_model::{Exit, ExitStatus, LaunchSpec, Millis};
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_models::InPlaceModel;
 use muster_shim::Failure;
 use muster_shim::machine::cgroup::Limits;
 use muster_shim::protocol::{Order, Report, Stage};
@@ -111,6 +112,10 @@ struct SupervisedShim {
     /// Dropped on the shim's first report. The next shim may then start, and this one has
     /// registered as a user of its environments.
     start_permit: Option<(StartPermit, Environments)>,
+    /// The models to check once the replica has loaded them.
+    models_in_place: Vec<InPlaceModel>,
+    /// Why the replica is stopped instead of serving, if one of them has changed.
+    model_change: Option<String>,
 }
 
 /// A permit to start a shim. Starting is CPU-bound, so more concurrent starts than cores would only
@@ -126,7 +131,7 @@ impl Replica {
             Origin::New(spec) => Some(Box::pin(self.prepare(*spec)).await),
             Origin::Live { launch, link, last_state } => {
                 let shim =
-                    SupervisedShim { launch: *launch, child: None, last_state, start_permit: None };
+                    SupervisedShim { launch: *launch, child: None, last_state, start_permit: None, models_in_place: Vec::new(), model_change: None };
                 Some(self.follow(shim, link).await)
             }
             Origin::Ended(_) => None,
@@ -148,13 +153,16 @@ impl Replica {
     }
 
     async fn prepare(&mut self, spec: LaunchSpec) -> Exit {
-        match self.start_shim(spec).await {
+        let mut models_in_place = Vec::new();
+        match self.start_shim(spec, &mut models_in_place).await {
             Ok(Some((started, start_permit))) => {
                 let shim = SupervisedShim {
                     launch: started.launch,
                     child: Some(started.child),
                     last_state: None,
                     start_permit: Some((start_permit, started.environments)),
+                    models_in_place,
+                    model_change: None,
                 };
                 self.follow(shim, started.link).await
             }
@@ -167,6 +175,7 @@ impl Replica {
     async fn start_shim(
         &self,
         spec: LaunchSpec,
+        in_place: &mut Vec<InPlaceModel>,
     ) -> Result<Option<(StartedShim, StartPermit)>, Failure> {
         if !directory::is_safe_component(&directory::name(&spec))
             || !directory::is_safe_component(&spec.short_name)
@@ -177,7 +186,8 @@ impl Replica {
             )));
         }
 
-        let gpus = prepare::gpus_needed(&spec.role.pod);
+        let vendor = self.shared.devices().offer.vendor;
+        let gpus = prepare::gpus_needed(&spec.role.pod, vendor);
         self.warn_about_unenforced_limits(&spec).await;
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
@@ -189,7 +199,7 @@ impl Replica {
             let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
             let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
             let (spec, leases) =
-                models::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
+                models::provide(&self.shared, self.key, spec, chosen.as_mut(), in_place).await?;
             let spec =
                 super::inputs::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =
@@ -300,6 +310,11 @@ impl Replica {
             && exit.after_stop
         {
             let status = ExitStatus::Evicted { reason };
+            return Exit { status, after_stop: false, message: None };
+        }
+
+        if let Some(reason) = shim.model_change.take() {
+            let status = ExitStatus::Unhealthy { reason };
             return Exit { status, after_stop: false, message: None };
         }
 
@@ -440,6 +455,19 @@ impl Replica {
         }
     }
 
+    /// Reports the result of the readiness probes, or stops a replica whose model has changed while
+    /// it was loaded.
+    async fn report_serving(&self, serving: bool, shim: &mut SupervisedShim) {
+        if serving && shim.model_change.is_none() {
+            shim.model_change = models::find_change(std::mem::take(&mut shim.models_in_place)).await;
+        }
+        if shim.model_change.is_some() {
+            self.shared.order(self.key, |orders| orders.stop_within(Millis(0)));
+        } else {
+            self.shared.emit(self.key, EventKind::Update(Update::Serving(serving))).await;
+        }
+    }
+
     async fn handle_report(&self, report: Report, shim: &mut SupervisedShim) -> Option<Exit> {
         shim.start_permit = None;
         let stage = match report {
@@ -448,7 +476,7 @@ impl Replica {
                 return None;
             }
             Report::Serving(serving) => {
-                self.shared.emit(self.key, EventKind::Update(Update::Serving(serving))).await;
+                self.report_serving(serving, shim).await;
                 return None;
             }
             Report::Progress(progress) => {

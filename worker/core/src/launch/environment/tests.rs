@@ -1,7 +1,7 @@
 use muster_model::{
-    Attempt, Content, EnvFrom, EnvTemplate, EnvVar, Fence, Generation, JobId, JobKey, JobKind,
-    JobName, Namespace, Naming, Part, Peer, PeerPart, PeerSet, Peers, PodSpec, Rank, ReplicaId,
-    Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, SourceKind, Template, Uid,
+    Attempt, Content, EnvFrom, EnvTemplate, EnvVar, Fence, Generation, GpuVendor, JobId, JobKey,
+    JobKind, JobName, Namespace, Naming, Part, Peer, PeerPart, PeerSet, Peers, PodSpec, Rank,
+    ReplicaId, Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, SourceKind, Template, Uid,
 };
 
 use super::*;
@@ -64,6 +64,7 @@ fn node() -> NodeFacts {
         address: "10.0.0.7".into(),
         capacity: Resources::new().with("cpu", 8000).with("memory", 16 << 30),
         has_gpus: false,
+        gpu_vendor: GpuVendor::default(),
         shows_single_slice: false,
         slices: BTreeMap::from([(501, "MIG-5".into())]),
         path: Some("/usr/bin:/bin".into()),

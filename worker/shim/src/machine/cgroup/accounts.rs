@@ -65,10 +65,10 @@ impl Cgroups {
     ///
     /// # Errors
     /// When there is no v2 tree, or the kernel refuses.
-    pub fn close_cards_of_account(&self, uid: u32) -> io::Result<()> {
+    pub fn close_cards_of_account(&self, uid: u32, no_cards: Cards<'_>) -> io::Result<()> {
         let account = self.of_account(uid);
         let tree = account.unified().ok_or(io::ErrorKind::Unsupported)?;
-        device_cgroup::allow(&tree.dir, Cards::Only(&[]))
+        device_cgroup::allow(&tree.dir, no_cards)
     }
 
     /// Removes the groups of the accounts that run nothing.

@@ -1,0 +1,84 @@
+//! The GPUs of a container that an engine runs, and the device files that go with them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use muster_agent_core::launch::{value_of, visibility_variables};
+use muster_model::GpuVendor;
+
+use crate::mounts::gang_gpus;
+use crate::record::{AmdDevices, Launch};
+
+/// The variable with which a container asks for the cards of its gang on the node. They are not the
+/// default, because scripts for Kubernetes often set `CUDA_VISIBLE_DEVICES=0` for their own card.
+const PEER_GPUS_VARIABLE: &str = "MUSTER_PEER_GPUS";
+
+/// The files that NVIDIA's container toolkit leaves out by default: the channels for NVLink between
+/// nodes, and GDRCopy.
+const NVIDIA_FILES: [&str; 2] = [IMEX_CHANNELS, "/dev/gdrdrv"];
+
+/// The folder of the IMEX channels.
+pub const IMEX_CHANNELS: &str = "/dev/nvidia-caps-imex-channels";
+
+/// What an engine has to provide.
+#[derive(Debug, Default)]
+pub(crate) struct EngineGpus {
+    pub(crate) nvidia: Vec<u32>,
+    pub(crate) devices: Vec<String>,
+}
+
+impl EngineGpus {
+    pub(crate) fn new(launch: &Launch, gpus: &[u32]) -> Self {
+        if gpus.is_empty() {
+            return Self::default();
+        }
+        if launch.node.gpu_vendor == GpuVendor::Nvidia {
+            let files = NVIDIA_FILES.into_iter().filter(|path| has_devices(Path::new(path)));
+            return Self { nvidia: gpus.to_vec(), devices: files.map(str::to_owned).collect() };
+        }
+
+        // GPUs that `--capacity` has made up have no file.
+        let minors = gpus.iter().filter_map(|gpu| launch.amd_devices.render_minors.get(gpu));
+        let mut devices: Vec<String> = minors.copied().map(AmdDevices::render_file).collect();
+        if !devices.is_empty() {
+            devices.push(AmdDevices::DRIVER_FILE.into());
+        }
+        Self { nvidia: Vec::new(), devices }
+    }
+}
+
+/// Whether `path` is a file, or a folder that is not empty. An engine refuses an empty one.
+pub fn has_devices(path: &Path) -> bool {
+    match path.read_dir() {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => path.exists(),
+    }
+}
+
+/// Returns the container's `own` GPUs and, if its `environment` asks for them, those of its gang.
+/// In that case it adds the variables that select the container's own among them. All replicas of
+/// the gang must be prepared.
+pub(crate) fn with_peers(
+    launch: &Launch,
+    directory: &Path,
+    own: &[u32],
+    environment: &mut Vec<(String, String)>,
+) -> io::Result<Vec<u32>> {
+    let is_wanted = matches!(value_of(environment, PEER_GPUS_VARIABLE), Some("1" | "true"));
+    // Slices do not reach each other's memory, and have no numbers.
+    let has_slices = launch.node.slices.values().any(|name| name.starts_with("MIG-"));
+    if !is_wanted || own.is_empty() || has_slices {
+        return Ok(own.to_vec());
+    }
+
+    let mut all = BTreeSet::from_iter(gang_gpus(launch, directory.parent().unwrap_or(directory))?);
+    all.extend(own);
+    let position = |gpu: &u32| all.range(..*gpu).count().to_string();
+    let names: Vec<String> = own.iter().map(position).collect();
+    for (name, value) in visibility_variables(launch.node.gpu_vendor, &names) {
+        environment.retain(|(existing, _)| existing != name);
+        environment.push((name.to_owned(), value));
+    }
+    Ok(all.into_iter().collect())
+}
