@@ -146,7 +146,7 @@ fn imported_and_cached_artifacts_travel_within_their_team_and_are_deleted_with_t
 #[test]
 #[ignore = "long: starts a cluster of its own"]
 fn the_files_of_all_ranks_reach_later_steps_and_the_workspace_stays_on_one_node() {
-    let Some(cluster) = up(&["--capacity=cpu=1", "--label=muster.dev/shared-claims=false"]) else {
+    let Some(cluster) = up(&["--capacity=cpu=1"]) else {
         return;
     };
     let shard = r#"mkdir -p "$0"; hostname > "$0/rank-$RANK""#;
@@ -166,6 +166,11 @@ fn the_files_of_all_ranks_reach_later_steps_and_the_workspace_stays_on_one_node(
     assert_eq!([NODE_1, NODE_2].map(|node| transfers_to(&cluster, node)), [1, 1]);
     let archive = download(&cluster, "gangs", "train");
     assert!(archive.contains("rank-0") && archive.contains("rank-1"), "{archive}");
+
+    // The label means something only with the value `true`.
+    for node in ["node-1", "node-2"] {
+        cluster.admin(&["nodes", "label", node, "muster.dev/shared-claims=false"]).ok();
+    }
 
     // The first two steps do not fit on one node together.
     let append = r#"hostname >> /kfp-workspace/log; touch "$0""#;
