@@ -12,6 +12,7 @@ from pathlib import Path
 from .api import Api
 from .listener import serve
 from .model import summary
+from .model_version import version_of
 
 # The module that loads each format, and the package whose version matters.
 _FORMATS = {
@@ -46,6 +47,12 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument("--http_port", type=int, default=8080)
     parser.add_argument("--max_body_bytes", type=int, default=64 << 20)
     parser.add_argument("--saved_with", help="the version of the library that saved the model")
+    parser.add_argument(
+        "--results",
+        choices=["kserve", "library"],
+        default=os.environ.get("MUSTER_MODEL_RESULTS", "kserve"),
+        help="whose result to give where KServe's server and the model's library differ",
+    )
     parser.add_argument("--predictor_host")
     parser.add_argument("--return_probabilities", action="store_true")
     # The agent and the controller have acted on these.
@@ -75,6 +82,7 @@ def main() -> None:
     except Exception as error:
         traceback.print_exc()
         sys.exit(_explain(error, options, library))
+    model.version = version_of(options.model_dir)
     serve(Api(options.model_name, model, options.max_body_bytes), options.http_port)
 
 

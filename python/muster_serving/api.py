@@ -15,8 +15,8 @@ from .model import Model, Options, RequestError, Tensors, Values, summary
 _T = TypeVar("_T")
 
 SERVER = {"name": "muster", "version": "1", "extensions": ["binary_tensor_data"]}
-_MODEL_PATH = re.compile(r"/(v[12])/models/([^/:]+)(?:/versions/[^/:]+)?(.*?)/?")
-_HEADER_LENGTH = b"inference-header-content-length"
+_MODEL_PATH = re.compile(r"/(v[12])/models/([^/:]+)(?:/versions/([^/:]+))?(.*?)/?")
+HEADER_LENGTH = b"inference-header-content-length"
 _MAX_PRINTED_EXAMPLE_BYTES = 600
 
 
@@ -78,20 +78,27 @@ class Api:
     def too_large(self) -> RequestError:
         return RequestError(f"the body has more than {self.max_body_bytes} bytes", 413)
 
-    def check_name(self, name: str) -> None:
+    def check_name(self, name: str, version: str | None = None) -> None:
         if name != self.name:
             raise RequestError(
                 f"Model with name {name[:100]} does not exist. This service has {self.name}.", 404
+            )
+        if version and version != self.model.version:
+            raise RequestError(
+                f"{name} has no version {version[:100]}; this service has {self.model.version}", 404
             )
 
     def predict(self, values: Values, options: Options) -> Tensors:
         started = time.perf_counter()
         outputs = self.model.predict(values, options)
-        self._predictions += 1
-        self._seconds += time.perf_counter() - started
+        self._count_prediction(started)
         if missing := [name for name in options.outputs if name not in outputs]:
             raise RequestError(f"the model has no output {missing[0]}, but {', '.join(outputs)}")
         return {name: outputs[name] for name in options.outputs} or outputs
+
+    def _count_prediction(self, started: float) -> None:
+        self._predictions += 1
+        self._seconds += time.perf_counter() - started
 
     def decompress(self, data: bytes, encoding: bytes) -> bytes:
         if encoding == b"identity":
@@ -109,7 +116,7 @@ class Api:
     def metadata(self) -> dict[str, Any]:
         return {
             "name": self.name,
-            "versions": [],
+            "versions": [self.model.version],
             "platform": self.model.platform,
             "inputs": [v2.describe(spec) for spec in self.model.inputs],
             "outputs": [v2.describe(spec) for spec in self.model.outputs],
@@ -118,17 +125,16 @@ class Api:
     def _route(self, request: Request) -> Response:
         path = request.path.partition("?")[0]
         if match := _MODEL_PATH.fullmatch(path):
-            self.check_name(match[2])
-            path = f"/{match[1]}/models/M{match[3]}"
+            self.check_name(match[2], match[3])
+            path = f"/{match[1]}/models/M{match[4]}"
         if path in ("/v1/models/M:predict", "/invocations"):
-            parsed, values = self._read_v1(request)
-            outputs = self.predict(values, v1.read_options(parsed))
-            is_columnar = "inputs" in parsed and self.model.platform == "tensorflow"
-            return Response(200, json_body.dump(v1.answer(outputs, is_columnar)))
+            return self._predict_v1(request)
         if path == "/v2/models/M/infer":
             return self._infer(request)
         if path == "/v1/models/M:explain":
-            return Response(200, json_body.dump(self.model.explain(self._read_v1(request)[1])))
+            return self._explain(request)
+        if route := self.model.routes.get(path.removeprefix("/openai")):
+            return self._call_route(route, request)
         if path == "/metrics":
             return self._metrics()
         if (answer := self._describe(path)) is None:
@@ -139,6 +145,17 @@ class Api:
             )
         return Response(200, json_body.dump(answer))
 
+    def _call_route(self, route: Callable[[dict[str, Any]], Any], request: Request) -> Response:
+        """Returns errors in the form that OpenAI's clients read."""
+        try:
+            answer = guarded(lambda: route(json_body.parse(self._body(request))))
+        except RequestError as error:
+            kind = "invalid_request_error" if error.status < 500 else "server_error"
+            message = error.message.encode(errors="replace").decode()
+            body = {"error": {"message": message, "type": kind}}
+            return Response(error.status, json_body.dump(body))
+        return Response(200, json_body.dump(answer))
+
     def _body(self, request: Request) -> bytes:
         if request.method != b"POST":
             raise RequestError("this path needs the method POST", 405)
@@ -147,17 +164,26 @@ class Api:
     def _read_v1(self, request: Request) -> tuple[dict[str, Any], Values]:
         body = self._body(request)
         parsed = json_body.parse(body)
-        return parsed, v1.read_inputs(parsed, has_base64=b'"b64"' in body)
+        return parsed, v1.read_inputs(parsed, b'"b64"' in body, self.model.takes_partial_rows)
+
+    def _predict_v1(self, request: Request) -> Response:
+        parsed, values = self._read_v1(request)
+        outputs = self.predict(values, v1.read_options(parsed))
+        is_columnar = "inputs" in parsed and self.model.platform == "tensorflow"
+        return Response(200, json_body.dump(v1.answer(outputs, is_columnar)))
+
+    def _explain(self, request: Request) -> Response:
+        return Response(200, json_body.dump(self.model.explain(self._read_v1(request)[1])))
 
     def _infer(self, request: Request) -> Response:
-        inference = v2.read(self._body(request), request.headers.get(_HEADER_LENGTH))
+        inference = v2.read(self._body(request), request.headers.get(HEADER_LENGTH))
         outputs = self.predict(inference.inputs, inference.options)
         header, binary = v2.answer(self.name, inference, outputs)
         if not binary:
             return Response(200, header)
         headers = (
             (b"content-type", b"application/octet-stream"),
-            (_HEADER_LENGTH, b"%d" % len(header)),
+            (HEADER_LENGTH, b"%d" % len(header)),
         )
         return Response(200, b"".join([header, *binary]), headers)
 
@@ -166,7 +192,11 @@ class Api:
             # `muster serve` prints it, or a command that downloads it.
             body = {"instances": self.model.example()}
             is_short = len(json_body.dump(body)) <= _MAX_PRINTED_EXAMPLE_BYTES
-            return {"path": f"/v1/models/{self.name}:predict", "body": body if is_short else None}
+            return {
+                "path": f"/v1/models/{self.name}:predict",
+                "body": body if is_short else None,
+                "chosen": self.model.chosen,
+            }
         if path == "/v1/models/M/example/body":
             return {"instances": self.model.example()}
         if path in ("/v2/models/M", "/v1/models/M/metadata"):

@@ -15,7 +15,8 @@ from typing import Any
 
 import numpy as np
 
-from .model import Array, RequestError
+from .model import Array, RequestError, Values
+from .table import MAX_EXACT_FLOAT, Layout, as_numbers, as_objects, is_null
 
 VARIABLE = "MODEL_CATEGORIES"
 _CODES = "codes"
@@ -34,7 +35,11 @@ class Column:
         self.is_text = any(isinstance(category, str) for category in self.categories)
         self._codes = {_key(category): code for code, category in enumerate(self.categories)}
         if len(self._codes) < len(self.categories):
-            raise ValueError(f"the categories of {name} are not distinct as text or 64-bit floats")
+            raise ValueError(f"the categories of {name} are not distinct as text")
+        self._rounded: dict[float, list[int]] = {}
+        for category, code in self._codes.items():
+            if isinstance(category, int) and abs(category) >= MAX_EXACT_FLOAT:
+                self._rounded.setdefault(float(category), []).append(code)
 
     def code(self, value: Any) -> float | None:
         """Returns NaN for a missing value, and None for one that is not a category."""
@@ -44,12 +49,32 @@ class Column:
             return self._codes.get(value)
 
         number = float(value)
-        code = self._codes.get(number)
+        code = self._find(value)
         if self.is_text and code is None:
             if not self.is_code(value) or self._spells_another(number):
                 raise RequestError(f"the categories of {self.name} are text, but got {value}")
             return number
         return code
+
+    def _find(self, value: Any) -> int | None:
+        """Looks up a number. As a float, a large integer has lost its last digits."""
+        if isinstance(value, str):
+            value = int(value) if value.removeprefix("-").isdecimal() else float(value)
+        if not self._rounded:
+            return self._codes.get(float(value))
+        if isinstance(value, float) and value in self._rounded:
+            if len(self._rounded[value]) > 1:
+                raise RequestError(f"the float {value} fits several categories of {self.name}")
+            return self._rounded[value][0]
+        return self._codes.get(value)
+
+    def categorical(self, cells: list[Any]) -> Any:
+        """Returns a column of the type `category`, with unseen values after the known ones."""
+        import pandas
+
+        codes = {category: code for code, category in enumerate(self.categories)}
+        found = [-1 if is_null(cell) else codes.setdefault(cell, len(codes)) for cell in cells]
+        return pandas.Categorical.from_codes(found, list(codes))
 
     def is_word(self, value: Any) -> bool:
         return isinstance(value, str) and (self.is_text or not _is_number(value))
@@ -67,7 +92,7 @@ class Column:
             return False
         if self.is_word(value):
             return True
-        return float(value) in self._codes or self._spells_another(float(value))
+        return self._find(value) is not None or self._spells_another(float(value))
 
     def shows_code(self, value: Any) -> bool:
         """Whether a value can only be meant as a code."""
@@ -101,7 +126,18 @@ class Categories:
     refuses_unseen: bool = False
     """XGBoost refuses a category that it was not trained with. LightGBM takes it as missing."""
 
-    def encode(self, table: Array, is_named: bool) -> Array:
+    def read(self, layout: Layout, values: Values) -> Array:
+        """Returns the rows of a request as the numbers that a booster takes."""
+        if not (self.columns or self.gap):
+            return layout.read_numbers(values)
+        columns, is_named = layout.read(values)
+        encoded = self._encode(as_objects(columns), is_named)
+        try:
+            return encoded.astype(np.float64)
+        except (TypeError, ValueError, OverflowError):
+            return as_numbers(dict(zip(columns, encoded.T.tolist())))
+
+    def _encode(self, table: Array, is_named: bool) -> Array:
         """Replaces categories by their codes, except in rows that hold codes already."""
         if is_named and self.refuses_names:
             raise RequestError(f"{self.gap}; {_ADVICE}")
@@ -184,8 +220,7 @@ def _plain(category: Any) -> Any:
 
 
 def _key(category: Any) -> Any:
-    """The numbers of a request arrive as floats."""
-    return float(category) if isinstance(category, (int, float)) else str(category)
+    return category if isinstance(category, (int, float)) else str(category)
 
 
 def _is_number(text: str) -> bool:

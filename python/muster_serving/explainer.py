@@ -12,7 +12,7 @@ import numpy as np
 
 from . import json_body
 from .model import Array, Model, Options, RequestError, Tensors, Values
-from .tabular import read_table
+from .table import Layout, as_matrix
 
 _TIMEOUT_SECONDS = 600
 
@@ -65,7 +65,8 @@ class _AnchorTabular(Model):
 
     def _table(self, values: Values) -> Array:
         names = list(self._explainer.feature_names)
-        return read_table(values, names, None if self._explainer.ohe else len(names))
+        layout = Layout() if self._explainer.ohe else Layout(names, len(names))
+        return as_matrix(layout.read(values).columns)
 
     def _ask_predictor(self, rows: Array) -> Array:
         try:

@@ -14,7 +14,7 @@ from .protobuf import Message, field
 
 _SERVICE = "/inference.GRPCInferenceService/"
 _HEADERS = ((b"content-type", b"application/grpc"),)
-_CODES = {400: 3, 404: 5, 413: 8, 501: 12, 503: 14}
+_CODES = {400: 3, 404: 5, 413: 8, 500: 13, 501: 12, 503: 14, 504: 4}
 """The gRPC status for each HTTP status."""
 
 # The fields of `InferTensorContents`.
@@ -55,13 +55,13 @@ def _call(api: Api, request: Request) -> bytes:
         return field(1, str(SERVER["name"])) + field(2, str(SERVER["version"])) + extensions
     if method not in ("ModelReady", "ModelMetadata", "ModelInfer"):
         raise RequestError(f"{request.path[:100]} is not implemented", 501)
-    api.check_name(message.text(1))
+    api.check_name(message.text(1), message.text(2))
     if method == "ModelReady":
         return protobuf.flag(1)
     if method == "ModelInfer":
         return _infer(api, message)
     metadata = api.metadata()
-    parts = [field(1, api.name), field(3, metadata["platform"])]
+    parts = [field(1, api.name), field(2, api.model.version), field(3, metadata["platform"])]
     parts += [field(4, _tensor_head(tensor)) for tensor in metadata["inputs"]]
     parts += [field(5, _tensor_head(tensor)) for tensor in metadata["outputs"]]
     return b"".join(parts)
@@ -83,11 +83,24 @@ def _infer(api: Api, request: Message) -> bytes:
     if len(inputs) < len(given):
         raise RequestError("an input is given twice")
     wanted = [Message(data).text(1) for data in request.all(6)]
+    entries = [Message(data) for data in request.all(4)]
+    parameters = {entry.text(1): _read_parameter(Message(entry.joined(2))) for entry in entries}
     parts = [field(1, api.name), field(3, request.text(3))]
-    for name, array in api.predict(inputs, Options(outputs=wanted)).items():
+    for name, array in api.predict(inputs, Options(wanted, parameters=parameters)).items():
         parts.append(field(5, _tensor_head(v2.describe(Spec(name, array.dtype, array.shape)))))
         parts.append(field(6, tensors.to_bytes(array)))
     return b"".join(parts)
+
+
+def _read_parameter(parameter: Message) -> Any:
+    """Reads an `InferParameter`, which has one of five fields."""
+    if flags := parameter.integers(1):
+        return bool(flags[-1])
+    if numbers := parameter.integers(2) or parameter.integers(5, signed=False):
+        return numbers[-1]
+    if doubles := parameter.all(4):
+        return float(np.frombuffer(doubles[-1], "<f8")[0])
+    return parameter.text(3)
 
 
 def _read_tensor(tensor: Message, raw: memoryview | None) -> Array:

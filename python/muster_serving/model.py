@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -13,6 +13,17 @@ Values = dict[str, Any]
 """Arrays or nested lists by name. An input without a name has the empty one."""
 
 _MAX_MESSAGE_CHARS = 500
+
+
+class Objects(dict[str, Any]):
+    """Inputs that were given as JSON objects, whose keys have no order."""
+
+    rows: Sequence[dict[str, Any]] = ()
+    """The objects, if there was one for each instance. The inputs are the keys that all have."""
+
+    def names(self) -> list[str]:
+        """Returns the keys that any instance has."""
+        return list({**self, **{name: None for row in self.rows for name in row}})
 
 
 class RequestError(Exception):
@@ -37,12 +48,22 @@ class Options(NamedTuple):
 
     outputs: Sequence[str] = ()
     signature: str | None = None
+    parameters: Mapping[str, Any] = {}
+    has_instances: bool = False
+    """Whether the rows are V1's `instances`, which a batcher may have joined."""
 
 
 class Model:
     platform = ""
     inputs: Sequence[Spec] = ()
     outputs: Sequence[Spec] = ()
+    version = "1"
+    chosen: Mapping[str, str] = {}
+    """What the server has decided about the model. `muster serve` prints it."""
+    routes: Mapping[str, Callable[[dict[str, Any]], Any]] = {}
+    """Further paths, which take and return JSON. They are also served below /openai."""
+    takes_partial_rows = False
+    """Whether the instances of one request may have different keys."""
 
     def predict(self, values: Values, options: Options) -> Tensors:
         raise NotImplementedError

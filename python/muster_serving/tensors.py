@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from . import json_body
 from .model import Array, RequestError, to_array
 
 _TYPES: dict[str, np.dtype[Any]] = {
@@ -22,10 +23,6 @@ _MAX_DIMENSIONS = 32
 
 def datatype(dtype: np.dtype[Any]) -> str:
     return _NAMES.get(dtype, "BYTES")
-
-
-def dtype_of(type_name: str) -> np.dtype[Any]:
-    return _TYPES[type_name]
 
 
 def _layout(name: str, type_name: Any, shape: Any) -> tuple[np.dtype[Any], int]:
@@ -103,5 +100,10 @@ def from_bytes(name: str, type_name: Any, shape: Any, data: memoryview) -> Array
 def to_bytes(array: Array) -> bytes:
     if array.dtype in _NAMES and array.dtype.kind != "O":
         return array.tobytes()
-    items = (item if isinstance(item, bytes) else str(item).encode() for item in array.flat)
-    return b"".join(len(item).to_bytes(4, "little") + item for item in items)
+    return b"".join(len(item).to_bytes(4, "little") + item for item in map(_encode, array.flat))
+
+
+def _encode(item: Any) -> bytes:
+    if isinstance(item, (dict, list)):
+        return json_body.dump(item)
+    return item if isinstance(item, bytes) else str(item).encode()

@@ -67,7 +67,11 @@ def read(body: bytes, header_length: bytes | None) -> Inference:
             raise RequestError("the classification extension is not supported")
         if (wish := _parameter(output, "binary_data")) is not None:
             binary[output["name"]] = wish is True
-    options = Options(outputs=[output["name"] for output in outputs])
+    parameters = request.get("parameters")
+    options = Options(
+        outputs=[output["name"] for output in outputs],
+        parameters=parameters if isinstance(parameters, dict) else {},
+    )
     return Inference(str(request.get("id") or os.urandom(16).hex()), inputs, options, binary)
 
 

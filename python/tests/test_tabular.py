@@ -72,7 +72,7 @@ def assert_predicts(server, request, expected):
 
 
 def load(path, kind):
-    return tabular.load(Namespace(format=kind, model_dir=path))
+    return tabular.load(Namespace(format=kind, model_dir=path, results="library"))
 
 
 @pytest.fixture
@@ -313,7 +313,7 @@ def test_a_rows_result_does_not_depend_on_nulls_in_other_rows(pickled, plans, ha
     server, expected = pickled(model), model.predict(given)
 
     for rows in ([0], [1], [2], [3], [0, 2], [0, 1, 2, 3], [3, 2, 1, 0]):
-        for request in (objects, lists, v2_columns):
+        for request in (objects, lists, v2_columns) if has_names else (lists, v2_columns):
             assert_predicts(server, request(features.iloc[rows]), expected[rows])
 
 

@@ -278,14 +278,22 @@ rules:
     python: ">=3.10,<3.14"
     packages: [vllm, orjson, httptools, uvloop, h2]
   # Here the tag is the version of Python. The packages that the model lists are added.
+  - name: serve-mlflow-old
+    image: "muster.dev/servers/mlflow:{version<3.9}"
+    python: "3.9"
+    packages: [mlflow, orjson, httptools, uvloop, h2]
   - name: serve-mlflow
-    image: "muster.dev/servers/mlflow:{python<3.13}"
+    image: "muster.dev/servers/mlflow:{python}"
     python: "{python}"
-    packages: ["mlserver==1.7.1", "mlserver-mlflow==1.7.1", orjson, httptools, uvloop, h2]
+    packages: [mlflow, orjson, httptools, uvloop, h2]
   - name: serve-mlflow-any
     image: "muster.dev/servers/mlflow"
-    python: ">=3.9,<3.13"
-    packages: ["mlserver==1.7.1", "mlserver-mlflow==1.7.1", orjson, httptools, uvloop, h2]
+    python: ">=3.9"
+    packages: [mlflow, orjson, httptools, uvloop, h2]
+  # For a predictor whose arguments name no image.
+  - name: serve-python
+    image: "muster.dev/servers/python"
+    packages: [numpy, orjson, httptools, uvloop, h2]
   # Later versions of Alibi may not be used in production.
   - name: serve-alibi
     image: "muster.dev/servers/alibi"

@@ -50,6 +50,9 @@ impl Libraries {
                 let is_binary = !bytes.starts_with(b"{") && bytes.first() != Some(&0x80);
                 found.version =
                     xgboost_version(&bytes).or(is_binary.then(|| BINARY_XGBOOST.into()));
+                if find(&bytes, b"scikit_learn").is_some() {
+                    found.packages.push(sklearn_for_xgboost(found.version.as_deref()).into());
+                }
             }
             Format::TensorFlow => found.version = tensorflow_version(&ends(file)?),
             Format::PyTorch => found.version = torch_version(file),
@@ -98,7 +101,21 @@ fn requirements(text: &str) -> Vec<String> {
     lines.filter(is_package).filter_map(|line| line.split('+').next()).map(str::to_owned).collect()
 }
 
-/// Whether a requirement pins an MLflow that MLServer cannot use. Newer ones read its models.
+/// Returns the scikit-learn that XGBoost's classes need to load a model that one of them saved.
+fn sklearn_for_xgboost(version: Option<&str>) -> &'static str {
+    let is_before = |limit: [u32; 3]| {
+        version.is_some_and(|text| text.split('.').map(|part| part.parse().unwrap_or(0)).lt(limit))
+    };
+    if is_before([2, 1, 4]) {
+        "scikit-learn<1.6"
+    } else if is_before([3, 1, 3]) {
+        "scikit-learn<1.8"
+    } else {
+        "scikit-learn"
+    }
+}
+
+/// Whether a requirement pins an MLflow that is too old for the server. Newer ones read its models.
 fn is_outdated_mlflow(requirement: &str) -> bool {
     requirement.strip_prefix("mlflow==").is_some_and(|version| {
         version.split('.').map(|part| part.parse::<u32>().unwrap_or(0)).lt(MIN_MLFLOW)
@@ -242,6 +259,13 @@ mod tests {
         assert_eq!(tensorflow_version(saved_model).as_deref(), Some("2.13.0"));
         let listed = "mlflow==2.9\nmlflow==2.19.0\n-f x\ntorch==2.1.0+cpu # local\n./wheel.whl\n";
         assert_eq!(requirements(listed), ["mlflow==2.19.0", "torch==2.1.0"]);
+    }
+
+    #[test]
+    fn xgboosts_classes_get_a_scikit_learn_that_they_work_with() {
+        assert_eq!(sklearn_for_xgboost(Some("1.7.6")), "scikit-learn<1.6");
+        assert_eq!(sklearn_for_xgboost(Some("3.0.10")), "scikit-learn<1.8");
+        assert_eq!(sklearn_for_xgboost(Some("3.2.0")), "scikit-learn");
     }
 
     proptest! {

@@ -1,0 +1,255 @@
+"""Reads a request as the columns of a table, without changing any value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from .model import Array, Objects, RequestError, Values
+from .v1 import read_objects
+
+Columns = dict[str, list[Any]]
+"""Lists of equal length, which hold None, booleans, numbers and text."""
+
+MAX_EXACT_FLOAT = 2**53
+_POSITION = re.compile(r"(?:x|f|Column_|input-)?(\d{1,9})")
+"""The names that pandas and the libraries give to the columns of an array."""
+
+
+class Table(NamedTuple):
+    columns: Columns
+    is_named: bool
+    """Whether the request gave columns, and not a matrix."""
+
+
+@dataclass
+class Layout:
+    """The columns that a model takes."""
+
+    names: Sequence[str] = ()
+    width: int | None = None
+    optional: Collection[str] = ()
+    binary: Collection[str] = ()
+    """The columns whose bytes are not text."""
+    follows_kserve: bool = True
+
+    def read(self, values: Values) -> Table:
+        """Returns the columns in the model's order, and leaves out all others."""
+        values = self.unnest(values)
+        if self.is_matrix(values):
+            columns = self._read_matrix(*next(iter(values.items())))
+            return Table(self._decode(columns), is_named=False)
+        return Table(self._decode(_align(self._select(values))), is_named=True)
+
+    def read_numbers(self, values: Values) -> Array:
+        """Returns the rows as floats. A matrix of numbers needs no work for each value."""
+        if self.is_matrix(values):
+            try:
+                matrix = np.asarray(next(iter(values.values())), dtype=np.float64)
+            except (TypeError, ValueError, OverflowError):
+                pass
+            else:
+                if matrix.ndim == 2 and matrix.size and matrix.shape[1] == self.width:
+                    return matrix
+        return as_numbers(self.read(values).columns)
+
+    def is_matrix(self, values: Values) -> bool:
+        if len(values) != 1:
+            return False
+        if isinstance(values, Objects) and any(len(row) > 1 for row in values.rows):
+            return False
+
+        [(name, value)] = values.items()
+        if not name:
+            return True
+        if isinstance(value, np.ndarray):
+            width = value.shape[1] if value.ndim == 2 else None
+        else:
+            has_rows = isinstance(value, list) and value and isinstance(value[0], list)
+            width = len(value[0]) if has_rows else None
+        if name in self.names:
+            return len(self.names) > 1 and width == len(self.names)
+        return width is not None
+
+    def unnest(self, values: Values) -> Values:
+        """Reads instances that are lists of objects, which KServe accepts."""
+        instances = values.get("")
+        first = instances[0] if isinstance(instances, list) and instances else None
+        if not (isinstance(first, list) and first and isinstance(first[0], dict)):
+            return values
+
+        rows = []
+        for parts in values[""]:
+            if not (isinstance(parts, list) and set(map(type, parts)) == {dict}):
+                raise RequestError("either all instances must be lists of objects, or none")
+            merged = {name: cell for part in parts for name, cell in part.items()}
+            if not self.follows_kserve and len(merged) == sum(map(len, parts)):
+                rows.append(merged)
+            else:
+                rows += [{**dict.fromkeys(self._known(merged)), **part} for part in parts]
+        return read_objects(rows, takes_partial_rows=True)
+
+    def _known(self, given: Collection[str]) -> list[str]:
+        """Leaves out extra columns, so that a request cannot multiply their number by its rows."""
+        if self.names:
+            return [name for name in given if {name, name.replace(" ", "_")} & set(self.names)]
+        return list(given)[: self.width or 0]
+
+    def _read_matrix(self, name: str, value: Any) -> Columns:
+        rows = value.tolist() if isinstance(value, np.ndarray) else value
+        if not isinstance(rows, list) or not rows:
+            raise RequestError(f"input {name} must be a list of rows")
+        if self.width == 1 and _is_flat(rows):
+            rows = [[cell] for cell in rows]
+
+        width = self.width or (len(rows[0]) if isinstance(rows[0], list) else 0)
+        if not all(isinstance(row, list) and len(row) == width for row in rows):
+            listed = f": {', '.join(self.names)}" if self.names else ""
+            raise RequestError(f"the model needs a list of rows with {width} features each{listed}")
+
+        names = self.names or [str(index) for index in range(width)]
+        columns = {name: list(cells) for name, cells in zip(names, zip(*rows))}
+        for name, cells in columns.items():
+            if not _is_flat(cells):
+                raise RequestError(f"column {name} must have one value in each row")
+        return columns
+
+    def _select(self, values: Values) -> Values:
+        if not self.names:
+            return self._order(values)
+
+        # LightGBM writes the spaces in names as underscores.
+        given = {**{name.replace(" ", "_"): values[name] for name in values}, **values}
+        rows = values.rows if isinstance(values, Objects) else ()
+        selected = {}
+        for name in self.names:
+            if name in given:
+                selected[name] = given[name]
+            elif name not in self.optional:
+                raise RequestError(
+                    f"column {name} is missing; the model has {', '.join(self.names)}"
+                )
+            elif any(name in row for row in rows):
+                selected[name] = [row.get(name) for row in rows]
+        if not selected:
+            raise RequestError(f"the request has none of the columns {', '.join(self.names)}")
+        return selected
+
+    def _order(self, values: Values) -> Values:
+        """Orders the columns for a model that knows only their positions."""
+        if isinstance(values, Objects) and any(len(row) != len(values) for row in values.rows):
+            raise RequestError("all instances must name the same columns")
+        if self.width not in (None, len(values)):
+            raise RequestError(
+                f"the model has {self.width} features without names, but got {', '.join(values)}"
+            )
+
+        matches = filter(None, map(_POSITION.fullmatch, values))
+        numbered = {int(match[1]): match[0] for match in matches}
+        if sorted(numbered) == list(range(len(values))):
+            return {name: values[name] for _, name in sorted(numbered.items())}
+        if isinstance(values, Objects) and len(values) > 1:
+            raise unordered(values)
+        return values
+
+    def _decode(self, columns: Columns) -> Columns:
+        for name, cells in columns.items():
+            if name not in self.binary and bytes in set(map(type, cells)):
+                try:
+                    columns[name] = [_text(cell) for cell in cells]
+                except UnicodeDecodeError:
+                    raise RequestError(f"column {name} is not text in UTF-8") from None
+        return columns
+
+
+def unordered(names: Collection[str]) -> RequestError:
+    return RequestError(
+        "the model was trained without column names; send each row as a list in the order of "
+        f"training, because the keys of an object have no order: {', '.join(sorted(names))}"
+    )
+
+
+def _text(cell: Any) -> Any:
+    return cell.decode() if isinstance(cell, bytes) else cell
+
+
+def _is_flat(cells: list[Any]) -> bool:
+    return set(map(type, cells)).isdisjoint((list, dict))
+
+
+def _align(values: Values) -> Columns:
+    """KServe's clients also write a column as lists, or as an object by row label."""
+    columns = {}
+    for name, value in values.items():
+        if isinstance(value, np.ndarray):
+            columns[name] = value.ravel().tolist()
+        else:
+            columns[name] = value if isinstance(value, list) else [value]
+
+    first = next(iter(columns), "")
+    if not all(map(_is_flat, columns.values())):
+        labelled = {name: dict(_label(name, cells, ())) for name, cells in columns.items()}
+        for name, cells in labelled.items():
+            if cells.keys() != labelled[first].keys():
+                raise RequestError(f"columns {first} and {name} must have the same rows")
+            columns[name] = [cells[label] for label in labelled[first]]
+
+    if not columns.get(first):
+        raise RequestError(f"column {first} is empty" if columns else "the rows have no columns")
+    for name in columns:
+        if len(columns[name]) != len(columns[first]):
+            raise RequestError(f"columns {first} and {name} must have the same number of values")
+    return columns
+
+
+def _label(name: str, value: Any, path: tuple[Any, ...]) -> Iterator[tuple[Any, Any]]:
+    """Yields each value with its place. A value has the place of a list that holds only it."""
+    if not isinstance(value, (list, dict)):
+        while path[-1:] == (0,):
+            path = path[:-1]
+        yield path, value
+        return
+    if not value:
+        raise RequestError(f"column {name} has an empty list or object")
+    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+        yield from _label(name, item, (*path, key))
+
+
+def is_null(cell: Any) -> bool:
+    return cell is None or cell != cell
+
+
+def as_floats(name: str, cells: Any) -> Array:
+    try:
+        return np.array(cells, dtype=np.float64)
+    except (TypeError, ValueError, OverflowError) as error:
+        raise RequestError(f"column {name} must hold numbers: {error}") from None
+
+
+def as_numbers(columns: Columns) -> Array:
+    return np.stack([as_floats(name, cells) for name, cells in columns.items()], axis=1)
+
+
+def as_objects(columns: Columns) -> Array:
+    return np.array(list(zip(*columns.values())), dtype=object)
+
+
+def as_matrix(columns: Columns) -> Array:
+    """Returns floats, unless there is text."""
+    has_text = any(str in set(map(type, cells)) for cells in columns.values())
+    return as_objects(columns) if has_text else as_numbers(columns)
+
+
+def read_array(name: str, value: Any) -> Array:
+    """Reads an input of any shape as floats, unless it has text or large integers."""
+    cells = np.array(value, dtype=object)
+    flat = cells.ravel().tolist()
+    if not flat or not _is_flat(flat):
+        raise RequestError("all rows must have the same number of values")
+    if set(map(type, flat)) == {int} and max(map(abs, flat)) > MAX_EXACT_FLOAT:
+        return np.array(flat).reshape(cells.shape)
+    return as_matrix({name: [_text(cell) for cell in flat]}).reshape(cells.shape)
