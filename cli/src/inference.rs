@@ -197,6 +197,7 @@ fn print_revisions(status: &ServiceStatus) {
                 format!("{}%", target.map_or(0, |target| target.percent)),
                 format!("{}/{}", revision.ready_replicas, revision.replicas),
                 revision.storage_uri.clone().unwrap_or_default(),
+                revision.pins.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
                 target.and_then(|target| target.url.clone()).unwrap_or_default(),
             ]);
         }
@@ -204,7 +205,7 @@ fn print_revisions(status: &ServiceStatus) {
     if !rows.is_empty() {
         line("\nRevisions:");
         print_rows(&TextTable {
-            header: vec!["  NAME", "TRAFFIC", "READY", "MODEL", "TAG URL"],
+            header: vec!["  NAME", "TRAFFIC", "READY", "MODEL", "PIN", "TAG URL"],
             rows,
         });
     }

@@ -5408,6 +5408,10 @@ pub struct Reports {
 pub struct Report {
     #[prost(message, optional, tag = "1")]
     pub replica: ::core::option::Option<ReplicaRef>,
+    /// Accompanies `serving`: the models that the replica has loaded, as a JSON list of
+    /// muster_model::ModelPin. Empty if it has none.
+    #[prost(bytes = "vec", tag = "21")]
+    pub model_pins: ::prost::alloc::vec::Vec<u8>,
     #[prost(oneof = "report::What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20")]
     pub what: ::core::option::Option<report::What>,
 }

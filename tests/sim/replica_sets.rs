@@ -76,6 +76,7 @@ impl Controller for Services {
             endpoints: &[Endpoint { name: "http".into(), port: 8080, is_socket: false }],
             upstreams: &[],
             models: &[],
+            model_pins: &[],
             owner_references: &view.owner_references("v1", "ConfigMap"),
             replacement: match &*view.key.name {
                 EXCLUSIVE => Replacement::StopFirst,

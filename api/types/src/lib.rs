@@ -30,6 +30,7 @@ mod labels;
 mod launch;
 mod lighthouse;
 mod metrics;
+mod model_pin;
 mod model_source;
 mod names;
 mod node_fault;
@@ -99,9 +100,10 @@ pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, 
 pub use launch::{GenerationContext, LaunchSpec, SILENCE_TIMEOUT, WatchAddress, Watcher};
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
+pub use model_pin::ModelPin;
 pub use model_source::{
-    MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation, ModelMount, ModelSource, StorageUri,
-    StorageUriError, without_query,
+    MODEL_DIR, MODEL_SERVER_IMAGE, MlflowVersion, ModelLocation, ModelMount, ModelSource,
+    StorageUri, StorageUriError, without_query,
 };
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,

@@ -29,6 +29,8 @@ pub enum StorageUri<'a> {
     Http { host: &'a str },
     /// `hf://OWNER/MODEL[:REVISION]`.
     HuggingFace { repository: &'a str, revision: &'a str },
+    /// `models:/NAME/VERSION` or `models:/NAME@ALIAS`: a model in MLflow's registry.
+    Mlflow { name: &'a str, version: MlflowVersion<'a> },
     /// `pvc://CLAIM[/PATH]`.
     Claim { name: &'a str, path: &'a str },
     /// `file://PATH`, or a path without a scheme.
@@ -41,6 +43,17 @@ pub enum StorageUri<'a> {
     Artifact { run: &'a str, task: &'a str, output: &'a str },
     /// `model://NAME@VERSION[/PATH]`: a stored version of a model, by its number or an alias.
     Version { model: &'a str, version: &'a str, path: &'a str },
+}
+
+/// How an address selects a version of a model in MLflow's registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MlflowVersion<'a> {
+    Number(&'a str),
+    Alias(&'a str),
+    /// The highest version of all.
+    Latest,
+    /// The highest version in a stage, such as `Production`.
+    Stage(&'a str),
 }
 
 /// Why a text is not a `storageUri`.
@@ -60,6 +73,21 @@ pub enum StorageUriError {
     UserInfo,
     #[error("Git repositories are not cloned; name an archive of the repository, or use hf://")]
     Git,
+    #[error(
+        "folders in Azure Storage are not supported; name one file or archive, public or with a \
+         SAS token, or copy the model to a bucket or a claim"
+    )]
+    Azure,
+    #[error(
+        "MLflow's {0}:/ addresses are not supported; register the model, and use \
+         models:/NAME/VERSION or models:/NAME@ALIAS"
+    )]
+    MlflowArtifact(&'static str),
+    #[error(
+        "Kubeflow's model-registry:// is not supported; use the address that the registry shows \
+         for the version's artifact"
+    )]
+    KubeflowRegistry,
 }
 
 impl<'a> StorageUri<'a> {
@@ -69,6 +97,11 @@ impl<'a> StorageUri<'a> {
         if text.contains(char::is_control) {
             return Err(StorageUriError::UnsafePath);
         }
+
+        if let Some(rest) = text.strip_prefix("models:/") {
+            return parse_mlflow(rest);
+        }
+        refuse_known_unsupported(text)?;
 
         let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
         if scheme != "file" && rest.split('/').any(|part| part == "..") {
@@ -107,7 +140,7 @@ impl<'a> StorageUri<'a> {
         };
 
         let is_complete = match parsed {
-            Self::Path(path) => !path.is_empty(),
+            Self::Path(path) | Self::Mlflow { name: path, .. } => !path.is_empty(),
             Self::Http { host } => !host.is_empty() && !path.is_empty(),
             Self::HuggingFace { repository, revision } => {
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
@@ -122,6 +155,56 @@ impl<'a> StorageUri<'a> {
         };
 
         if is_complete { Ok(parsed) } else { Err(StorageUriError::Form(form)) }
+    }
+}
+
+/// Parses what follows `models:/`.
+fn parse_mlflow(text: &str) -> Result<StorageUri<'_>, StorageUriError> {
+    let malformed = StorageUriError::Form("models:/NAME/VERSION or models:/NAME@ALIAS");
+    let text = text.trim_end_matches('/');
+    let (name, version) = if let Some((name, word)) = text.split_once('/') {
+        let is = |name: &&str| word.eq_ignore_ascii_case(name);
+        if word.bytes().all(|byte| byte.is_ascii_digit()) {
+            (name, MlflowVersion::Number(word))
+        } else if is(&"latest") {
+            (name, MlflowVersion::Latest)
+        } else if ["None", "Staging", "Production", "Archived"].iter().any(is) {
+            (name, MlflowVersion::Stage(word))
+        } else {
+            return Err(malformed);
+        }
+    } else if let Some((name, alias)) = text.rsplit_once('@') {
+        (name, MlflowVersion::Alias(alias))
+    } else {
+        return Err(malformed);
+    };
+
+    if name.is_empty() || version == MlflowVersion::Alias("") {
+        return Err(malformed);
+    }
+    Ok(StorageUri::Mlflow { name, version })
+}
+
+/// Refuses the addresses of other systems that would pass for a path or a file on the web.
+fn refuse_known_unsupported(text: &str) -> Result<(), StorageUriError> {
+    let Some((scheme, rest)) = text.split_once(":/") else { return Ok(()) };
+    match scheme {
+        "runs" => Err(StorageUriError::MlflowArtifact("runs")),
+        "mlflow-artifacts" => Err(StorageUriError::MlflowArtifact("mlflow-artifacts")),
+        "model-registry" => Err(StorageUriError::KubeflowRegistry),
+        "http" | "https" => {
+            let location = rest.split('?').next().unwrap_or(rest).trim_start_matches('/');
+            let (host, path) = location.split_once('/').unwrap_or((location, ""));
+            let is_azure = ["blob", "file", "dfs"]
+                .iter()
+                .any(|service| host.ends_with(&format!(".{service}.core.windows.net")));
+
+            // One blob is a file on the web like any other.
+            let name = path.rsplit_once('/').map_or("", |(_, name)| name);
+            let is_file = name.contains('.') || !name.is_empty() && rest.contains('?');
+            if is_azure && !is_file { Err(StorageUriError::Azure) } else { Ok(()) }
+        }
+        _ => Ok(()),
     }
 }
 
@@ -260,6 +343,38 @@ mod tests {
             ("run://r/loop/t/m", StorageUri::Artifact { run: "r", task: "loop/t", output: "m" }),
         ] {
             assert_eq!(StorageUri::parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_mlflow_select_a_version() {
+        for (text, version) in [
+            ("models:/churn/3", MlflowVersion::Number("3")),
+            ("models:/churn@champion", MlflowVersion::Alias("champion")),
+            ("models:/churn/latest", MlflowVersion::Latest),
+            ("models:/churn/Production/", MlflowVersion::Stage("Production")),
+        ] {
+            assert_eq!(StorageUri::parse(text), Ok(StorageUri::Mlflow { name: "churn", version }));
+        }
+        for text in ["models:/churn", "models:/churn@", "models://churn/3", "models:/churn/3/a"] {
+            assert!(matches!(StorageUri::parse(text), Err(StorageUriError::Form(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_other_systems_are_refused_by_name() {
+        for (text, name) in [
+            ("https://team.blob.core.windows.net/models/iris/", "Azure"),
+            ("https://team.file.core.windows.net/models/iris", "Azure"),
+            ("https://team.blob.core.windows.net/models?sig=a.b", "Azure"),
+            ("model-registry://iris/v1", "Kubeflow"),
+            ("runs:/1f/model", "MLflow"),
+        ] {
+            assert!(StorageUri::parse(text).unwrap_err().to_string().contains(name), "{text}");
+        }
+        for file in ["iris.joblib", "iris?sig=a"] {
+            let text = format!("https://team.blob.core.windows.net/models/{file}");
+            assert!(matches!(StorageUri::parse(&text), Ok(StorageUri::Http { .. })), "{text}");
         }
     }
 

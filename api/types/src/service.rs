@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::container::PodSpec;
 use crate::gang::GangSpec;
+use crate::model_pin::ModelPin;
 use crate::probe::{Check, Probe, Probes};
 use crate::time::Millis;
 
@@ -19,6 +20,10 @@ pub struct ServiceSpec {
     pub endpoints: Vec<Endpoint>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upstreams: Vec<Upstream>,
+    /// The content that the replica's models must have. It is empty until a replica of the set has
+    /// served. In the record of a launch, it is the content that the replica has got.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub model_pins: Vec<ModelPin>,
 }
 
 /// A named place at which a replica accepts connections.

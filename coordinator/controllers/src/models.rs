@@ -122,6 +122,7 @@ pub fn resolve_model(
                 StorageUri::S3
                 | StorageUri::Gcs
                 | StorageUri::Http { .. }
+                | StorageUri::Mlflow { .. }
                 | StorageUri::HuggingFace { .. } => {
                     Place::from(credentials::remote(scope, uri, parsed, request)?)
                 }

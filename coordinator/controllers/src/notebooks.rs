@@ -60,6 +60,7 @@ impl Controller for Notebooks {
             endpoints: std::slice::from_ref(&pod.endpoint),
             upstreams: &pod.upstreams,
             models: &[],
+            model_pins: &[],
             owner_references: &view.owner_references("kubeflow.org/v1", "Notebook"),
             replacement: Replacement::StopFirst,
         };

@@ -11,7 +11,9 @@ use muster_kinds::template_copies::{
 };
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::service::{Endpoint, ServiceSpec, Upstream};
-use muster_model::{JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp};
+use muster_model::{
+    JobId, JobKey, JobKind, JobName, Millis, ModelMount, ModelPin, Namespace, Timestamp,
+};
 use muster_state::{CreateJob, Owned, ServiceHealth, ServiceReplica};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,6 +42,8 @@ pub struct ReplicaSet<'a> {
     pub endpoints: &'a [Endpoint],
     pub upstreams: &'a [Upstream],
     pub models: &'a [ModelMount],
+    /// The content that the models must have, if it is known. Learning it replaces no replica.
+    pub model_pins: &'a [ModelPin],
     /// See [`View::owner_references`].
     pub owner_references: &'a Value,
     pub replacement: Replacement,
@@ -76,6 +80,8 @@ pub struct SetStatus {
     pub failure: Option<ReplicaFailure>,
     /// Why the template is not admitted.
     pub invalid: Option<String>,
+    /// The content of the models, if a replica that still exists has served them.
+    pub model_pins: Vec<ModelPin>,
 }
 
 /// Why a replica has failed to start.
@@ -136,10 +142,13 @@ fn reconcile_set(
     }
     let digest = set.digest();
     replicas.sort_by_key(|replica| replica.job.id);
+    let is_updated = |replica: &ServiceReplica<'_>| {
+        replica.spec.template == digest && set.allows_content(&replica.spec.model_pins)
+    };
     let member = |replica: &ServiceReplica<'_>| ReplicaFacts {
         job: replica.job.id,
         health: replica.health,
-        is_updated: replica.spec.template == digest,
+        is_updated: is_updated(replica),
     };
     let members: Vec<ReplicaFacts> = replicas.iter().map(member).collect();
     let mut plan = plan(&members, set.replicas as usize, set.replacement);
@@ -148,10 +157,13 @@ fn reconcile_set(
 
     let mut status = SetStatus::default();
     for replica in &replicas {
+        if status.model_pins.is_empty() {
+            status.model_pins.clone_from(&replica.spec.model_pins);
+        }
         if replica.health == ServiceHealth::Stopping || plan.delete.contains(&replica.job.id) {
             status.stopping += 1;
         } else {
-            status.add(replica, replica.spec.template == digest);
+            status.add(replica, is_updated(replica));
         }
     }
     let is_queued = |replica: &&ServiceReplica<'_>| {
@@ -172,6 +184,7 @@ fn reconcile_set(
             template: digest,
             endpoints: set.endpoints.to_vec(),
             upstreams: set.upstreams.to_vec(),
+            model_pins: set.model_pins.to_vec(),
         };
         let before = outcome.step.create.len();
         for _ in 0..plan.create.min(MAX_CREATED_PER_STEP) {
@@ -310,6 +323,12 @@ fn new_replica(
 }
 
 impl ReplicaSet<'_> {
+    fn allows_content(&self, pins: &[ModelPin]) -> bool {
+        pins.is_empty()
+            || self.model_pins.is_empty()
+            || ModelPin::have_same_content(pins, self.model_pins)
+    }
+
     /// Changes with everything that a replica is made from, except for the ports that lead to the
     /// gateway. They follow its URL, and the loss of a member must not end a notebook's kernels.
     fn digest(&self) -> String {
@@ -391,6 +410,7 @@ mod tests {
             endpoints: &[],
             upstreams: &[],
             models: &[],
+            model_pins: &[],
             owner_references: &Value::Null,
             replacement: Replacement::StartFirst,
         };

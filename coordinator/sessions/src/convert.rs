@@ -35,6 +35,9 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
         wire::report::What::Training(json) => {
             Reported::Training(serde_json::from_slice(&json).ok()?)
         }
+        wire::report::What::Serving(true) if !wire.model_pins.is_empty() => {
+            Reported::ServingModels(serde_json::from_slice(&wire.model_pins).ok()?)
+        }
         wire::report::What::Serving(serving) => Reported::Serving(serving),
         wire::report::What::Progress(wire::ProgramProgress { at_ms, status }) => {
             Reported::Progress(Progress { at: Timestamp(at_ms), json: status })

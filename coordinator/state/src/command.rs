@@ -394,6 +394,8 @@ pub enum Reported {
     Drain(String),
     /// The result of the replica's readiness probes. A replica is not ready until they succeed.
     Serving(bool),
+    /// The replica's readiness probes succeed, and it has loaded these models.
+    ServingModels(Vec<muster_model::ModelPin>),
     /// The program's latest progress report. Agents forward these periodically and may skip some.
     Progress(Progress),
     /// All metrics that the program has produced.

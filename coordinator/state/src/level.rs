@@ -150,6 +150,8 @@ pub enum Feature {
     LimitedParallelism,
     /// Metrics that are read from a job.
     Metrics,
+    /// The content that the models of a service's replica must have.
+    ModelPins,
     /// Models with their versions, and replicas that mount one.
     ModelVersions,
     /// The faults of nodes, and the moves of gangs away from them.
@@ -229,6 +231,7 @@ impl Feature {
             | Self::Usage
             | Self::Watchers => Level::V0_3,
             Self::DataRecords
+            | Self::ModelPins
             | Self::ModelVersions
             | Self::NodeFaults
             | Self::EfaPorts
@@ -279,6 +282,7 @@ impl fmt::Display for Feature {
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::Metrics => "metrics",
+            Self::ModelPins => "pinned models",
             Self::ModelVersions => "versions of models",
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",

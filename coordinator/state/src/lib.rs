@@ -33,6 +33,7 @@ pub mod invariants;
 mod level;
 mod lifecycle;
 mod messages;
+mod model_pins;
 mod own_checkpoints;
 mod owners;
 mod policy;

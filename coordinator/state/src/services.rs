@@ -73,13 +73,15 @@ impl State {
         Some(ServiceReplica { job, spec, health, failure })
     }
 
-    /// Returns the node from which a replica's models are best fetched. All replicas with the same
-    /// models get the same answer, so that no two nodes wait for each other.
+    /// Returns the node from which a replica's models are best fetched. A ready replica of the same
+    /// set has the pinned content. Without a ready one, all replicas with the same models get the
+    /// same answer, so that no two nodes wait for each other.
     pub(crate) fn node_with_models(&self, id: JobId) -> Option<NodeId> {
         fn locations(job: &Job) -> Vec<&muster_model::ModelLocation> {
             let models = job.gang.roles.iter().flat_map(|role| role.pod.models());
             models.map(|model| &model.location).collect()
         }
+        let set = &self.job(id)?.gang.service()?.set;
         let wanted = Some(locations(self.job(id)?)).filter(|wanted| !wanted.is_empty())?;
         let owned = Owned::Job(id);
         let owner = self.owners_of(&owned).first()?;
@@ -87,9 +89,11 @@ impl State {
             let node = self.replica(replica_id(other.job.id, Rank(0)))?.node;
             let is_useful =
                 other.health >= ServiceHealth::Starting && locations(other.job) == wanted;
-            is_useful.then_some((other.health != ServiceHealth::Ready, other.job.id, node))
+            let is_ready = other.health == ServiceHealth::Ready;
+            let has_content = is_ready && other.spec.set == *set;
+            is_useful.then_some((!has_content, !is_ready, other.job.id, node))
         });
-        candidates.min().map(|(_, _, node)| node)
+        candidates.min().map(|(.., node)| node)
     }
 
     /// Returns the replicas of services that an object owns.

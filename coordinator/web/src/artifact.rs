@@ -197,7 +197,8 @@ async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
 /// response with an ETag, which every object store sends, is passed on.
 async fn read_object(location: &Location, object: &Object) -> io::Result<Chunks> {
     let tag = object.tag.clone().ok_or_else(|| io::Error::other("the server sent no ETag"))?;
-    let chunks = location.read_from(&object.key, Some(tag), 0).await.map_err(io::Error::other)?;
+    let body = location.read_from(&object.key, Some(tag), 0).await.map_err(io::Error::other)?;
+    let chunks = body.chunks;
     Ok(chunks.map_err(io::Error::other).boxed())
 }
 

@@ -20,7 +20,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs::{self, File};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 
-pub use versions::Object;
+pub use versions::{Body, Object};
 
 /// The number of files that are transferred concurrently.
 const CONCURRENT_TRANSFERS: usize = 8;

@@ -101,6 +101,7 @@ pub(crate) fn client(
         configured_region: region,
         actual_region: Default::default(),
         skipped_keys: Default::default(),
+        accepts_gzip: Default::default(),
     });
 
     let store = builder.with_http_connector(Connector(Arc::clone(&bucket))).build()?;

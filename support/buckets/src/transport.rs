@@ -1,16 +1,17 @@
 //! The HTTP transport below object_store. It handles what real servers do and that library does
 //! not.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
 use object_store::path::Path as Key;
+use object_store::{ClientOptions, HeaderValue};
 use parking_lot::Mutex;
 
 use crate::REQUEST_TIMEOUT;
@@ -29,6 +30,8 @@ pub(crate) struct Bucket {
     pub(crate) actual_region: OnceLock<String>,
     /// The keys that were left out of listings because they cannot be paths.
     pub(crate) skipped_keys: Mutex<Vec<String>>,
+    /// See [`crate::Location::accept_gzip`].
+    pub(crate) accepts_gzip: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -56,8 +59,12 @@ struct Transport {
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
+        if !is_listing && self.bucket.accepts_gzip.load(Ordering::Relaxed) {
+            request.headers_mut().insert("accept-encoding", HeaderValue::from_static("gzip"));
+        }
+
         let knew_region = self.bucket.actual_region.get().is_some();
         let mut response = self.send(request.clone()).await?;
         if !knew_region && let Some(region) = self.other_region(&response) {

@@ -1,12 +1,13 @@
 //! All objects of a location with their versions, for readers that keep a copy.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Key;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStoreExt as _};
+use object_store::{Attribute, GetOptions, GetRange, ObjectMeta, ObjectStoreExt as _};
 
 use crate::{Error, Location};
 
@@ -21,7 +22,20 @@ pub struct Object {
     pub tag: Option<String>,
 }
 
+/// The bytes of an object, as they are stored.
+pub struct Body {
+    pub chunks: BoxStream<'static, Result<Bytes, Error>>,
+    /// Whether the object has `Content-Encoding: gzip`.
+    pub is_gzipped: bool,
+}
+
 impl Location {
+    /// Asks for compressed objects as they are stored. Otherwise Google Cloud Storage decompresses
+    /// them, and offers neither their length nor ranges.
+    pub fn accept_gzip(&self) {
+        self.bucket.accepts_gzip.store(true, Ordering::Relaxed);
+    }
+
     /// Returns at most `limit` objects below this location, or else the object at it.
     ///
     /// # Errors
@@ -72,7 +86,7 @@ impl Location {
         key: &str,
         tag: Option<String>,
         offset: u64,
-    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+    ) -> Result<Body, Error> {
         let range = (offset > 0).then_some(GetRange::Offset(offset));
         let needs_tag = tag.is_some();
         let options = GetOptions { if_match: tag, range, ..GetOptions::default() };
@@ -81,6 +95,8 @@ impl Location {
         if needs_tag && found.meta.e_tag.is_none() {
             return Err(Error::Missing);
         }
-        Ok(found.into_stream().map_err(Error::from).boxed())
+        let encoding = found.attributes.get(&Attribute::ContentEncoding);
+        let is_gzipped = encoding.is_some_and(|encoding| encoding.as_ref() == "gzip");
+        Ok(Body { chunks: found.into_stream().map_err(Error::from).boxed(), is_gzipped })
     }
 }

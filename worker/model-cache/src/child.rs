@@ -22,6 +22,8 @@ pub enum TaskError {
     Failed(String),
     #[error("{0}")]
     Io(#[from] io::Error),
+    #[error("`muster fetch-model` has crashed")]
+    Crashed,
     #[error("no replica needs it any more")]
     Cancelled,
 }
@@ -93,7 +95,7 @@ impl Child<'_> {
                 Ok(Report::Progress { done, .. }) => {
                     format!("{}: {}", self.activity, human_size(done))
                 }
-                Err(_) => return Err(TaskError::Failed("`muster fetch-model` has crashed".into())),
+                Err(_) => return Err(TaskError::Crashed),
             };
             if text != shown {
                 shown.clone_from(&text);

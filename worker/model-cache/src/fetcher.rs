@@ -2,10 +2,12 @@
 
 mod archive;
 mod bucket;
+mod checksum;
 mod download;
 mod folder;
 mod google;
 mod hub;
+mod mlflow;
 mod web;
 
 use std::fs;
@@ -20,6 +22,7 @@ use std::time::Duration;
 use muster_disk::human_size;
 use serde_json::{Value, json};
 
+use crate::content::{Content, Files, MAX_FILES};
 use crate::inspect::{self, inspect};
 use crate::task::{Report, Task};
 pub(crate) use archive::is_archive;
@@ -27,8 +30,6 @@ use folder::Folder;
 
 /// The agent notices a cancellation, and this process the agent's death, only with a report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// Limit for the files of a model.
-const MAX_FILES: usize = 100_000;
 
 /// The bytes written so far, and those expected. The process has only one task.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -52,6 +53,18 @@ enum Error {
     Changed(String),
     #[error("the Secret's entry {entry} {problem}")]
     Credentials { entry: &'static str, problem: &'static str },
+    #[error(
+        "MLFLOW_TRACKING_URI must be the http(s):// address of the MLflow server; set it in the \
+         model's Secret, or export it and pass `--secret MLFLOW_TRACKING_URI` to `muster serve`"
+    )]
+    NoMlflowServer,
+    #[error("the registry has no such version")]
+    NoMlflowVersion,
+    #[error(
+        "MLflow keeps its files at {0}, which Muster cannot fetch; let the server serve its \
+         artifacts, or keep them in s3:// or gs://"
+    )]
+    MlflowLocation(String),
     #[error("nothing is there")]
     Empty,
     #[error("it needs more than the {} that are free on the node's disk", human_size(*.0))]
@@ -108,9 +121,11 @@ fn execute(task: Task) -> Result<Value, Error> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     Ok(match task {
         Task::List(remote) => json!(muster_service::block_on(download::list(&remote))??),
-        Task::Download { remote, to } => {
-            json!(muster_service::block_on(download::download(&remote, &Folder::new(to)))??)
+        Task::Download { remote, to, partial } => {
+            let folder = Folder::new(to);
+            json!(muster_service::block_on(download::download(&remote, &folder, partial))??)
         }
+        Task::Digest { path } => json!(identify(&path)?),
         Task::Copy { path, to } => {
             copy(&path, &Folder::new(to))?;
             Value::Null
@@ -123,6 +138,12 @@ fn execute(task: Task) -> Result<Value, Error> {
         }
         Task::Inspect { path, format } => json!(inspect(&path, format)?),
     })
+}
+
+fn identify(model: &Path) -> Result<Content, Error> {
+    let files = Files::list(model)?;
+    EXPECTED_BYTES.store(files.bytes(), Ordering::Relaxed);
+    Ok(files.read(|bytes| WRITTEN_BYTES.store(bytes, Ordering::Relaxed))?)
 }
 
 /// Copies a local file or folder, following links, or unpacks an archive.

@@ -4,6 +4,7 @@
 //!  provide (in the agent)                      muster fetch-model (one process for each task)
 //!    fetched for this revision before? --no--> List: is it there, and which version?
 //!    in the store?                     --no--> Receive from another node, or Download
+//!    is it what the revision pins?     ------> Digest; if not, Receive from another node, or fail
 //!    for a built-in server             ------> Inspect: which format, saved by which library?
 //! ```
 //!
@@ -11,10 +12,12 @@
 //! a temporary account or that of the job.
 
 mod child;
+mod content;
 mod fetcher;
 mod format;
 mod inspect;
 mod peers;
+mod predictor;
 mod provide;
 mod server;
 mod settings;
@@ -24,7 +27,8 @@ mod versions;
 
 pub use child::TaskError;
 pub use fetcher::run;
-pub use provide::{Error, Node, Provided, is_needed, provide};
+pub use inspect::companions;
+pub use provide::{Error, InPlaceModel, Node, Provided, is_needed, provide};
 pub use settings::node_variables;
 pub use store::{CacheLock, Store};
 

@@ -34,7 +34,8 @@ impl Source for Store {
             // This is read first, because a fetch adds the entry before it ends.
             let is_expected = store.is_fetching(key) || Instant::now() < deadline;
             let one = |item: Result<BlobChunk, Status>| stream::iter([item]).boxed();
-            Some(match store.lease(key) {
+            let lease = store.lease(key).or_else(|| Some(store.lease_recorded(key)?.0));
+            Some(match lease {
                 Some(lease) => (archive(lease), None),
                 None if is_expected => {
                     sleep(POLL_INTERVAL).await;

@@ -1,27 +1,30 @@
 //! Replaces the model volumes of a replica with paths of the node.
 
-use std::fs;
+mod cached;
+mod local;
+mod remote;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_blobs::{Digest, Source};
-use muster_disk::FileSystem;
+use muster_disk::{FileSystem, human_size};
 use muster_model::{
-    HostPathKind, LaunchSpec, ModelLocation, ModelSource, PodSpec, Uid, VolumeSource, without_query,
+    HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, PodSpec, Uid, VolumeSource,
+    without_query,
 };
-use muster_privileges::{Account, Confinement, access_files, ownership};
-use serde_json::json;
+use muster_privileges::{Account, Confinement, ownership};
 
+pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
-use crate::fetcher::is_archive;
-use crate::peers;
+use crate::content::Content;
 use crate::server::{self, Request};
-use crate::settings::{DEFAULT_HUB, EMULATOR_VARIABLE, ENDPOINT_VARIABLE, Settings};
-use crate::store::{CacheLock, Staging, Store};
-use crate::task::{Destination, Listing, Remote, Task};
+use crate::store::{CacheLock, Store};
+use crate::task::{Destination, Task};
 
-/// A smaller model comes faster from its source than by way of another node.
-const MIN_SHARED_BYTES: u64 = 16 << 20;
+/// How a user replaces the pin of a revision.
+const ROLL_OUT_ADVICE: &str = "To roll out what is there now, run `muster serve` again, or apply \
+    the service with a new value in the annotation serving.muster.dev/requested-at";
 /// A download leaves a twentieth of the disk free, but no more than this.
 const MAX_RESERVED_BYTES: u64 = 2 << 30;
 
@@ -57,6 +60,8 @@ pub struct Provided {
     pub paths: Vec<PathBuf>,
     /// They must be kept until the replica's directory exists.
     pub leases: Vec<CacheLock>,
+    /// The models that may still change before the replica has loaded them.
+    pub in_place: Vec<InPlaceModel>,
     /// Warnings for the owner.
     pub notices: Vec<String>,
     /// Whether the cache has a new model.
@@ -70,6 +75,16 @@ pub enum Error {
     Remote { uri: String, server: String, credentials: String, source: TaskError },
     #[error("the model {uri} cannot be read at {}: {source}", path.display())]
     Local { uri: String, path: PathBuf, source: TaskError },
+    #[error(
+        "the model {} has changed: this revision serves {pinned} with {}, but the source has {found} \
+         with {}. {ROLL_OUT_ADVICE}",
+        pinned.uri,
+        human_size(pinned.bytes),
+        human_size(found.bytes)
+    )]
+    Changed { pinned: Box<ModelPin>, found: Box<ModelPin> },
+    #[error("the model {uri} has changed while it was loaded")]
+    ChangedWhileLoading { uri: String },
     #[error("the model {uri} cannot be served: {source}")]
     Unusable { uri: String, source: TaskError },
     #[error("the built-in server does not know the format {0:?}")]
@@ -88,12 +103,22 @@ pub fn is_needed(pod: &PodSpec) -> bool {
 /// # Errors
 /// When a model cannot be fetched, or is not what its server needs.
 pub fn provide(spec: &mut LaunchSpec, node: &Node<'_>) -> Result<Provided, Error> {
-    let mut provider = Provider { node, provided: Provided::default() };
+    let is_pinning = spec.role.pod.options().pins_models();
+    let required = match &spec.role.pod.service {
+        Some(service) if is_pinning => service.model_pins.clone(),
+        _ => Vec::new(),
+    };
+    let mut provider =
+        Provider { node, provided: Provided::default(), is_pinning, required, pins: Vec::new() };
     for index in 0..spec.role.pod.volumes.len() {
         if let VolumeSource::Model(model) = spec.role.pod.volumes[index].source.clone() {
             provider.provide(spec, index, &model)?;
         }
     }
+    if let Some(service) = &mut spec.role.pod.service {
+        service.model_pins = provider.pins;
+    }
+
     if spec.role.pod.containers.iter().any(server::is_unconfigured) {
         Err(Error::NoModel)
     } else {
@@ -104,12 +129,19 @@ pub fn provide(spec: &mut LaunchSpec, node: &Node<'_>) -> Result<Provided, Error
 struct Provider<'a> {
     node: &'a Node<'a>,
     provided: Provided,
+    /// Whether the revision keeps its models' content.
+    is_pinning: bool,
+    /// The pins of the revision, if it has served before.
+    required: Vec<ModelPin>,
+    /// The pins of the models that have been obtained so far.
+    pins: Vec<ModelPin>,
 }
 
 /// A model on this node.
 struct Located {
     path: PathBuf,
     is_file: bool,
+    is_cached: bool,
     /// The job's rights, with access to the model.
     rights: Option<Confinement>,
 }
@@ -123,24 +155,10 @@ impl<'a> Provider<'a> {
     ) -> Result<(), Error> {
         let volume = spec.role.pod.volumes[index].name.clone();
         let request = Request::of(&spec.role.pod, &volume)?;
-        let cached = self.provided.leases.len();
-        let located = match &model.location {
-            ModelLocation::Remote { uri, secret, .. } => {
-                let remote = Remote {
-                    uri: uri.clone(),
-                    settings: Settings::collect(spec, &model.location, self.node.variables),
-                    is_for_transformers: request
-                        .as_ref()
-                        .is_some_and(Request::may_use_transformers),
-                };
-                let fetched = self.fetch(spec, model, &remote);
-                fetched.map_err(|source| remote_error(&remote, secret.as_deref(), source))?
-            }
-            _ => self.locate(spec, model)?,
-        };
+        let is_for_transformers = request.as_ref().is_some_and(Request::may_use_transformers);
+        let located = self.obtain(spec, model, is_for_transformers)?;
 
         let uri = without_query(&model.uri);
-        let pod = &mut spec.role.pod;
         if let Some(request) = request {
             let unusable = |source| Error::Unusable { uri: uri.to_owned(), source };
             let inside = if located.is_file { Path::new("") } else { request.inside.as_path() };
@@ -152,22 +170,25 @@ impl<'a> Provider<'a> {
             let inspection = child.run(&task).map_err(unusable)?;
             let package =
                 server::install(self.node.store).map_err(|error| unusable(error.into()))?;
-            self.provided.notices.extend(request.configure(pod, &inspection, &package));
+            self.provided.notices.extend(request.configure(
+                &mut spec.role.pod,
+                &inspection,
+                &package,
+            ));
             self.provided.paths.push(package);
         }
 
         let (source, sub_path) = match &model.location {
-            ModelLocation::Claim { name, path, of_job } if self.provided.leases.len() == cached => {
-                (
-                    VolumeSource::Claim { name: name.clone(), read_only: true, of_job: *of_job },
-                    &**path,
-                )
-            }
+            ModelLocation::Claim { name, path, of_job } if !located.is_cached => (
+                VolumeSource::Claim { name: name.clone(), read_only: true, of_job: *of_job },
+                &**path,
+            ),
             _ => {
                 let path = located.path.display().to_string();
                 (VolumeSource::HostPath { path, kind: HostPathKind::Any }, "")
             }
         };
+        let pod = &mut spec.role.pod;
         pod.volumes[index].source = source;
 
         let mounts = pod.containers.iter_mut().flat_map(|container| &mut container.mounts);
@@ -183,6 +204,44 @@ impl<'a> Provider<'a> {
         Ok(())
     }
 
+    /// Brings a model to this node, with the content that the revision has pinned for it.
+    fn obtain(
+        &mut self,
+        spec: &LaunchSpec,
+        model: &ModelSource,
+        is_for_transformers: bool,
+    ) -> Result<Located, Error> {
+        match &model.location {
+            ModelLocation::Remote { .. } => self.fetch(spec, model, is_for_transformers),
+            _ => self.locate(spec, model),
+        }
+    }
+
+    /// The pin of the model that is being obtained.
+    fn required_pin(&self) -> Option<&ModelPin> {
+        self.required.get(self.pins.len())
+    }
+
+    /// Returns the pin of the model that is being obtained, unless the revision has another one.
+    fn check_pin(
+        &self,
+        model: &ModelSource,
+        content: Content,
+        version: Option<String>,
+    ) -> Result<ModelPin, Error> {
+        let found = ModelPin {
+            uri: without_query(&model.uri).to_owned(),
+            digest: content.digest.to_string(),
+            bytes: content.bytes,
+            version,
+        };
+        match self.required_pin().cloned() {
+            None => Ok(found),
+            Some(pinned) if pinned.digest == found.digest => Ok(pinned),
+            Some(pinned) => Err(Error::Changed { pinned: pinned.into(), found: found.into() }),
+        }
+    }
+
     fn child(&self, confinement: Option<Confinement>, activity: String) -> Child<'a> {
         Child { node: self.node, confinement, activity }
     }
@@ -194,129 +253,14 @@ impl<'a> Provider<'a> {
         Some(rights)
     }
 
-    /// Finds a model that is on the node's own file systems, and copies it if necessary.
-    fn locate(&mut self, spec: &LaunchSpec, model: &ModelSource) -> Result<Located, Error> {
-        let (root, path) = match &model.location {
-            ModelLocation::Claim { name, path, .. } => {
-                let claims = fs::canonicalize(self.node.claims);
-                let claims = claims.unwrap_or_else(|_| self.node.claims.to_owned());
-                let root = claims.join(spec.job.namespace.as_str());
-                (Some(root.clone()), root.join(name).join(path))
-            }
-            ModelLocation::JobFolder { job, path } => {
-                let root = (self.node.copies_of)(job);
-                (Some(root.clone()), root.join(path))
-            }
-            ModelLocation::Version { folder, path } => {
-                let unpacked = crate::versions::unpack(self.node, spec, folder);
-                let cached = unpacked.and_then(|(key, lease)| self.use_cached(key, lease));
-                let unusable = |source| Error::Unusable { uri: model.uri.clone(), source };
-                let root = cached.map_err(unusable)?.path;
-                self.provided.has_grown = true;
-                (Some(root.clone()), root.join(path))
-            }
-            ModelLocation::Path(path) | ModelLocation::Remote { uri: path, .. } => {
-                (None, Path::new(spec.submit_dir.as_deref().unwrap_or("/")).join(path))
-            }
-        };
-
-        let path: PathBuf = path.components().collect();
-        let rights = self.rights_with(root);
-        let failed = |source| Error::Local { uri: model.uri.clone(), path: path.clone(), source };
-        let account = rights.as_ref().map(|rights| rights.account.uid);
-        let key = digest(json!([spec.job.namespace, account, model]));
-        if let Some(lease) = self.node.store.lease(key) {
-            return self.use_cached(key, lease).map_err(failed);
-        }
-
-        let found = access_files(rights.as_ref(), || fs::metadata(&path)).flatten();
-        let is_file = found.map_err(|error| failed(error.into()))?.is_file();
-        if !(model.is_copied || is_file && is_archive(&path)) {
-            return Ok(Located { path, is_file, rights });
-        }
-
-        let mut copy = || -> Result<Located, TaskError> {
-            let staging = self.node.store.stage(key)?;
-            let task = |to| Task::Copy { path: path.clone(), to };
-            let activity = format!("copying the model {}", model.uri);
-            self.write(&staging, rights.clone(), activity, |child, to| child.run::<()>(&task(to)))?;
-            self.provided.has_grown = true;
-            let lease = self.node.store.commit(&staging, key)?;
-            self.use_cached(key, lease)
-        };
-
-        copy().map_err(failed)
-    }
-
-    fn fetch(
-        &mut self,
-        spec: &LaunchSpec,
-        model: &ModelSource,
-        remote: &Remote,
-    ) -> Result<Located, TaskError> {
-        let store = self.node.store;
-        let revision = digest(json!([spec.job.namespace, model.revision, remote]));
-        let known = store.key_of_revision(revision).and_then(|key| Some((key, store.lease(key)?)));
-        let (key, lease) = match known {
-            Some(known) => known,
-            None => self.fetch_latest(remote, revision)?,
-        };
-        store.record_revision(revision, key)?;
-        self.use_cached(key, lease)
-    }
-
-    fn fetch_latest(
-        &mut self,
-        remote: &Remote,
-        revision: Digest,
-    ) -> Result<(Digest, CacheLock), TaskError> {
-        let store = self.node.store;
-        let temporary = Confinement::new(Account::of_this_thread(), Vec::new());
-        let account = self.node.isolates_users.then_some(temporary);
-        let activity = format!("fetching the model {}", without_query(&remote.uri));
-        (self.node.progress)(activity.clone());
-
-        let key_of = |listing: Listing| {
-            digest(json!([remote.uri, remote.settings, listing.version.unwrap_or(revision)]))
-        };
-        let listing: Listing =
-            self.child(account.clone(), activity.clone()).run(&Task::List(remote.clone()))?;
-        let mut key = key_of(listing);
-        let staging = store.stage(key)?;
-        if let Some(lease) = store.lease(key) {
-            return Ok((key, lease));
-        }
-
-        let peer = if listing.bytes >= MIN_SHARED_BYTES { self.node.peer.as_deref() } else { None };
-        let is_received = peer.is_some_and(|peer| {
-            let activity = format!("{activity} from another node");
-            let received = self.write(&staging, account.clone(), activity, |child, to| {
-                child.run_with_input::<()>(&Task::Receive { to }, |input, is_abandoned| {
-                    muster_service::block_on(peers::receive(peer, key, input, is_abandoned)).ok()?
-                })
-            });
-            received.is_ok()
-        });
-
-        if !is_received {
-            let task = |to| Task::Download { remote: remote.clone(), to };
-            key =
-                key_of(self.write(&staging, account, activity, |child, to| child.run(&task(to)))?);
-        }
-
-        self.provided.has_grown = true;
-        Ok((key, store.commit(&staging, key)?))
-    }
-
-    /// Lets a child fill a new folder, and takes the folder from its account afterwards.
+    /// Lets a child fill a staging folder, and takes the folder from its account afterwards.
     fn write<T>(
         &self,
-        staging: &Staging,
+        folder: PathBuf,
         mut confinement: Option<Confinement>,
         activity: String,
         fill: impl FnOnce(&Child<'_>, Destination) -> Result<T, TaskError>,
     ) -> Result<T, TaskError> {
-        let folder = staging.empty_folder()?;
         let disk = FileSystem::of(&folder)?;
         let max_bytes = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
         if let Some(confinement) = &mut confinement {
@@ -334,37 +278,12 @@ impl<'a> Provider<'a> {
         result
     }
 
-    fn use_cached(&mut self, key: Digest, lease: CacheLock) -> Result<Located, TaskError> {
-        self.node.store.register(key, self.node.replica)?;
-        let path = lease.files.clone();
-        self.provided.paths.push(path.clone());
-        self.provided.leases.push(lease);
-        Ok(Located { rights: self.rights_with(Some(path.clone())), path, is_file: false })
+    /// A temporary account, on a node that isolates users.
+    fn temporary_account(&self, paths: Vec<PathBuf>) -> Option<Confinement> {
+        self.node.isolates_users.then(|| Confinement::new(Account::of_this_thread(), paths))
     }
 }
 
 fn digest(value: serde_json::Value) -> Digest {
     Digest::of(value.to_string().as_bytes())
-}
-
-fn remote_error(remote: &Remote, secret: Option<&str>, source: TaskError) -> Error {
-    let settings = &remote.settings;
-    let (scheme, rest) = remote.uri.split_once("://").unwrap_or_default();
-    let (server, entry) = match scheme {
-        "s3" => (settings.get(ENDPOINT_VARIABLE).unwrap_or("Amazon S3"), "AWS_SECRET_ACCESS_KEY"),
-        "gs" => (
-            settings.get(EMULATOR_VARIABLE).unwrap_or("Google Cloud Storage"),
-            crate::settings::GOOGLE_KEY,
-        ),
-        "hf" => (settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB), "HF_TOKEN"),
-        _ => (rest.split('/').next().unwrap_or_default(), "headers"),
-    };
-    let credentials = match (secret, settings.has_credentials()) {
-        (Some(secret), true) => format!("with the Secret {secret}"),
-        (Some(secret), false) => format!("anonymously (the Secret {secret} gave no {entry})"),
-        (None, true) => "with the credentials in the container's variables".to_owned(),
-        (None, false) => format!("anonymously (no Secret with {entry} is named for it)"),
-    };
-    let uri = without_query(&remote.uri).to_owned();
-    Error::Remote { uri, server: server.to_owned(), credentials, source }
 }

@@ -16,6 +16,10 @@ pub(crate) const GOOGLE_KEY: &str = "gcloud-application-credentials.json";
 pub(crate) const EMULATOR_VARIABLE: &str = "STORAGE_EMULATOR_HOST";
 pub(crate) const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL";
 pub(crate) const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
+pub(crate) const MLFLOW_SERVER: &str = "MLFLOW_TRACKING_URI";
+pub(crate) const MLFLOW_TOKEN: &str = "MLFLOW_TRACKING_TOKEN";
+pub(crate) const MLFLOW_USER: &str = "MLFLOW_TRACKING_USERNAME";
+pub(crate) const MLFLOW_PASSWORD: &str = "MLFLOW_TRACKING_PASSWORD";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 
 /// The settings of buckets, each followed by the other names that KServe has for it.
@@ -32,10 +36,20 @@ const BUCKET_SETTINGS: [&[&str]; 10] = [
     &[GOOGLE_KEY],
 ];
 const HUB_SETTINGS: [&[&str]; 2] = [&["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"], &["HF_ENDPOINT"]];
+/// The settings of buckets apply as well, since a registry may keep its files in one.
+const MLFLOW_SETTINGS: [&[&str]; 5] = [
+    &[MLFLOW_SERVER],
+    &[MLFLOW_TOKEN],
+    &[MLFLOW_USER],
+    &[MLFLOW_PASSWORD],
+    &[ENDPOINT_VARIABLE, "MLFLOW_S3_ENDPOINT_URL"],
+];
 const HTTP_SETTINGS: [&[&str]; 2] = [&["https-host"], &["headers"]];
 
 /// The agent's variables that say where servers are. Its credentials are never used for a job.
-const NODE_VARIABLES: [&str; 10] = [
+const NODE_VARIABLES: [&str; 12] = [
+    MLFLOW_SERVER,
+    "MLFLOW_S3_ENDPOINT_URL",
     ENDPOINT_VARIABLE,
     "AWS_ENDPOINT_URL_S3",
     "AWS_REGION",
@@ -88,6 +102,7 @@ impl Settings {
         let known: &[&[&str]] = match scheme {
             "hf" => &HUB_SETTINGS,
             "http" | "https" => &HTTP_SETTINGS,
+            "models" => &[BUCKET_SETTINGS.as_slice(), &MLFLOW_SETTINGS].concat(),
             _ => &BUCKET_SETTINGS,
         };
         let mut all = Layer::new();
@@ -113,7 +128,7 @@ impl Settings {
     }
 
     pub(crate) fn has_credentials(&self) -> bool {
-        [ACCESS_KEY, GOOGLE_KEY, "HF_TOKEN", "headers"]
+        [ACCESS_KEY, GOOGLE_KEY, "HF_TOKEN", "headers", MLFLOW_TOKEN, MLFLOW_USER]
             .iter()
             .any(|name| self.0.contains_key(*name))
     }

@@ -2,9 +2,12 @@
 //!
 //! ```text
 //! entries/KEY/files/       a model; the modification time of `users` is its last use
+//! entries/KEY/content      its digest and size
 //! entries/KEY/users/NAME   a link to the directory of a replica that uses it
 //! staging/KEY/             a model that is being fetched, locked by the fetching thread
-//! revisions/ID             the KEY that a revision of a service has got
+//! partial/KEY/             the files of a download that has failed, and may be continued
+//! revisions/ID             the KEY that a revision of a service has got, and the source's version
+//! contents/ID              the digest and size of a model that is used in place
 //! servers/DIGEST/          the Python package of the built-in server
 //! ```
 //!
@@ -20,10 +23,15 @@ use std::time::{Duration, SystemTime};
 use muster_blobs::Digest;
 use muster_disk::{Cache, Durability, Entry, Trash, sync_file_system, usage, write_atomic_private};
 
+use crate::content::Content;
+
+const CONTENT_FILE: &str = "content";
 const FILES_DIR: &str = "files";
 const USERS_DIR: &str = "users";
 /// A revision that has not started a replica for this long asks its source again.
 const REVISION_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+/// A replica that has failed tries again much sooner than this.
+const PARTIAL_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A handle to the cache in a directory, which is created on first use.
 #[derive(Debug, Clone)]
@@ -34,6 +42,7 @@ pub struct Store {
 /// Keeps a model in the cache until its replica's directory exists.
 #[derive(Debug)]
 pub struct CacheLock {
+    pub(crate) key: Digest,
     pub(crate) files: PathBuf,
     _lock: File,
 }
@@ -71,7 +80,7 @@ impl Store {
         let lock = File::open(self.entry(key)).ok()?;
         lock.lock_shared().ok()?;
         let files = self.entry(key).join(FILES_DIR);
-        is_at(&lock, &self.entry(key)).then_some(CacheLock { files, _lock: lock })
+        is_at(&lock, &self.entry(key)).then_some(CacheLock { key, files, _lock: lock })
     }
 
     /// Keeps a leased model as long as the directory `replica` exists.
@@ -89,15 +98,45 @@ impl Store {
         }
     }
 
-    pub(crate) fn key_of_revision(&self, revision: Digest) -> Option<Digest> {
-        fs::read_to_string(self.path("revisions").join(revision.digits())).ok()?.parse().ok()
+    /// Returns the model that was recorded under an id, and the version that it has at its source.
+    pub(crate) fn lease_recorded(&self, id: Digest) -> Option<(CacheLock, Option<String>)> {
+        let text = fs::read_to_string(self.path("revisions").join(id.digits())).ok()?;
+        let mut lines = text.lines();
+        let lease = self.lease(lines.next()?.parse().ok()?)?;
+        Some((lease, lines.next().map(str::to_owned)))
     }
 
-    pub(crate) fn record_revision(&self, revision: Digest, key: Digest) -> io::Result<()> {
-        let folder = self.path("revisions");
-        create_private(&folder)?;
-        let text = key.to_string();
-        write_atomic_private(&folder.join(revision.digits()), text.as_bytes(), Durability::Buffered)
+    pub(crate) fn record(&self, id: Digest, key: Digest, version: Option<&str>) -> io::Result<()> {
+        let text = version.map_or_else(|| key.to_string(), |version| format!("{key}\n{version}"));
+        write(&self.path("revisions").join(id.digits()), &text)
+    }
+
+    /// Returns where the content of a cached model is remembered.
+    pub(crate) fn content_of_entry(&self, key: Digest) -> ContentFile {
+        ContentFile(self.entry(key).join(CONTENT_FILE))
+    }
+
+    /// Returns where the content of files outside the cache is remembered. The id must change with
+    /// them.
+    pub(crate) fn content_in_place(&self, id: Digest) -> ContentFile {
+        ContentFile(self.path("contents").join(id.digits()))
+    }
+
+    /// Keeps the files of a failed download for the next attempt.
+    pub(crate) fn keep_partial(&self, staging: &Staging, key: Digest) -> io::Result<()> {
+        create_private(&self.path("partial"))?;
+        sync_file_system(&staging.entry())?;
+        File::open(staging.entry())?.set_modified(SystemTime::now())?;
+        fs::rename(staging.entry(), self.path("partial").join(key.digits()))
+    }
+
+    /// Returns a folder for a model's files, with those that an earlier attempt has kept.
+    pub(crate) fn resume(&self, staging: &Staging, key: Digest) -> io::Result<PathBuf> {
+        self.trash().discard(&staging.entry())?;
+        match fs::rename(self.path("partial").join(key.digits()), staging.entry()) {
+            Ok(()) => Ok(staging.entry().join(FILES_DIR)),
+            Err(_) => staging.empty_folder(),
+        }
     }
 
     pub(crate) fn is_fetching(&self, key: Digest) -> bool {
@@ -130,10 +169,28 @@ impl Store {
         let lock = File::open(&entry)?;
         lock.lock_shared()?;
         match fs::rename(&entry, self.entry(key)) {
-            Ok(()) => Ok(CacheLock { files: self.entry(key).join(FILES_DIR), _lock: lock }),
+            Ok(()) => Ok(CacheLock { key, files: self.entry(key).join(FILES_DIR), _lock: lock }),
             Err(error) => self.lease(key).ok_or(error),
         }
     }
+}
+
+/// A file that remembers the content of a model, so that the model is read only once.
+pub(crate) struct ContentFile(PathBuf);
+
+impl ContentFile {
+    pub(crate) fn read(&self) -> Option<Content> {
+        serde_json::from_slice(&fs::read(&self.0).ok()?).ok()
+    }
+
+    pub(crate) fn write(&self, content: Content) -> io::Result<()> {
+        write(&self.0, &serde_json::to_string(&content)?)
+    }
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    create_private(path.parent().unwrap_or(path))?;
+    write_atomic_private(path, text.as_bytes(), Durability::Buffered)
 }
 
 impl Staging {
@@ -189,8 +246,15 @@ impl Cache for Store {
                 let _ = self.trash().discard(&path);
             }
         }
+        for path in self.list("partial").filter(|path| age(path) > PARTIAL_LIFETIME) {
+            let _ = self.trash().discard(&path);
+        }
+        for path in self.list("contents").filter(|path| age(path) > REVISION_LIFETIME) {
+            let _ = fs::remove_file(path);
+        }
         for path in self.list("revisions") {
-            let key = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok());
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            let key = text.lines().next().and_then(|line| line.parse().ok());
             if key.is_some_and(|key| !self.entry(key).exists()) || age(&path) > REVISION_LIFETIME {
                 let _ = fs::remove_file(path);
             }
@@ -246,11 +310,11 @@ mod tests {
         drop(staging);
         assert!(!store.is_fetching(key));
         store.register(key, &replica).unwrap();
-        store.record_revision(revision, key).unwrap();
+        store.record(revision, key, Some("3")).unwrap();
         let survives = || {
             store.evict(&[key.digits()]).unwrap();
             store.remove_leftovers();
-            store.key_of_revision(revision).is_some()
+            store.lease_recorded(revision).is_some_and(|(_, version)| version.unwrap() == "3")
         };
         assert!(survives() && lease.files.join("weights").exists());
         fs::create_dir(&replica).unwrap();

@@ -13,8 +13,11 @@ use crate::settings::Settings;
 pub(crate) enum Task {
     /// Answered with a [`Listing`].
     List(Remote),
-    /// Answered with the [`Listing`] of what was downloaded.
-    Download { remote: Remote, to: Destination },
+    /// Answered with the [`Listing`] of what was downloaded. The destination may hold the files of
+    /// a failed download, whose listing had the version `partial`.
+    Download { remote: Remote, to: Destination, partial: Option<Digest> },
+    /// Answered with the [`crate::content::Content`] of a file or folder.
+    Digest { path: PathBuf },
     /// Copies a local file or folder, or unpacks a local archive.
     Copy { path: PathBuf, to: Destination },
     /// Unpacks the tar archive that follows on standard input.
@@ -29,22 +32,26 @@ pub(crate) struct Remote {
     pub(crate) settings: Settings,
     /// Whether the weights of other frameworks are left out of a hub's repository.
     pub(crate) is_for_transformers: bool,
+    /// The commit or version number to fetch, in place of what the address selects now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resolved: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Destination {
-    /// An empty folder.
     pub(crate) folder: PathBuf,
     /// How much may be written to it.
     pub(crate) max_bytes: u64,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Listing {
     /// Changes with the files. `None` if the server gives no way to tell.
     pub(crate) version: Option<Digest>,
     /// Zero if unknown.
     pub(crate) bytes: u64,
+    /// See [`Remote::resolved`]. `None` if the source keeps no versions.
+    pub(crate) resolved: Option<String>,
 }
 
 /// A line of the child's standard output.

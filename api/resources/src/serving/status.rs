@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use muster_model::Timestamp;
+use muster_model::{ModelPin, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::parse::rfc3339::rfc3339;
@@ -153,6 +153,9 @@ pub struct RevisionStatus {
     pub ready_replicas: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_uri: Option<String>,
+    /// The content of its models, once a replica has served them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<ModelPin>,
 }
 
 /// The state of one entry of `spec.canary`.

@@ -46,6 +46,11 @@ impl<'a> PodOptions<'a> {
         Self(annotations)
     }
 
+    /// Whether all replicas of a revision must have the same content in their models.
+    pub fn pins_models(self) -> bool {
+        self.text(keys::PIN_MODEL) != Some("false")
+    }
+
     /// Whether replicas share a node only if there is no other.
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")

@@ -171,6 +171,13 @@ keys! {
         description: "[Start Python warm](warm-starts.md), with these modules imported. `true` \
             stands for numpy, torch and `torch._dynamo`.",
     }
+    PIN_MODEL = "muster.dev/pin-model" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`true`",
+        description: "Whether a revision of a service [pins](model-sources.md#pins) the content of \
+            its models. With `false`, each replica takes what it finds.",
+    }
     SPREAD = "muster.dev/spread" {
         scopes: POD,
         value_type: ValueType::Flag,

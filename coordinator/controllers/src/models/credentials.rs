@@ -93,6 +93,7 @@ fn is_meant_for(secret: &Value, uri: StorageUri<'_>) -> bool {
             has("gcloud-application-credentials.json") || has("STORAGE_EMULATOR_HOST")
         }
         StorageUri::HuggingFace { .. } => has("HF_TOKEN") || has("HF_ENDPOINT"),
+        StorageUri::Mlflow { .. } => has("MLFLOW_TRACKING_URI") || has("MLFLOW_TRACKING_TOKEN"),
         StorageUri::Http { host } => entry(secret, "https-host").is_some_and(|named| {
             [Some(host), host.split(':').next()].contains(&Some(named.trim()))
         }),

@@ -9,14 +9,14 @@ use muster_kinds::serving::{
 };
 use muster_model::routes::{Backend, BackendName, Route, Routing, Target};
 use muster_model::service::{Endpoint, Upstream};
-use muster_model::{ModelMount, ObjectKey, Severity, UserName};
+use muster_model::{ModelMount, ModelPin, ObjectKey, Severity, UserName};
 use muster_state::Notice;
 use serde_json::Value;
 
 use super::revision::{Progress, Revision, is_loading};
 use super::rollout::{CanaryGoal, Goal, Rollout, Share, Track};
 use super::routes::{self, component_route};
-use super::verdict::Verdict;
+use super::verdict::{Verdict, describe_failure};
 use crate::controller::View;
 use crate::replica_set::SetStatus;
 
@@ -45,6 +45,7 @@ pub(super) struct WantedSet {
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) upstreams: Vec<Upstream>,
     pub(super) models: Vec<ModelMount>,
+    pub(super) model_pins: Vec<ModelPin>,
     pub(super) owner: Option<UserName>,
     /// Defaults for the variables of the server. A change does not replace the replicas.
     pub(super) variables: Vec<(&'static str, String)>,
@@ -214,6 +215,7 @@ impl<'v> Deployment<'v> {
                 owner: revision.owner.clone(),
                 variables: revision.template.replica.server_variables(),
                 models: revision.mounts.clone().unwrap_or_default(),
+                model_pins: revision.pins.clone(),
             })
         };
         self.wanted.iter().filter_map(|(name, replicas)| set(name, *replicas)).collect()
@@ -228,7 +230,13 @@ impl<'v> Deployment<'v> {
             let Some(revision) = self.rollout.revisions.get_mut(&name) else { continue };
             let had_loaded = revision.has_loaded();
             let was_failing = revision.is_failing;
+            let known_pins = revision.pins.len();
             revision.observe(&set, self.view.state);
+            for pin in &revision.pins[known_pins..] {
+                let message = format!("Revision {name} pins {} to {pin}", pin.uri);
+                self.events.push(notice(Severity::Normal, "ModelPinned", message));
+            }
+
             let has_loaded = revision.has_loaded();
             let is_failing = revision.is_failing;
             self.sets.insert(name.clone(), set);
@@ -331,14 +339,17 @@ impl Deployment<'_> {
         Verdict::worst(serving.map(|share| self.verdict_of(&share.revision)))
     }
 
-    /// Says why a revision that gets requests has fewer replicas than it should, if it lacks room
-    /// or quota.
+    /// Says why a revision that gets requests has fewer replicas than it should, if one fails, or it
+    /// lacks room or quota.
     pub(super) fn shortage(&self) -> Option<String> {
         self.routed_shares().into_iter().filter(|share| share.percent > 0).find_map(|share| {
             let name = share.revision;
             let set = self.sets.get(&name)?;
             let wanted = self.wanted.get(&name)?;
-            let cause = set.shortage.as_ref()?;
+            let cause = match &set.failure {
+                Some(failure) if set.ready < *wanted => describe_failure(failure),
+                _ => set.shortage.clone()?,
+            };
             Some(format!("Revision {name} has {} of {wanted} replicas. {cause}", set.ready))
         })
     }
@@ -424,6 +435,7 @@ impl Deployment<'_> {
             replicas: self.wanted.get(&name).copied().unwrap_or(0),
             ready_replicas: self.sets.get(&name).map_or(0, |set| set.ready),
             storage_uri: self.revision(Some(&name)).and_then(Revision::storage_uri),
+            pins: self.revision(Some(&name)).map(|it| it.pins.clone()).unwrap_or_default(),
             name,
         });
         ComponentStatus {

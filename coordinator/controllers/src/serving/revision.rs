@@ -3,7 +3,9 @@
 use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LABEL, Template};
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
-use muster_model::{ModelLocation, ModelMount, Namespace, ObjectKey, UserName, without_query};
+use muster_model::{
+    ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, UserName, without_query,
+};
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,6 +29,9 @@ pub(super) struct Revision {
     pub(super) owner: Option<UserName>,
     /// The models with their places and Secrets, once they have been found.
     pub(super) mounts: Option<Vec<ModelMount>>,
+    /// Their content, from when the first replica was ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) pins: Vec<ModelPin>,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without
     /// waiting for their backoff.
     #[serde(default)]
@@ -77,6 +82,7 @@ impl Revision {
             template,
             owner: None,
             mounts: None,
+            pins: Vec::new(),
             secrets_version: 0,
             initial,
             progress: Progress::Starting,
@@ -157,6 +163,10 @@ impl Revision {
 
     /// Takes note of the condition of the revision's replicas.
     pub(super) fn observe(&mut self, set: &SetStatus, state: &State) {
+        if self.pins.is_empty() {
+            self.pins.clone_from(&set.model_pins);
+        }
+
         let was_failing = self.is_failing;
         self.is_failing = set.ready == 0 && (set.failure.is_some() || set.invalid.is_some());
         let may_idle =

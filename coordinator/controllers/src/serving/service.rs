@@ -22,7 +22,7 @@ use super::{RETRY_INTERVAL, serving_runtimes};
 use crate::controller::{Controller, Outcome, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
-/// The reason of a service that is ready, but lacks room or quota for some of its replicas.
+/// The reason of a service that is ready, but some of whose replicas fail, or lack room or quota.
 const MISSING_REPLICAS: &str = "MissingReplicas";
 
 type Rollouts = BTreeMap<Component, Rollout>;
@@ -202,6 +202,7 @@ fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &m
             endpoints: &set.endpoints,
             upstreams: &set.upstreams,
             models: &set.models,
+            model_pins: &set.model_pins,
             owner_references: &owner_references,
             replacement: Replacement::StartFirst,
         })

@@ -27,6 +27,15 @@ pub(super) enum Verdict {
     },
 }
 
+/// Says which replica has failed and why, without its log.
+pub(super) fn describe_failure(failure: &ReplicaFailure) -> String {
+    let ReplicaFailure { replica, cause, .. } = failure;
+    match cause.strip_prefix(RANK_NAME) {
+        Some(predicate) => format!("Replica {replica}{predicate}"),
+        None => format!("Replica {replica} failed: {cause}"),
+    }
+}
+
 impl Verdict {
     pub(super) fn failed(reason: FailureReason, message: String, revision: Option<&str>) -> Self {
         Self::Failed(Box::new(FailureInfo {
@@ -42,10 +51,7 @@ impl Verdict {
     /// `has_loaded` is whether the revision has served before.
     pub(super) fn of_replica(failure: &ReplicaFailure, revision: &str, has_loaded: bool) -> Self {
         let ReplicaFailure { replica, cause, log, exit_code, at } = failure;
-        let mut message = match cause.strip_prefix(RANK_NAME) {
-            Some(predicate) => format!("Replica {replica}{predicate}"),
-            None => format!("Replica {replica} failed: {cause}"),
-        };
+        let mut message = describe_failure(failure);
         if let Some(log) = log.as_deref().map(str::trim).filter(|log| !cause.contains(log)) {
             message = format!("{message}\n{log}");
         }

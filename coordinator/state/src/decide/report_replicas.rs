@@ -10,6 +10,7 @@ use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
+use crate::model_pins;
 use crate::record::{JobStatus, Replica, Survivor};
 use crate::restore;
 use crate::training;
@@ -46,6 +47,12 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::ExitedWithFault { exit, fault } => exited(draft, id, exit.clone(), Some(fault)),
         Reported::Drain(fault) => return lifecycle::faults::vacate(draft, id, fault),
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
+        Reported::ServingModels(loaded) => {
+            if model_pins::admit(draft, id, loaded) {
+                set_serving(draft, id, true);
+            }
+            return;
+        }
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
         // Shims and agents of 0.2 report outputs as metrics.
         Reported::Metrics(metrics) if draft.expect_job(id.job).gang.has_outputs() => {

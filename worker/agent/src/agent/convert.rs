@@ -8,6 +8,7 @@ use muster_model::{
     Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample, StartFailure, StepOutputs,
 };
 use muster_proto::v1 as wire;
+use muster_shim::record::Launch;
 use tracing::warn;
 
 pub(super) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
@@ -37,7 +38,7 @@ pub(super) fn report(id: ReplicaId, fence: Fence, observation: &Observation) -> 
         Observation::Running => What::Running(wire::Running {}),
         Observation::Exited(exit) => What::Exited(exited(exit)),
     };
-    wire::Report { replica: Some(reference(id, fence)), what: Some(what) }
+    new_report(id, fence, what)
 }
 
 /// Encodes an update from a running replica.
@@ -59,7 +60,7 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
             What::Metrics(wire::ProgramMetrics { metrics })
         }
     };
-    wire::Report { replica: Some(reference(id, fence)), what: Some(what) }
+    new_report(id, fence, what)
 }
 
 fn metric(metric: Metric) -> wire::Metric {
@@ -79,10 +80,24 @@ fn sample(sample: Sample) -> wire::MetricSample {
 
 /// Encodes a notice about a replica, which becomes an event of its job.
 pub(super) fn notice(id: ReplicaId, fence: Fence, text: String) -> wire::Report {
-    wire::Report {
-        replica: Some(reference(id, fence)),
-        what: Some(wire::report::What::Notice(text)),
+    new_report(id, fence, wire::report::What::Notice(text))
+}
+
+/// Encodes that a replica is ready, with the content of the models that it has loaded.
+pub(super) fn serving(id: ReplicaId, fence: Fence, launches: &[Launch]) -> wire::Report {
+    let mut report = new_report(id, fence, wire::report::What::Serving(true));
+    let mut specs = launches.iter().map(|launch| &launch.spec);
+    if let Some(spec) = specs.find(|spec| spec.id == id && spec.fence == fence)
+        && let Some(service) = &spec.role.pod.service
+        && !service.model_pins.is_empty()
+    {
+        report.model_pins = serde_json::to_vec(&service.model_pins).expect("pins have no maps");
     }
+    report
+}
+
+pub(super) fn new_report(id: ReplicaId, fence: Fence, what: wire::report::What) -> wire::Report {
+    wire::Report { replica: Some(reference(id, fence)), what: Some(what), model_pins: Vec::new() }
 }
 
 fn exited(exit: &Exit) -> wire::Exited {

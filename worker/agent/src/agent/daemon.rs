@@ -512,6 +512,9 @@ impl Agent {
                         Update::Metrics(outputs.into_metrics()),
                     ));
                 }
+                Action::Update(id, fence, Update::Serving(true)) => {
+                    reports.push(convert::serving(id, fence, &self.runtime.launches(id.job)));
+                }
                 Action::Update(id, fence, update) => {
                     reports.push(convert::update(id, fence, update));
                 }

@@ -1,21 +1,24 @@
 //! Lists and downloads the files of a remote model, whatever its source.
 
 use std::fs::{self, File};
+use std::io::{self, BufReader};
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use muster_blobs::{Digest, Hasher};
-use muster_buckets::Location;
+use muster_blobs::Digest;
 use muster_model::StorageUri;
 use muster_service::Backoff;
 
 use super::archive::{is_archive, unpack_file};
+use super::bucket::Bucket;
+use super::checksum::{Checksum, Verifier};
 use super::folder::Folder;
 use super::web::Web;
-use super::{Error, bucket, hub};
+use super::{Error, hub, mlflow};
 use crate::task::{Listing, Remote};
 
 const CONCURRENT_FILES: usize = 4;
@@ -34,83 +37,145 @@ pub(super) struct RemoteFile {
     pub(super) size: Option<u64>,
     /// Changes with its content.
     pub(super) version: Option<String>,
-    pub(super) digest: Option<Digest>,
+    pub(super) checksum: Option<Checksum>,
 }
 
-enum Source {
-    Bucket(Location),
+/// What the server has said about a file that is being downloaded.
+#[derive(Default)]
+pub(super) struct Transfer {
+    /// The ETag or the time of the first response.
+    pub(super) validator: Option<String>,
+    /// Whether the file is stored compressed, and its readers expect it uncompressed.
+    pub(super) is_gzipped: bool,
+}
+
+pub(super) enum Server {
+    Bucket(Bucket),
     Web(Web),
 }
 
-async fn open(remote: &Remote) -> Result<(Source, Vec<RemoteFile>), Error> {
-    let (source, files) = match StorageUri::parse(&remote.uri) {
-        Ok(StorageUri::HuggingFace { repository, revision }) => {
-            let (web, files) = hub::list(remote, repository, revision).await?;
-            (Source::Web(web), files)
-        }
-        Ok(StorageUri::Http { host }) => {
-            let web = Web::for_host(host, &remote.settings)?;
-            let file = web.describe(&remote.uri).await?;
-            (Source::Web(web), vec![file])
-        }
-        _ => {
-            let (location, files) = bucket::list(remote).await?;
-            (Source::Bucket(location), files)
-        }
-    };
-    if files.is_empty() { Err(Error::Empty) } else { Ok((source, files)) }
+/// A model's files, and the server that has them.
+pub(super) struct Source {
+    pub(super) server: Server,
+    pub(super) files: Vec<RemoteFile>,
+    /// See [`Remote::resolved`].
+    pub(super) resolved: Option<String>,
 }
 
-fn summarize(files: &[RemoteFile]) -> Listing {
-    let line = |file: &RemoteFile| {
-        Some(format!("{:?} {:?} {:?}\n", file.name, file.size, file.version.as_ref()?))
-    };
-    let lines: Option<String> = files.iter().map(line).collect();
-    Listing {
-        version: lines.map(|lines| Digest::of(lines.as_bytes())),
-        bytes: files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add),
+impl Source {
+    async fn open(remote: &Remote) -> Result<Self, Error> {
+        let source = match StorageUri::parse(&remote.uri) {
+            Ok(StorageUri::HuggingFace { repository, revision }) => {
+                hub::list(remote, repository, revision).await?
+            }
+            Ok(StorageUri::Mlflow { name, version }) => mlflow::list(remote, name, version).await?,
+            _ if remote.uri.starts_with("http") => {
+                let host = remote.uri.split('/').nth(2).unwrap_or_default();
+                let web = Web::for_host(host, &remote.settings)?;
+                let files = vec![web.describe(&remote.uri).await?];
+                Self { server: Server::Web(web), files, resolved: None }
+            }
+            _ => Bucket::list(&remote.uri, &remote.settings).await?,
+        };
+        if source.files.is_empty() { Err(Error::Empty) } else { Ok(source) }
+    }
+
+    fn listing(&self) -> Listing {
+        let line = |file: &RemoteFile| {
+            Some(format!("{:?} {:?} {:?}\n", file.name, file.size, file.version.as_ref()?))
+        };
+        let lines: Option<String> = self.files.iter().map(line).collect();
+        Listing {
+            version: lines.map(|lines| Digest::of(lines.as_bytes())),
+            bytes: self.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add),
+            resolved: self.resolved.clone(),
+        }
     }
 }
 
 pub(super) async fn list(remote: &Remote) -> Result<Listing, Error> {
-    Ok(summarize(&open(remote).await?.1))
+    Ok(Source::open(remote).await?.listing())
 }
 
-/// Downloads a model, and unpacks it if it is one archive.
-pub(super) async fn download(remote: &Remote, folder: &Folder) -> Result<Listing, Error> {
-    let (source, files) = open(remote).await?;
-    folder.expect(files.iter().filter_map(|file| file.size))?;
-    let transfers = stream::iter(&files).map(|file| fetch(&source, file, folder));
-    transfers.buffer_unordered(CONCURRENT_FILES).try_collect::<()>().await?;
-    if let [only] = files.as_slice()
-        && is_archive(Path::new(&only.name))
-    {
-        let path = folder.path(Path::new(&only.name))?;
-        let archive = File::open(&path)?;
-        fs::remove_file(path)?;
-        unpack_file(archive, folder)?;
+/// Downloads a model, and unpacks it if it is one archive. The folder keeps its files only after a
+/// failure that a later attempt can continue from.
+pub(super) async fn download(
+    remote: &Remote,
+    folder: &Folder,
+    partial: Option<Digest>,
+) -> Result<Listing, Error> {
+    let source = Source::open(remote).await?;
+    let listing = source.listing();
+    folder.credit_existing();
+    if listing.version != partial {
+        folder.clear()?;
     }
-    Ok(summarize(&files))
+
+    folder.expect(source.files.iter().filter_map(|file| file.size))?;
+    let transfers = stream::iter(&source.files).map(|file| fetch(&source.server, file, folder));
+    let result = match transfers.buffer_unordered(CONCURRENT_FILES).try_collect::<Vec<_>>().await {
+        Ok(fetched) => unpack(&fetched, folder),
+        Err(error @ (Error::Connection(_) | Error::Answer { .. } | Error::Bucket(_))) => {
+            return Err(error);
+        }
+        Err(error) => Err(error),
+    };
+    if result.is_err() {
+        folder.clear()?;
+    }
+    result.map(|()| listing)
+}
+
+/// A file that has been downloaded.
+struct Fetched<'a> {
+    name: &'a Path,
+    is_gzipped: bool,
+}
+
+fn unpack(files: &[Fetched<'_>], folder: &Folder) -> Result<(), Error> {
+    let take = |name: &Path| -> Result<File, Error> {
+        let path = folder.path(name)?;
+        let file = File::open(&path)?;
+        fs::remove_file(path)?;
+        Ok(file)
+    };
+    for file in files.iter().filter(|file| file.is_gzipped) {
+        folder.copy(file.name, MultiGzDecoder::new(BufReader::new(take(file.name)?)))?;
+    }
+    match files {
+        [only] if is_archive(only.name) => unpack_file(take(only.name)?, folder),
+        _ => Ok(()),
+    }
 }
 
 /// Downloads one file. After a broken connection it continues where it was.
-async fn fetch(source: &Source, remote: &RemoteFile, folder: &Folder) -> Result<(), Error> {
-    let mut file = folder.create(Path::new(&remote.name))?;
-    let mut received = 0_u64;
-    let mut hasher = Hasher::default();
+async fn fetch<'a>(
+    server: &Server,
+    remote: &'a RemoteFile,
+    folder: &Folder,
+) -> Result<Fetched<'a>, Error> {
+    let name = Path::new(&remote.name);
+    let size = remote.size.unwrap_or(0);
+    // Only a response tells whether an object is compressed, so its last byte is requested again.
+    let limit = if matches!(server, Server::Bucket(_)) { size.saturating_sub(1) } else { size };
+    let (mut file, mut received) = folder.continue_file(name, limit)?;
+    let mut verifier = Verifier::new(remote.checksum.as_ref(), size);
+    if remote.checksum.is_some() {
+        io::copy(&mut file, &mut verifier)?;
+    }
+
+    let mut transfer = Transfer::default();
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-    loop {
+    while received == 0 || remote.size != Some(received) {
         let before = received;
         let attempt = async {
-            let mut chunks = match source {
-                Source::Bucket(location) => bucket::read(location, remote, before).await?,
-                Source::Web(web) => web.read(remote, before).await?,
+            let mut chunks = match server {
+                Server::Bucket(bucket) => bucket.read(remote, before, &mut transfer).await?,
+                Server::Web(web) => web.read(remote, before, &mut transfer).await?,
             };
             while let Some(chunk) = chunks.try_next().await? {
                 folder.write(&mut file, &chunk)?;
-                if remote.digest.is_some() {
-                    hasher.update(&chunk);
-                }
+                verifier.update(&chunk);
                 received += chunk.len() as u64;
             }
             Ok::<(), Error>(())
@@ -134,7 +199,8 @@ async fn fetch(source: &Source, remote: &RemoteFile, folder: &Folder) -> Result<
         backoff.wait().await;
     }
 
-    let is_intact = remote.size.is_none_or(|size| size == received)
-        && remote.digest.is_none_or(|digest| digest == hasher.finish());
-    if is_intact { Ok(()) } else { Err(Error::Changed(remote.name.clone())) }
+    if remote.size.is_some_and(|size| size != received) || !verifier.is_intact() {
+        return Err(Error::Changed(remote.name.clone()));
+    }
+    Ok(Fetched { name, is_gzipped: transfer.is_gzipped })
 }

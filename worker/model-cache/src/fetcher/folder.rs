@@ -15,20 +15,25 @@ const MAX_DEPTH: usize = 64;
 /// It never holds a symbolic link, so a path without `..` stays inside.
 pub(super) struct Folder {
     to: Destination,
+    max_bytes: Cell<u64>,
     bytes: Cell<u64>,
     entries: Cell<usize>,
 }
 
 impl Folder {
     pub(super) fn new(to: Destination) -> Self {
-        Self { to, bytes: Cell::new(0), entries: Cell::new(0) }
+        Self { max_bytes: Cell::new(to.max_bytes), to, bytes: Cell::new(0), entries: Cell::new(0) }
     }
 
     /// Announces the sizes of the files to come, and refuses them at once if they cannot fit.
     pub(super) fn expect(&self, sizes: impl Iterator<Item = u64>) -> Result<(), Error> {
         let total = sizes.fold(0, u64::saturating_add);
         EXPECTED_BYTES.store(total, Ordering::Relaxed);
-        if total > self.to.max_bytes { Err(Error::NoSpace(self.to.max_bytes)) } else { Ok(()) }
+        if total > self.max_bytes.get() {
+            Err(Error::NoSpace(self.max_bytes.get()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the full path of an entry.
@@ -56,10 +61,38 @@ impl Folder {
         File::create(self.add(name)?).map_err(|source| Error::File { path: name.into(), source })
     }
 
+    /// Opens a file at its end, and keeps at most `limit` of the bytes that it has. Returns their
+    /// number.
+    pub(super) fn continue_file(&self, name: &Path, limit: u64) -> Result<(File, u64), Error> {
+        let opened = File::options().read(true).append(true).create(true).open(self.add(name)?);
+        let file = opened.map_err(|source| Error::File { path: name.into(), source })?;
+        let kept = file.metadata()?.len().min(limit);
+        file.set_len(kept)?;
+        self.bytes.set(self.bytes.get() + kept);
+        Ok((file, kept))
+    }
+
+    /// Counts the space that the files of an earlier attempt take as available.
+    pub(super) fn credit_existing(&self) {
+        self.max_bytes.set(self.to.max_bytes + muster_disk::usage(&self.to.folder));
+    }
+
+    pub(super) fn clear(&self) -> Result<(), Error> {
+        for entry in fs::read_dir(&self.to.folder)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn write(&self, file: &mut File, bytes: &[u8]) -> Result<(), Error> {
         self.bytes.set(self.bytes.get() + bytes.len() as u64);
-        if self.bytes.get() > self.to.max_bytes {
-            return Err(Error::NoSpace(self.to.max_bytes));
+        if self.bytes.get() > self.max_bytes.get() {
+            return Err(Error::NoSpace(self.max_bytes.get()));
         }
         WRITTEN_BYTES.store(self.bytes.get(), Ordering::Relaxed);
         Ok(file.write_all(bytes)?)

@@ -1,6 +1,6 @@
 //! Exchanges the key of a Google service account for an access token (RFC 7523).
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,6 +11,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::Error;
 use super::web::{self, Web};
@@ -19,6 +20,8 @@ use crate::settings::GOOGLE_KEY;
 const READ_ONLY_SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_only";
 const GRANT_TYPE: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
 const LIFETIME_SECONDS: u64 = 3600;
+/// The margin of Google's own clients.
+const RENEWAL_MARGIN_SECONDS: u64 = 225;
 
 #[derive(Deserialize)]
 struct ServiceAccountKey {
@@ -30,9 +33,16 @@ struct ServiceAccountKey {
 #[derive(Deserialize)]
 struct Token {
     access_token: String,
+    expires_in: Option<u64>,
 }
 
-pub(super) async fn access_token(key: &str) -> Result<String, Error> {
+pub(super) struct AccessToken {
+    pub(super) value: String,
+    /// A little before it expires.
+    pub(super) renew_at: Instant,
+}
+
+pub(super) async fn access_token(key: &str) -> Result<AccessToken, Error> {
     let invalid =
         || Error::Credentials { entry: GOOGLE_KEY, problem: "is not the key of a service account" };
     let key: ServiceAccountKey = serde_json::from_str(key).map_err(|_| invalid())?;
@@ -43,7 +53,11 @@ pub(super) async fn access_token(key: &str) -> Result<String, Error> {
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(format!("grant_type={GRANT_TYPE}&assertion={assertion}"));
     let response = web::successful(request.send().await.map_err(web::connection)?).await?;
-    Ok(web::json::<Token>(response).await?.access_token)
+    let token: Token = web::json(response).await?;
+
+    let lifetime = token.expires_in.unwrap_or(LIFETIME_SECONDS).min(LIFETIME_SECONDS);
+    let usable = Duration::from_secs(lifetime.saturating_sub(RENEWAL_MARGIN_SECONDS));
+    Ok(AccessToken { value: token.access_token, renew_at: Instant::now() + usable })
 }
 
 fn assertion(key: &ServiceAccountKey) -> Option<String> {

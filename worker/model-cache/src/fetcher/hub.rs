@@ -1,22 +1,27 @@
 //! Repositories of Hugging Face's hub.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::collections::BTreeSet;
+
+use muster_blobs::Digest;
+use percent_encoding::utf8_percent_encode;
+use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, LINK};
 use serde::Deserialize;
 
-use super::download::RemoteFile;
-use super::web::{self, Web};
+use super::checksum::Checksum;
+use super::download::{RemoteFile, Server, Source};
+use super::web::{self, ESCAPED_IN_PATH, ESCAPED_IN_SEGMENT, Web};
 use super::{Error, MAX_FILES};
 use crate::settings::DEFAULT_HUB;
 use crate::task::Remote;
 
-const ESCAPED_IN_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_SEGMENT.remove(b'/');
 const MAX_PAGES: usize = 1000;
+const GIT_ID_LEN: usize = 40;
 
 /// The endings of files that transformers does not read. They often triple a repository's size.
 const OTHER_WEIGHTS: [&str; 9] =
     [".onnx", ".onnx_data", ".h5", ".msgpack", ".ot", ".gguf", ".tflite", ".mlmodel", ".pth"];
+const OTHER_FOLDERS: [&str; 3] = ["onnx/", "openvino/", "coreml/"];
 
 #[derive(Deserialize)]
 struct Entry {
@@ -32,11 +37,48 @@ struct LargeFile {
     oid: String,
 }
 
+#[derive(Deserialize)]
+struct Revision {
+    sha: String,
+}
+
+impl Entry {
+    fn checksum(&self) -> Option<Checksum> {
+        match (&self.lfs, &self.oid) {
+            (Some(large), _) => {
+                let is_digest = format!("sha256:{}", large.oid).parse::<Digest>().is_ok();
+                is_digest.then(|| Checksum::Sha256(large.oid.clone()))
+            }
+            (None, Some(id)) if is_git_id(id) && self.size.is_some() => {
+                Some(Checksum::GitBlob(id.clone()))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn is_git_id(text: &str) -> bool {
+    text.len() == GIT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the commit that a branch or tag has now. Some mirrors know only branches.
+async fn commit(web: &Web, url: &str) -> Result<Option<String>, Error> {
+    let response = match web.get(url, 0).await {
+        Err(Error::Answer { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+        response => response?,
+    };
+    match web::json::<Revision>(response).await {
+        Ok(Revision { sha }) => Ok(is_git_id(&sha).then_some(sha)),
+        Err(Error::Malformed(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 pub(super) async fn list(
     remote: &Remote,
     repository: &str,
     revision: &str,
-) -> Result<(Web, Vec<RemoteFile>), Error> {
+) -> Result<Source, Error> {
     let mut headers = HeaderMap::new();
     if let Some(token) = remote.settings.get("HF_TOKEN") {
         let value = HeaderValue::try_from(format!("Bearer {token}"))
@@ -47,6 +89,11 @@ pub(super) async fn list(
     let web = Web::new(headers)?;
     let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
     let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
+    let resolved = match remote.resolved.clone() {
+        Some(commit) => Some(commit),
+        None => commit(&web, &format!("{hub}/api/models/{repository}/revision/{revision}")).await?,
+    };
+    let revision = resolved.clone().unwrap_or(revision);
     let mut url = format!("{hub}/api/models/{repository}/tree/{revision}?recursive=true");
 
     let mut files = Vec::new();
@@ -59,8 +106,8 @@ pub(super) async fn list(
             files.push(RemoteFile {
                 address: format!("{hub}/{repository}/resolve/{revision}/{path}"),
                 size: entry.size,
+                checksum: entry.checksum(),
                 version: entry.oid,
-                digest: entry.lfs.and_then(|large| format!("sha256:{}", large.oid).parse().ok()),
                 name: entry.path,
             });
         }
@@ -73,7 +120,7 @@ pub(super) async fn list(
                 if remote.is_for_transformers {
                     keep_one_set_of_weights(&mut files);
                 }
-                return Ok((web, files));
+                return Ok(Source { server: Server::Web(web), files, resolved });
             }
         }
     }
@@ -95,10 +142,33 @@ fn keep_one_set_of_weights(files: &mut Vec<RemoteFile>) {
     if !has_safetensors && !has("pytorch_model", ".bin") {
         return;
     }
+
+    // The modules of sentence-transformers keep their own weights in folders.
+    let folder_of = |name: &str| name.rsplit_once('/').map_or("", |(folder, _)| folder).to_owned();
+    let safetensors = files.iter().filter(|file| file.name.ends_with(".safetensors"));
+    let with_safetensors: BTreeSet<String> =
+        safetensors.map(|file| folder_of(&file.name)).collect();
     files.retain(|file| {
         let name = &file.name;
-        let is_replaced =
-            has_safetensors && (name.ends_with(".bin") || name.starts_with("consolidated"));
-        !is_replaced && !OTHER_WEIGHTS.iter().any(|ending| name.ends_with(ending))
+        let is_pickled = name.ends_with(".bin") && with_safetensors.contains(&folder_of(name));
+        let is_replaced = has_safetensors && (is_pickled || name.starts_with("consolidated"));
+        let is_for_others = OTHER_WEIGHTS.iter().any(|ending| name.ends_with(ending))
+            || OTHER_FOLDERS.iter().any(|folder| name.starts_with(folder));
+        !is_replaced && !is_for_others
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn weights_are_left_out_only_where_their_folder_has_safetensors() {
+        let kept = ["model.safetensors", "config.json", "2_Dense/pytorch_model.bin"];
+        let dropped = ["pytorch_model.bin", "tf_model.h5", "openvino/model.xml", "onnx/model.onnx"];
+        let file = |name: &&str| RemoteFile { name: (*name).to_owned(), ..RemoteFile::default() };
+        let mut files = kept.iter().chain(&dropped).map(file).collect();
+        keep_one_set_of_weights(&mut files);
+        assert!(files.iter().map(|file| &file.name).eq(kept));
+    }
 }

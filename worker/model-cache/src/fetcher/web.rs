@@ -4,24 +4,31 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use reqwest::header::{
     CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, LAST_MODIFIED, LOCATION, RANGE,
+    RETRY_AFTER,
 };
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use serde::de::DeserializeOwned;
 
 use super::Error;
 use super::archive::is_archive;
-use super::download::{Chunks, RemoteFile};
+use super::download::{Chunks, RemoteFile, Transfer};
 use crate::settings::Settings;
 
 /// How long a server may be silent. A download as a whole has no time limit.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_REDIRECTS: usize = 10;
+/// How often a request waits for the end of a rate limit, and for how long at most.
+const MAX_RATE_LIMIT_WAITS: usize = 5;
+const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(600);
 const MAX_JSON_BYTES: usize = 32 << 20;
 const MAX_QUOTED_CHARS: usize = 300;
+pub(super) const ESCAPED_IN_SEGMENT: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+pub(super) const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_SEGMENT.remove(b'/');
 const ARCHIVE_TYPES: [&str; 6] = ["zip", "x-zip-compressed", "x-tar", "x-gtar", "gzip", "x-gzip"];
 
 pub(super) struct Web {
@@ -63,8 +70,23 @@ impl Web {
         Self::new(headers)
     }
 
-    /// Requests a URL from a byte on.
+    /// Requests a URL from a byte on. If the server limits the rate of requests, this waits as long
+    /// as it says.
     pub(super) async fn get(&self, url: &str, offset: u64) -> Result<Response, Error> {
+        let mut response = self.follow_redirects(url, offset).await?;
+        for _ in 0..MAX_RATE_LIMIT_WAITS {
+            match rate_limit_wait(response.headers()) {
+                Some(wait) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
+                    tokio::time::sleep(wait).await;
+                }
+                _ => break,
+            }
+            response = self.follow_redirects(url, offset).await?;
+        }
+        successful(response).await
+    }
+
+    async fn follow_redirects(&self, url: &str, offset: u64) -> Result<Response, Error> {
         let mut url = Url::parse(url).map_err(|error| Error::Connection(error.to_string()))?;
         let origin = url.origin();
         for _ in 0..MAX_REDIRECTS {
@@ -77,7 +99,7 @@ impl Web {
             }
             let response = request.send().await.map_err(connection)?;
             if !response.status().is_redirection() {
-                return successful(response).await;
+                return Ok(response);
             }
 
             match header(&response, LOCATION).and_then(|next| url.join(&next).ok()) {
@@ -85,7 +107,7 @@ impl Web {
                     return Err(Error::Malformed("it redirects from HTTPS to HTTP".into()));
                 }
                 Some(next) => url = next,
-                None => return successful(response).await,
+                None => return Ok(response),
             }
         }
         Err(Error::Malformed("it redirects in a circle".into()))
@@ -114,17 +136,28 @@ impl Web {
             address: url.to_owned(),
             size: response.content_length(),
             version: validator(&response),
-            digest: None,
+            checksum: None,
         })
     }
 
-    pub(super) async fn read(&self, file: &RemoteFile, offset: u64) -> Result<Chunks, Error> {
+    pub(super) async fn read(
+        &self,
+        file: &RemoteFile,
+        offset: u64,
+        transfer: &mut Transfer,
+    ) -> Result<Chunks, Error> {
         let response = self.get(&file.address, offset).await?;
-        // A hub's listing has versions of another kind, and a digest for each large file.
-        let is_comparable = offset > 0 && file.digest.is_none();
-        if is_comparable && validator(&response) != file.version {
-            return Err(Error::Changed(file.name.clone()));
+        let found = validator(&response);
+        if offset == 0 {
+            transfer.validator = found;
+        } else if file.checksum.is_none() {
+            // Nothing else would show that the parts belong to two versions.
+            let expected = transfer.validator.as_ref().or(file.version.as_ref());
+            if found.as_deref().map(unquoted) != expected.map(|text| unquoted(text)) {
+                return Err(Error::Changed(file.name.clone()));
+            }
         }
+
         // A server that ignores the range starts again.
         let skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { offset };
         let chunks = stream::try_unfold((response, skip), |(mut response, skip)| async move {
@@ -142,6 +175,21 @@ pub(super) fn header(response: &Response, name: HeaderName) -> Option<String> {
 
 fn validator(response: &Response) -> Option<String> {
     header(response, ETAG).or_else(|| header(response, LAST_MODIFIED))
+}
+
+/// A hub's listing has the bare id that a response quotes as its ETag.
+fn unquoted(tag: &str) -> &str {
+    tag.trim_start_matches("W/").trim_matches('"')
+}
+
+/// Reads the end of a rate limit from `RateLimit: "POLICY";r=0;t=SECONDS`, or from `Retry-After`.
+fn rate_limit_wait(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name: &str| headers.get(name)?.to_str().ok();
+    let reset = text("ratelimit")
+        .and_then(|text| text.split([';', ',']).find_map(|part| part.trim().strip_prefix("t=")));
+    let seconds: u64 = reset.or(text(RETRY_AFTER.as_str()))?.trim().parse().ok()?;
+    // The server has rounded down.
+    Some(Duration::from_secs(seconds.saturating_add(1)).min(MAX_RATE_LIMIT_WAIT))
 }
 
 /// Turns a refusal into an error that quotes the beginning of its text.

@@ -157,8 +157,8 @@ impl Agent {
             self.runtime.stop(id, fence, Millis(0));
             return None;
         }
-        let what = Some(wire::report::What::Drain(finding.fault.message.clone()));
-        Some(wire::Report { replica: Some(convert::reference(id, fence)), what })
+        let what = wire::report::What::Drain(finding.fault.message.clone());
+        Some(convert::new_report(id, fence, what))
     }
 
     /// Withdraws the broken GPUs from a new offer.

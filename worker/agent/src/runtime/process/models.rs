@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_model::{LaunchSpec, Uid};
-use muster_models::{CacheLock, Node, Store};
+use muster_models::{CacheLock, InPlaceModel, Node, Store};
 use muster_shim::Failure;
 
 use super::account::ReplicaAccount;
@@ -17,12 +17,14 @@ use crate::runtime::images::ImageLock;
 pub(crate) const MODELS_DIR: &str = "models";
 
 /// Replaces the pod's model volumes with paths of this node, and lets its account reach them. The
-/// leases must be kept until the replica's directory exists.
+/// leases must be kept until the replica's directory exists. The models that the replica reads in
+/// place are added to `in_place`.
 pub(super) async fn provide(
     shared: &Arc<Shared>,
     key: Key,
     mut spec: LaunchSpec,
     chosen: Option<&mut ReplicaAccount>,
+    in_place: &mut Vec<InPlaceModel>,
 ) -> Result<(LaunchSpec, Vec<CacheLock>), Failure> {
     if !muster_models::is_needed(&spec.role.pod) {
         return Ok((spec, Vec::new()));
@@ -85,5 +87,18 @@ pub(super) async fn provide(
         chosen.cached_paths = provided.paths;
     }
 
+    in_place.extend(provided.in_place);
     Ok((spec, provided.leases))
+}
+
+/// Returns why a replica that has loaded these models must not serve them, if one has changed.
+pub(super) async fn find_change(models: Vec<InPlaceModel>) -> Option<String> {
+    if models.is_empty() {
+        return None;
+    }
+    let check = move || models.iter().try_for_each(InPlaceModel::check_unchanged);
+    match tokio::task::spawn_blocking(check).await {
+        Ok(result) => result.err().map(|error| error.to_string()),
+        Err(panic) => Some(format!("checking a model has failed: {panic}")),
+    }
 }

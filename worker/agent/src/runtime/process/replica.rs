@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use muster_agent_core::{Observation, Update};
 use muster_model::{Exit, ExitStatus, LaunchSpec, Millis};
+use muster_models::InPlaceModel;
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_models::InPlaceModel;
 use muster_shim::Failure;
 use muster_shim::machine::cgroup::Limits;
 use muster_shim::protocol::{Order, Report, Stage};
@@ -130,8 +130,14 @@ impl Replica {
         let exit = match origin {
             Origin::New(spec) => Some(Box::pin(self.prepare(*spec)).await),
             Origin::Live { launch, link, last_state } => {
-                let shim =
-                    SupervisedShim { launch: *launch, child: None, last_state, start_permit: None, models_in_place: Vec::new(), model_change: None };
+                let shim = SupervisedShim {
+                    launch: *launch,
+                    child: None,
+                    last_state,
+                    start_permit: None,
+                    models_in_place: Vec::new(),
+                    model_change: None,
+                };
                 Some(self.follow(shim, link).await)
             }
             Origin::Ended(_) => None,
@@ -459,7 +465,8 @@ impl Replica {
     /// it was loaded.
     async fn report_serving(&self, serving: bool, shim: &mut SupervisedShim) {
         if serving && shim.model_change.is_none() {
-            shim.model_change = models::find_change(std::mem::take(&mut shim.models_in_place)).await;
+            shim.model_change =
+                models::find_change(std::mem::take(&mut shim.models_in_place)).await;
         }
         if shim.model_change.is_some() {
             self.shared.order(self.key, |orders| orders.stop_within(Millis(0)));

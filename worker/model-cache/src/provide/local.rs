@@ -1,0 +1,183 @@
+//! Models on the node's own file systems.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_blobs::Digest;
+use muster_model::{LaunchSpec, ModelLocation, ModelSource};
+use muster_privileges::{Confinement, access_files};
+use serde_json::json;
+
+use super::{Error, Located, Provider, digest};
+use crate::child::TaskError;
+use crate::content::{Content, Files};
+use crate::fetcher::is_archive;
+use crate::store::CacheLock;
+use crate::task::Task;
+
+/// A model that a replica reads where its owner can change it.
+#[derive(Debug)]
+pub struct InPlaceModel {
+    uri: String,
+    path: PathBuf,
+    rights: Option<Confinement>,
+    /// The stamp of its files when their content was identified.
+    stamp: Digest,
+}
+
+impl InPlaceModel {
+    /// Checks that a server that has loaded the model by now has got the identified content. Blocks.
+    ///
+    /// # Errors
+    /// When a file has been written, added or removed since.
+    pub fn check_unchanged(&self) -> Result<(), Error> {
+        match list(&self.path, self.rights.as_ref()) {
+            Ok(files) if files.stamp() == self.stamp => Ok(()),
+            _ => Err(Error::ChangedWhileLoading { uri: self.uri.clone() }),
+        }
+    }
+}
+
+fn list(path: &Path, rights: Option<&Confinement>) -> io::Result<Files> {
+    access_files(rights, || Files::list(path)).flatten()
+}
+
+impl Provider<'_> {
+    /// Finds a model that is on the node's own file systems, and copies it if necessary.
+    pub(super) fn locate(
+        &mut self,
+        spec: &LaunchSpec,
+        model: &ModelSource,
+    ) -> Result<Located, Error> {
+        let (root, path) = match &model.location {
+            ModelLocation::Claim { name, path, .. } => {
+                let claims = fs::canonicalize(self.node.claims);
+                let claims = claims.unwrap_or_else(|_| self.node.claims.to_owned());
+                let root = claims.join(spec.job.namespace.as_str());
+                (Some(root.clone()), root.join(name).join(path))
+            }
+            ModelLocation::JobFolder { job, path } => {
+                let root = (self.node.copies_of)(job);
+                (Some(root.clone()), root.join(path))
+            }
+            ModelLocation::Version { folder, path } => {
+                let unpacked = crate::versions::unpack(self.node, spec, folder);
+                let cached = unpacked.and_then(|(_, lease)| Ok(self.hold(lease)?));
+                let unusable = |source| Error::Unusable { uri: model.uri.clone(), source };
+                let root = cached.map_err(unusable)?.path;
+                self.provided.has_grown = true;
+                (Some(root.clone()), root.join(path))
+            }
+            ModelLocation::Path(path) | ModelLocation::Remote { uri: path, .. } => {
+                (None, Path::new(spec.submit_dir.as_deref().unwrap_or("/")).join(path))
+            }
+        };
+
+        let path: PathBuf = path.components().collect();
+        let rights = self.rights_with(root);
+        let failed = |source| Error::Local { uri: model.uri.clone(), path: path.clone(), source };
+        let found = access_files(rights.as_ref(), || fs::metadata(&path)).flatten();
+        let is_folder = found.as_ref().is_ok_and(fs::Metadata::is_dir);
+
+        if model.is_copied || !is_folder && is_archive(&path) {
+            return self.through_cache(spec, model, |provider| {
+                let account = rights.as_ref().map(|rights| rights.account.uid);
+                let mut key = digest(json!([spec.job.namespace, account, model]));
+                // An earlier copy may hold other content.
+                if let Some(pin) = provider.required_pin() {
+                    key = digest(json!([key, pin.digest]));
+                }
+                if let Some(lease) = provider.node.store.lease(key) {
+                    return Ok(lease.into());
+                }
+
+                found.map_err(|error| failed(error.into()))?;
+                Ok(provider.copy(model, &path, rights, key).map_err(failed)?.into())
+            });
+        }
+
+        let is_file = found.map_err(|error| failed(error.into()))?.is_file();
+        let located = Located { path, is_file, is_cached: false, rights };
+        if self.is_pinning {
+            self.pin_in_place(spec, model, &located)?;
+        }
+        Ok(located)
+    }
+
+    fn copy(
+        &mut self,
+        model: &ModelSource,
+        path: &Path,
+        rights: Option<Confinement>,
+        key: Digest,
+    ) -> Result<CacheLock, TaskError> {
+        let staging = self.node.store.stage(key)?;
+        let activity = format!("copying the model {}", model.uri);
+        self.write(staging.empty_folder()?, rights, activity, |child, to| {
+            child.run::<()>(&Task::Copy { path: path.to_owned(), to })
+        })?;
+        self.provided.has_grown = true;
+        Ok(self.node.store.commit(&staging, key)?)
+    }
+
+    fn pin_in_place(
+        &mut self,
+        spec: &LaunchSpec,
+        model: &ModelSource,
+        located: &Located,
+    ) -> Result<(), Error> {
+        // The revision names a sent folder by its digest, and only the replica writes to its copy.
+        let is_sent = match &model.location {
+            ModelLocation::Path(path) => {
+                !path.starts_with('/') && spec.role.pod.options().folder().is_some()
+            }
+            ModelLocation::Version { .. } => true,
+            _ => false,
+        };
+        if is_sent && let Some(pin) = self.required_pin().cloned() {
+            self.pins.push(pin);
+            return Ok(());
+        }
+
+        let Located { path, rights, .. } = located;
+        let failed = |source| Error::Local { uri: model.uri.clone(), path: path.clone(), source };
+        let files = list(path, rights.as_ref()).map_err(|error| failed(error.into()))?;
+        let content = self.content_in_place(model, located, &files).map_err(failed)?;
+        let pin = self.check_pin(model, content, None)?;
+        self.pins.push(pin);
+
+        if !is_sent {
+            self.provided.in_place.push(InPlaceModel {
+                uri: model.uri.clone(),
+                path: path.clone(),
+                rights: rights.clone(),
+                stamp: files.stamp(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Reads the files, unless the node has done so since they were last written.
+    fn content_in_place(
+        &self,
+        model: &ModelSource,
+        located: &Located,
+        files: &Files,
+    ) -> Result<Content, TaskError> {
+        let account = located.rights.as_ref().map(|rights| rights.account.uid);
+        let id = digest(json!([account, located.path.to_string_lossy(), files.stamp()]));
+        let file = self.node.store.content_in_place(id);
+        if let Some(content) = file.read() {
+            return Ok(content);
+        }
+
+        let is_settled = files.are_settled();
+        let child = self.child(located.rights.clone(), format!("checking the model {}", model.uri));
+        let content = child.run(&Task::Digest { path: located.path.clone() })?;
+        if is_settled {
+            file.write(content)?;
+        }
+        Ok(content)
+    }
+}
