@@ -1,8 +1,10 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
 use std::path::PathBuf;
+use std::process::Stdio;
 
-use muster_tests::{Instance, Outcome};
+use muster_tests::{Instance, Outcome, until};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// A folder with a program, in which `muster run` is invoked.
 struct Project {
@@ -127,15 +129,45 @@ fn what_ranks_use_is_shown() {
     project.run(&["--image", "busybox", "--detach", "--", "sh", "work.sh"]).ok();
     let muster = |words: &[&str]| project.instance.muster(words).ok();
     muster(&["wait", "work", "--for", "condition=Running"]);
-    let shown = muster(&["top", "-o", "json"]).json();
-    let rank = &shown["jobs"][0]["ranks"][0];
-    assert_eq!(rank["name"], "worker-0", "{shown:#}");
-    for usage in [&rank["usage"], &shown["nodes"][0]["usage"]] {
-        let is_positive = |field: &str| usage[field].as_f64().is_some_and(|used| used > 0.0);
-        assert!(is_positive("cores") && is_positive("memoryBytes"), "{shown:#}");
-    }
-    let table = muster(&["top"]).stdout;
-    assert!(table.starts_with("NODE") && table.contains("worker-0"), "{table}");
+    // The node is left out if it takes more than a second to answer.
+    let shown = until("the rank and the node use cores and memory", || {
+        let shown = muster(&["top", "-o", "json"]).json();
+        let is_positive = |field: &str| {
+            let usages = [&shown["jobs"][0]["ranks"][0]["usage"], &shown["nodes"][0]["usage"]];
+            usages.iter().all(|usage| usage[field].as_f64().is_some_and(|used| used > 0.0))
+        };
+        (is_positive("cores") && is_positive("memoryBytes")).then_some(shown)
+    });
+    assert_eq!(shown["jobs"][0]["ranks"][0]["name"], "worker-0", "{shown:#}");
+    let table = until("the table has the rank", || {
+        let table = muster(&["top"]).stdout;
+        table.contains("worker-0").then_some(table)
+    });
+    assert!(table.starts_with("NODE"), "{table}");
+}
+
+#[test]
+#[ignore = "verify: builds an environment"]
+fn a_warning_is_printed_although_the_job_has_ended_before_the_client_reads_it() {
+    let project = Project::new("work.py", "");
+    let instance = &project.instance;
+    let nodes = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
+    let node = nodes["items"][0]["metadata"]["name"].as_str().unwrap();
+    instance.muster(&["nodes", "cordon", node]).ok();
+
+    let words = "run --name work --image python -- /opt/gone/bin/python work.py";
+    let mut run = instance.command(&words.split(' ').collect::<Vec<_>>());
+    run.current_dir(&project.folder).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let client = run.spawn().unwrap();
+    instance.wait_for_phase("work", "Queued");
+
+    kill_process(Pid::from_child(&client), Signal::STOP).unwrap();
+    instance.muster(&["nodes", "uncordon", node]).ok();
+    instance.wait_for_phase("work", "Succeeded");
+    kill_process(Pid::from_child(&client), Signal::CONT).unwrap();
+
+    let ran = Outcome::of(client.wait_with_output().unwrap()).ok();
+    assert_eq!(ran.stderr.matches("/opt/gone/bin/python does not exist").count(), 1, "{ran:#?}");
 }
 
 #[test]

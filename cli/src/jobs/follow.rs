@@ -31,6 +31,8 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait for the last output of a job that has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the last warnings of a job that has ended.
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a job ended.
 #[derive(Debug, Clone)]
@@ -142,15 +144,9 @@ impl Follower {
         let mut events = client.watch(self.watch_request()).await?;
         self.printed.rewind();
         let mut logs = self.open_logs(client).await?;
-        let request = api::WatchRequest {
-            kind: "events".into(),
-            namespace: self.job.namespace.clone(),
-            name: String::new(),
-            job_uid: self.job.uid.clone(),
-        };
 
         // A user who may read jobs may not be allowed to read events.
-        let mut warnings = client.watch(request).await.ok();
+        let mut warnings = client.watch(self.events_request()).await.ok();
         loop {
             tokio::select! {
                 event = events.next() => {
@@ -187,6 +183,13 @@ impl Follower {
 
             if let Some(ended) = self.ended(logs.is_none()) {
                 self.drain(&mut logs).await;
+                if !self.interrupted {
+                    let rest = self.warn_of_remaining(client);
+                    // The outcome is known, whether or not the coordinator still answers.
+                    if let Ok(printed) = tokio::time::timeout(WARNINGS_TIMEOUT, rest).await {
+                        printed.map_err(WatchError::Failure)?;
+                    }
+                }
                 return Ok(ended);
             }
         }
@@ -199,6 +202,27 @@ impl Follower {
             name: self.job.name.clone(),
             job_uid: String::new(),
         }
+    }
+
+    fn events_request(&self) -> api::WatchRequest {
+        api::WatchRequest {
+            kind: "events".into(),
+            namespace: self.job.namespace.clone(),
+            name: String::new(),
+            job_uid: self.job.uid.clone(),
+        }
+    }
+
+    /// Prints the warnings that the end of the job has overtaken. They arrive on a stream of their
+    /// own, which only marks the end of its first listing.
+    async fn warn_of_remaining(&mut self, client: &Client) -> Result<(), Failure> {
+        let Ok(mut events) = client.watch(self.events_request()).await else { return Ok(()) };
+        while let Ok(Some(event)) = events.next().await
+            && event.r#type() != Type::Synced
+        {
+            self.warn(event).await?;
+        }
+        Ok(())
     }
 
     /// Prints a warning event, unless the status already conveys it.
@@ -407,7 +431,7 @@ fn watch_ended(client: &Client) -> ClientError {
 
 /// Formats a job's state as one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching
 /// torch)`.
-fn status_line(summary: &api::JobSummary) -> String {
+pub(crate) fn status_line(summary: &api::JobSummary) -> String {
     let counts = |count: fn(&api::RoleSummary) -> u32, suffix: &str| {
         let roles = summary.roles.iter();
         let roles: Vec<String> = roles
