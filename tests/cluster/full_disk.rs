@@ -98,6 +98,8 @@ fn work_on_a_full_disk(roles: &[Role]) {
         start(&mut instance);
     }
 
+    // A start may free some space, until the job has taken that too.
+    disk.wait_until_full();
     let refused = submit(&instance, "new", "true");
     assert!(refused.stderr.contains("M4001"), "{refused:#?}");
     assert!(instance.job("victim").is_none());

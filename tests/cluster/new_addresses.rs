@@ -24,7 +24,9 @@ fn a_moved_member_announces_itself_and_a_moved_cluster_is_recovered() {
     members.instances[2].wait_until_ready();
     let server = members.instances[2].own_server();
     let address = server.trim_start_matches("http://");
-    assert!(members.list().unwrap().iter().any(|member| member["address"] == address));
+    until("the member is listed at its new address", || {
+        members.list()?.into_iter().find(|member| member["address"] == address)
+    });
 
     let file = Job::shell("before", 0, "true").write(members.agent.data());
     members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
@@ -74,7 +76,8 @@ fn a_copy_of_a_running_member_exits_for_good_and_the_original_keeps_its_place() 
         copy.muster(&["coordinator", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]);
     let reason = format!("a copy of member {id}, which still runs at {address}");
     assert!(refused.stderr.contains(&reason) && refused.stderr.contains("--join"), "{refused:?}");
-    assert!(members.list().unwrap().iter().any(|member| member["address"] == address));
+    let listed = until("the members are listed", || members.list());
+    assert!(listed.iter().any(|member| member["address"] == address));
 
     let units = [
         include_str!("../../deploy/systemd/muster-coordinator.service"),

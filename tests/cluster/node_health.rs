@@ -83,11 +83,16 @@ fn an_xid_costs_an_uncounted_restart_and_is_remembered_until_it_is_cleared() {
     let metrics = instance.get_http("/metrics").expect("the coordinator answers");
     assert_has(&metrics, r#"muster_nodes_with_fault{condition="GpuFault"} 1"#);
 
+    until("the agent has stored the fault", || {
+        fs::read_to_string(instance.data().join("agent/faults.json")).ok()?.find("XID 48")
+    });
     instance.kill(Role::Up);
     start(&mut instance);
     assert_has(&wait_for_health(&instance, 1, &["GpuFault"]), "XID 48");
 
+    // The agent reconnects when it finds this fault, and cannot be asked meanwhile.
     gpus.set("recovery.1", 1);
+    until("both cards have a fault", || wait_for_health(&instance, 0, &["GpuFault"]).find("GPU 1"));
     let cleared = instance.muster(&["nodes", "uncordon", "a", "--clear-faults"]).ok();
     assert_has(&cleared.stderr, "still has a fault: GPU 1: the driver asks for a reset");
     assert!(!wait_for_health(&instance, 1, &["GpuFault"]).contains("XID"));

@@ -209,8 +209,11 @@ fn jobs_of_0_2_and_0_3_resume_from_their_checkpoints() {
         in_team(&instance, &["resume", "saved"]);
         in_team(&instance, &["wait", "saved", "--for=condition=Succeeded", "--timeout", "120s"]);
 
-        let logs = in_team(&instance, &["logs", "saved"]).stdout;
-        assert_eq!(logs.matches("resumed at 3: 3").count(), 2, "{version}: {logs}");
+        // The job succeeds with its master, which may be before the worker has printed.
+        until(&format!("both ranks of {version} have resumed"), || {
+            let logs = in_team(&instance, &["logs", "saved"]).stdout;
+            (logs.matches("resumed at 3: 3").count() == 2).then_some(())
+        });
     }
 }
 
@@ -236,8 +239,9 @@ fn the_service_and_the_notebook_of_0_3_start_again() {
     }
 
     in_team(&instance, &["notebook", "start", "lab", "--no-open"]);
-    let logs = in_team(&instance, &["logs", "pod/lab-0"]).stdout;
-    assert!(logs.contains("hello, start 2"), "{logs}");
+    until("the notebook has found its home", || {
+        in_team(&instance, &["logs", "pod/lab-0"]).stdout.find("hello, start 2")
+    });
 }
 
 #[test]

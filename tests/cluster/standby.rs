@@ -120,6 +120,10 @@ fn compare_with_cold_restart(arguments: &str, ranks: u32) {
     let mut unique = BTreeSet::new();
     for generation in [1, 2] {
         project.report(generation, ranks - 1);
+        // A slow launcher gets a standby of its own before its ranks exist.
+        until("each rank has a standby", || {
+            (standby_count(&project.folder) >= ranks as usize).then_some(())
+        });
         project.wait_until_warm();
         project.restart(generation);
         for (rank, cold) in (0..).zip(&cold) {

@@ -24,7 +24,9 @@ fn a_coordinator_whose_clock_is_corrected_after_its_start_serves_again_without_a
     until("the coordinator has issued certificates for two hours from now", || {
         (fs::read(&operator).ok()? != certificate).then_some(())
     });
-    fs::write(&clock, "+0").expect("root may");
+    // The rename keeps the coordinator from reading an empty file.
+    fs::write(clock.with_extension("new"), "+0").expect("root may");
+    fs::rename(clock.with_extension("new"), &clock).expect("root may");
 
     until("the member sees that the clock is behind cluster time", || {
         cluster.muster(&["status"]).stdout.contains("behind cluster time").then_some(())

@@ -117,7 +117,8 @@ fn a_gang_shares_its_cards_and_memory_and_keeps_the_settings_of_the_site() {
         cluster.write("job.json", &fs::read_to_string(manifest).expect("it was written"));
         cluster.muster(&["apply", "-f", "job.json"]).ok();
         cluster.wait_for_phase(name, "Succeeded");
-        cluster.muster(&["logs", name]).ok().stdout
+        // The job succeeds with its master, which may be before the worker's output is stored.
+        cluster.wait_for_logs(name, "settings", 2)
     };
 
     install(&mut cluster, &Gpus::new(3), &[("OFI_NCCL_PROTOCOL", "RDMA")]);

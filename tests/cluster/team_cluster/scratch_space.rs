@@ -5,15 +5,15 @@ use serde_json::{Value, json};
 
 use super::apply;
 
-/// A job that writes 12 MiB to a path and then runs `rest`.
-fn writer(name: &str, path: &str, rest: &str) -> Value {
+/// A job that runs a script with limits on its storage.
+fn writer(name: &str, script: &str) -> Value {
     let pod = json!({
         "restartPolicy": "Never",
         "volumes": [{"name": "scratch", "emptyDir": {"sizeLimit": "5Mi"}}],
         "containers": [{
             "name": "c",
             "image": "python",
-            "command": ["sh", "-c", format!("head -c 12M /dev/zero >{path} && {rest}")],
+            "command": ["sh", "-ec", script],
             "volumeMounts": [{"name": "scratch", "mountPath": "/tmp/scratch"}],
             "resources": {"limits": {"ephemeral-storage": "10Mi"}},
         }],
@@ -30,13 +30,13 @@ fn a_job_over_its_storage_limit_is_evicted_and_var_tmp_is_private() {
         cluster.shell_on(node, "touch /var/tmp/of-the-node").ok();
     }
 
-    // A job cannot hide its files from the agent.
-    apply(&cluster, &writer("volume", "/tmp/scratch/x", "chmod 0 /tmp/scratch; exec sleep 1000"));
-    apply(
-        &cluster,
-        &writer("tmp", "/var/tmp/x", "echo \"found: $(ls /var/tmp)\"; exec sleep 1000"),
-    );
-    apply(&cluster, &writer("home", "$HOME/x", "sleep 5"));
+    // A job cannot hide its files from the agent. The file has its whole size at once, so that the
+    // agent does not measure a part of it.
+    let hide = "fallocate -l 12M /tmp/scratch/x; chmod 0 /tmp/scratch; exec sleep 1000";
+    apply(&cluster, &writer("volume", hide));
+    let list = r#"cd /var/tmp; touch x; echo "found: $(ls)"; head -c 12M /dev/zero >x; sleep 1000"#;
+    apply(&cluster, &writer("tmp", list));
+    apply(&cluster, &writer("home", "head -c 12M /dev/zero >$HOME/x; sleep 5"));
 
     for (name, reason) in [
         ("volume", "volume scratch holds 12.0Mi, over its sizeLimit of 5Mi"),
@@ -74,14 +74,14 @@ fn a_waiting_job_is_told_whose_home_fills_the_node_and_how_to_free_it() {
     cluster.shell_on(node, &shrink).ok();
     cluster.machines.launch(node);
 
-    apply(&cluster, &writer("filler", "$HOME/x", "cat /dev/zero >$HOME/model"));
+    apply(&cluster, &writer("filler", "cat /dev/zero >$HOME/model"));
     cluster.wait_for_phase("filler", "Failed");
     cluster.muster(&["delete", "filler"]).ok();
     until("the node is closed", || {
         cluster.admin(&["nodes"]).stdout.contains("DiskPressure").then_some(())
     });
 
-    apply(&cluster, &writer("waits", "/dev/null", "true"));
+    apply(&cluster, &writer("waits", "true"));
     let command = until("the job names the home", || {
         cluster.admin(&["disk", "--cluster"]).ok();
         let text = cluster.muster(&["explain", "waits"]).stdout;

@@ -113,8 +113,10 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     assert_eq!((&claim["node"], &claim["owner"]), (&json!("node-1"), &json!("ada")), "{claim}");
     wait_for_size(&cluster, "claim", 3 << 20);
     wait_for_size(&cluster, "home", 2 << 20);
+    until("the caches are measured", || {
+        admin(&cluster, "disk --cluster -o wide").ok().stdout.find("cache/environments")
+    });
     assert!(!run(&cluster, "disk -o wide").stdout.contains("cache/"));
-    assert!(admin(&cluster, "disk --cluster -o wide").ok().stdout.contains("cache/environments"));
 
     let drained = admin(&cluster, "nodes drain node-1").ok();
     for name in ["claim/results", "home", "outputs/train"] {
@@ -127,14 +129,16 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     assert_eq!(node["status"]["movedData"].as_array().map(Vec::len), Some(3), "{node:#}");
     cluster.wait_for_phase("read", "Succeeded");
     assert_eq!(run(&cluster, "logs read").stdout, written);
-    assert!(!claim_on(&cluster, 1).exists());
+    until("the source of the claim is deleted", || (!claim_on(&cluster, 1).exists()).then_some(()));
     assert!(run(&cluster, "logs train").stdout.contains("trained"));
     run(&cluster, "cp train:model.pt model.pt");
     assert_eq!(cluster.read("model.pt"), "weights\n");
 
     wait_for_size(&cluster, "home", 2 << 20);
     run(&cluster, "disk delete home");
-    assert_eq!(items(&cluster, "home"), [json!(null); 0]);
+    // The source of the move is deleted in the background.
+    assert!(items(&cluster, "home").iter().all(|home| home["node"] == "node-1"));
+    until("no home is left", || items(&cluster, "home").is_empty().then_some(()));
     let foreign = cluster.muster(&["disk", "--team", "default"]);
     assert!(foreign.code != 0 && foreign.stderr.contains("M1014"), "{foreign:?}");
 }
