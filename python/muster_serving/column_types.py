@@ -28,7 +28,7 @@ def has_large_integers(columns: Columns) -> bool:
 
 def infer(name: str, cells: list[Any], keeps_integers: bool) -> Array:
     types = set(map(type, cells))
-    if str in types:
+    if not types.isdisjoint((str, list, dict)):
         return objects(cells, np.nan)
     if keeps_integers and types in ({int}, {bool}):
         return np.array(cells)
@@ -36,7 +36,11 @@ def infer(name: str, cells: list[Any], keeps_integers: bool) -> Array:
 
 
 def objects(cells: list[Any], null: Any) -> Array:
-    return np.array([null if is_null(cell) else cell for cell in cells], dtype=object)
+    """Returns one dimension, even if the values are lists."""
+    array = np.empty(len(cells), dtype=object)
+    for row, cell in enumerate(cells):
+        array[row] = null if is_null(cell) else cell
+    return array
 
 
 def are_dates(cells: list[Any]) -> bool:

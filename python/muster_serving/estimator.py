@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
 
 from . import column_types
+from .column_transformer import Shortcut
 from .estimator_schema import Schema, is_instance
 from .model import Array, Model, Objects, Options, RequestError, Spec, Tensors, Values, summary
 from .table import Columns, Layout, as_matrix, is_null, read_array, unordered
@@ -34,8 +36,20 @@ class Estimator(Model):
             raise TypeError(f"it holds a {type(model).__name__}, which has no predict()")
         self._model, self._method = model, method
         self._schema = schema = Schema(model)
-        self._layout = Layout(schema.names, schema.width, schema.unused, (), follows_kserve)
+        self._layout = Layout(
+            schema.names,
+            schema.width,
+            optional=schema.unused,
+            follows_kserve=follows_kserve,
+            keeps_lists=schema.has_own_code,
+        )
         self.chosen = {"class": type(model).__name__, "method": method}
+
+        self._shortcut: Shortcut | None = None
+        has_dates = any(found.categories.dtype.kind == "M" for found in schema.encodings.values())
+        needs_pandas = schema.has_own_code or schema.category_columns or has_dates
+        if schema.names and not needs_pandas and Shortcut.fits(model, schema.estimators):
+            self._shortcut = Shortcut(model, schema.names)
 
         # The layout has matched the names.
         warnings.filterwarnings("ignore", "X does not have valid feature names")
@@ -59,11 +73,9 @@ class Estimator(Model):
         if schema.width is None:
             return self._predict_without_columns(self._layout.unnest(values), options)
         if schema.takes_numbers:
-            matrix = self._layout.read_numbers(values)
-            try:
-                return self._call(matrix, options)
-            except _INPUT_ERRORS as error:
-                raise self._explain(error, self._layout.read(values).columns) from None
+            # After an error, the general way decides, and gives the message.
+            with suppress(RequestError, *_INPUT_ERRORS):
+                return self._call(self._layout.read_numbers(values), options)
 
         columns = self._layout.read(values).columns
         if not schema.names:
@@ -79,10 +91,12 @@ class Estimator(Model):
         row = {name: schema.examples.get(name, 0) for name in schema.columns or schema.later_names}
         return [row] if schema.names or not schema.columns else [list(row.values())]
 
-    def _call(self, features: Any, options: Options) -> Tensors:
+    def _call(self, features: Any, options: Options, steps: Any = None) -> Tensors:
+        model = self._model if steps is None else steps
+
         # As with MLServer, a request may name methods of the estimator as outputs.
         wanted = [name for name in options.outputs if name in _METHODS]
-        methods = {name: name for name in wanted if hasattr(self._model, name)}
+        methods = {name: name for name in wanted if hasattr(model, name)}
         if not methods or OUTPUT in options.outputs:
             methods[OUTPUT] = self._method
 
@@ -90,7 +104,7 @@ class Estimator(Model):
         for name, method in methods.items():
             # A step may change its input in place.
             given = features.copy() if len(methods) > 1 else features
-            result = getattr(self._model, method)(given, **self._arguments)
+            result = getattr(model, method)(given, **self._arguments)
             results[name] = result.toarray() if hasattr(result, "toarray") else np.asarray(result)
         return results
 
@@ -112,6 +126,12 @@ class Estimator(Model):
             is_frame and self._schema.has_own_code
         )
 
+        if self._shortcut and not keeps_integers:
+            # After an error, the whole pipeline decides, and gives the message.
+            with suppress(*_INPUT_ERRORS):
+                features = self._shortcut.transform(lambda name: self._typed(name, columns[name]))
+                return self._call(features, options, self._shortcut.rest)
+
         def predict(part: Columns) -> Tensors:
             build = self._frames if is_frame else self._arrays
             return self._call_first(build(part, keeps_integers), part, options)
@@ -131,7 +151,7 @@ class Estimator(Model):
                     kind = "numbers" if is_text else "text"
                     raise RequestError(f"the categories of {name} are {kind}, but got {cell!r}")
 
-    def _typed(self, name: str, cells: list[Any], keeps_integers: bool) -> Any:
+    def _typed(self, name: str, cells: list[Any], keeps_integers: bool = False) -> Any:
         if name in self._schema.none_columns:
             return column_types.objects(cells, None)
         encoding = self._schema.encodings.get(name)
@@ -204,7 +224,8 @@ class Estimator(Model):
     def _predict_without_columns(self, values: Values, options: Options) -> Tensors:
         """Serves a model whose first step has recorded nothing about its input."""
         first = self._schema.first_step
-        if is_instance(first, "sklearn.feature_extraction", "DictVectorizer"):
+        is_hasher = getattr(first, "input_type", None) == "dict"
+        if is_hasher or is_instance(first, "sklearn.feature_extraction", "DictVectorizer"):
             return self._call(_read_objects(values), options)
         if hasattr(first, "build_analyzer"):
             return self._call(_read_texts(values), options)
@@ -231,17 +252,21 @@ class Estimator(Model):
     def _predict_objects(self, values: Objects, options: Options) -> Tensors:
         later = {name: index for index, name in enumerate(self._schema.later_names)}
         names = sorted(values.names(), key=lambda name: (later.get(name, len(later)), name))
-        columns = Layout(names).read(values).columns
+        columns = Layout(names, keeps_lists=True).read(values).columns
         results = self._predict_table(columns, True, options)
-        if later or len(names) == 1:
+        if len(names) == 1 or later.keys() >= set(names):
             return results
 
-        # No step checks names, so only a second order shows whether the order matters.
+        # Only a second order shows whether the model reads the names.
         rotated = {name: columns[name] for name in [*names[1:], names[0]]}
         try:
             np.testing.assert_equal(self._predict_table(rotated, True, options), results)
-        except (AssertionError, RequestError):
+        except AssertionError:
             raise unordered(names) from None
+        except RequestError:
+            # A later step that has the names refuses any other order.
+            if later.keys().isdisjoint(names):
+                raise unordered(names) from None
         return results
 
     def _explain(self, error: Exception, columns: Columns) -> Exception:

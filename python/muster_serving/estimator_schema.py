@@ -47,8 +47,9 @@ class Schema:
         """The categories of a model that hands its input to a booster unchanged."""
 
         parts = list(_parts(_Part(model, self.columns, True)))
-        self.has_own_code = any(_is_own_code(part.estimator) for part in parts)
-        self.later_names = next(filter(None, (_feature_names(p.estimator) for p in parts)), [])
+        self.estimators = [part.estimator for part in parts]
+        self.has_own_code = any(map(_is_own_code, self.estimators))
+        self.later_names = next(filter(None, map(_feature_names, self.estimators)), [])
         """The names that a later step has recorded, if the first one has none."""
         self.unused = _unused_columns(self.first_step, self.names)
 
@@ -64,7 +65,7 @@ class Schema:
         self.takes_numbers = (
             self.width is not None
             and not self.has_own_code
-            and all(_takes_numbers(part.estimator) for part in parts)
+            and all(map(_takes_numbers, self.estimators))
         )
         """Whether an array of floats gives the same results as a DataFrame."""
 
@@ -113,7 +114,10 @@ def _feature_names(estimator: Any) -> list[str]:
         return given_names(estimator.booster_.feature_name())
     if is_instance(estimator, "catboost", "CatBoost"):
         return given_names(estimator.feature_names_)
-    return [str(name) for name in getattr(estimator, "feature_names_in_", ())]
+    # Before version 1.3, only the members of a FeatureUnion have them.
+    members = [member for _, member in getattr(estimator, "transformer_list", ())]
+    own = [str(name) for name in getattr(estimator, "feature_names_in_", ())]
+    return own or next(filter(None, map(_feature_names, members)), [])
 
 
 def _is_text(categories: Array) -> set[bool]:
@@ -126,7 +130,9 @@ def _library(value: Any) -> str:
 
 
 def _steps(estimator: Any) -> list[Any]:
-    steps = [step for _, step in getattr(estimator, "steps", ())]
+    if not hasattr(estimator, "named_steps"):
+        return []
+    steps = [step for _, step in estimator.steps]
     return [step for step in steps if step is not None and not isinstance(step, str)]
 
 
@@ -201,7 +207,8 @@ def _parts(part: _Part) -> Iterator[_Part]:
             columns = ()
         elif is_imputer:
             # It drops the columns that had no value in training.
-            columns = [name for name, fill in zip(columns, step.statistics_) if fill == fill]
+            fills = getattr(step, "statistics_", ())
+            columns = [name for name, fill in zip(columns, fills) if fill == fill]
 
     for _, child, selection in getattr(estimator, "transformers_", ()):
         selected = _selected(part.columns, selection)

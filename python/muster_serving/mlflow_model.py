@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import base64
 from collections.abc import Hashable
+from contextlib import suppress
 from typing import Any
 
 import mlflow.pyfunc
@@ -160,7 +161,7 @@ class _Pyfunc(Model):
             names = list(values)
         if self._layout.is_matrix(values):
             return self._call(read_array(*next(iter(values.items()))), options)
-        columns = Layout(names).read(values).columns
+        columns = Layout(names, keeps_lists=True).read(values).columns
 
         def predict(part: Columns) -> Tensors:
             typed = {name: column_types.infer(name, cells, True) for name, cells in part.items()}
@@ -232,16 +233,21 @@ def _array(result: Any) -> Array:
             cells = result.astype(object).where(result.notna(), None)
             result = [_iso(cell) for cell in cells]
 
-    array: Array
-    if isinstance(result, list) and {type(item) for item in result} not in ({int}, {float}, {bool}):
-        # NumPy would turn numbers beside text into text, and refuse lists of different lengths.
-        array = np.empty(len(result), dtype=object)
-        for index, item in enumerate(result):
-            array[index] = item
-        return array
-    array = np.asarray(result)
+    array = _list_array(result) if isinstance(result, list) else np.asarray(result)
     # As with MLServer, a single column is a vector.
     return array[:, 0] if array.shape[1:] == (1,) else array
+
+
+def _list_array(items: list[Any]) -> Array:
+    """NumPy would turn numbers beside text into text, and refuse lists of different lengths."""
+    with suppress(ValueError):
+        numbers = np.asarray(items)
+        if numbers.dtype.kind in "biuf":
+            return numbers
+    array = np.empty(len(items), dtype=object)
+    for index, item in enumerate(items):
+        array[index] = item
+    return array
 
 
 def _iso(cell: Any) -> Any:

@@ -36,6 +36,8 @@ class Layout:
     binary: Collection[str] = ()
     """The columns whose bytes are not text."""
     follows_kserve: bool = True
+    keeps_lists: bool = False
+    """Whether a list or an object in a row is one value, if another column has plain values."""
 
     def read(self, values: Values) -> Table:
         """Returns the columns in the model's order, and leaves out all others."""
@@ -43,7 +45,12 @@ class Layout:
         if self.is_matrix(values):
             columns = self._read_matrix(*next(iter(values.items())))
             return Table(self._decode(columns), is_named=False)
-        return Table(self._decode(_align(self._select(values))), is_named=True)
+
+        columns = self._select(values)
+        has_rows = isinstance(values, Objects) and values.rows
+        if not (self.keeps_lists and has_rows and any(map(_is_flat, columns.values()))):
+            columns = _align(columns)
+        return Table(self._decode(columns), is_named=True)
 
     def read_numbers(self, values: Values) -> Array:
         """Returns the rows as floats. A matrix of numbers needs no work for each value."""
@@ -186,6 +193,8 @@ def _align(values: Values) -> Columns:
     columns = {}
     for name, value in values.items():
         if isinstance(value, np.ndarray):
+            if value.size != max(value.shape, default=1):
+                raise RequestError(f"column {name} must have the shape [N] or [N, 1]")
             columns[name] = value.ravel().tolist()
         else:
             columns[name] = value if isinstance(value, list) else [value]

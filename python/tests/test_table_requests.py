@@ -156,6 +156,32 @@ def test_own_code_gets_integers_and_dates_whatever_the_other_rows_hold(serve):
     assert_close(answers[:3], [server.predict([row])[0] for row in others])
 
 
+def count_tags(rows):
+    return np.column_stack([rows.tags.map(len), rows.age])
+
+
+def test_own_code_gets_a_list_in_a_row_as_one_value(serve):
+    features = NUMBERS.assign(tags=[["new"] * (store // 10) for store in NUMBERS.store])
+    model = make_pipeline(FunctionTransformer(count_tags), Ridge()).fit(features, TARGET)
+    for rows in features, features[features.store == 10]:
+        assert_close(serve(model).predict(objects(rows)), model.predict(rows))
+
+
+@pytest.mark.parametrize("sparse_threshold", [0, 1])
+def test_a_column_transformer_gives_the_same_bits_without_a_dataframe(serve, sparse_threshold):
+    features = MIXED.assign(store=MIXED.store.mask(MIXED.age > 50), note="some words")
+    steps = (OneHotEncoder(), ["plan", "store"]), (TfidfVectorizer(), "note")
+    columns = make_column_transformer(
+        *steps, remainder="passthrough", sparse_threshold=sparse_threshold
+    )
+    model = make_pipeline(columns, xgboost.XGBRegressor(n_estimators=5)).fit(features, TARGET)
+    server = serve(model)
+    # The whole pipeline would also give the answer.
+    server.api.model._model = None
+    answers = np.float32(server.predict(objects(features)))
+    np.testing.assert_array_equal(answers, model.predict(features))
+
+
 @pytest.mark.parametrize("library", ["sklearn", "lightgbm", "xgboost"])
 def test_integers_that_are_equal_as_floats_stay_distinct(serve, library):
     features = NUMBERS.assign(store=NUMBERS.store + 2**60).astype({"store": "category"})

@@ -32,6 +32,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "__main__.py",
     "api.py",
     "categories.py",
+    "column_transformer.py",
     "column_types.py",
     "estimator.py",
     "estimator_schema.py",
