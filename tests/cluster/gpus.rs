@@ -449,3 +449,24 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     wait_for_capacity(&instance, SLICE, 0);
     assert_eq!(visible(&instance, "switched", &json!({GPU: 2})), "GPU-4,GPU-5");
 }
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_gang_in_a_rented_container_is_told_only_that_it_has_the_machines_shared_memory() {
+    let gpus = Gpus::new(2);
+    let Some(instance) = crate::notebooks::up_in_container(gpus.instance()) else { return };
+    let job = Job::shell("gang", 1, "true").each_template(|template| {
+        let pod = &mut template["spec"];
+        pod["volumes"] = json!([{"name": "shm", "emptyDir": {"medium": "Memory"}}]);
+        pod["volumes"][0]["emptyDir"]["sizeLimit"] = json!("64Mi");
+        pod["containers"][0]["volumeMounts"] = json!([{"name": "shm", "mountPath": "/dev/shm"}]);
+    });
+    let manifest = with_limits(job, &json!({GPU: 1})).write(instance.data());
+    instance.muster(&["apply", "-f", &manifest.to_string_lossy()]).ok();
+
+    let events = until("the job has the notice", || {
+        let events = instance.muster(&["get", "events"]).ok().stdout;
+        events.contains("is the machine's own /dev/shm").then_some(events)
+    });
+    assert!(!events.contains("NCCL"), "{events}");
+}

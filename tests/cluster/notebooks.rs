@@ -56,11 +56,11 @@ const IN_CONTAINER: &str = "exec unshare --user --map-root-user sh -ec '
     echo 0 >/proc/sys/user/max_user_namespaces
     exec setpriv --bounding-set -sys_admin \"$@\"' sh";
 
-#[test]
-#[ignore = "verify: needs root"]
-fn a_notebook_in_a_rented_container_has_its_claim_as_its_home() {
+/// Starts the instance as root of a container that may mount nothing.
+pub(crate) fn up_in_container(mut instance: Instance) -> Option<Instance> {
     if !rustix::process::geteuid().is_root() {
-        return muster_tests::skip!(Machine, "it takes root to imitate a container");
+        muster_tests::skip!(Machine, "it takes root to imitate a container");
+        return None;
     }
     let folder = tempfile::tempdir().unwrap();
     let wrapper = folder.path().join("muster");
@@ -71,11 +71,17 @@ fn a_notebook_in_a_rented_container_has_its_claim_as_its_home() {
     write.arg(format!("#!/bin/sh\n{IN_CONTAINER} {binary} \"$@\"")).arg(&wrapper);
     assert!(write.status().unwrap().success());
 
-    let mut instance = Instance::new();
     instance.binary = Some(wrapper);
     instance.start(Role::Up);
     instance.binary = None;
     instance.wait_until_ready();
+    Some(instance)
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_notebook_in_a_rented_container_has_its_claim_as_its_home() {
+    let Some(instance) = up_in_container(Instance::new()) else { return };
 
     // The last word makes the script count as Muster's server.
     let script = "echo home $HOME in $PWD; test -s $KUBECONFIG || echo $HOME lacks it; exit 3";

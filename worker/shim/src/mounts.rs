@@ -142,8 +142,10 @@ impl Namespaces {
         let all_containers = || pod.init_containers.iter().chain(&pod.containers);
         let mut namespaces =
             Self { containers: all_containers().map(|_| None).collect(), ..Self::default() };
-        let volumes =
+        let mut volumes =
             Volumes::create(launch, &directory.join(VOLUMES_DIR), &mut namespaces.notices)?;
+        let sharing_notice = volumes.share_memory(launch);
+        namespaces.notices.extend(sharing_notice.clone());
 
         let mut requests = Vec::new();
         for (index, container) in
@@ -202,6 +204,8 @@ impl Namespaces {
                 }
             }
             Err(error) => {
+                // All replicas now have the machine's shared memory.
+                namespaces.notices.retain(|notice| Some(notice) != sharing_notice.as_ref());
                 namespaces.do_without(&requests, &volumes, error)?;
                 let reason = format!("the agent may not create mount namespaces ({error})");
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());

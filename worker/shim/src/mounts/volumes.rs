@@ -118,13 +118,12 @@ impl Volumes {
         }
 
         volumes.check_inputs(&launch.spec.role.pod)?;
-        notices.extend(volumes.share_memory(launch));
         Ok(volumes)
     }
 
     /// Shares a memory volume at the main container's `/dev/shm` with the gang, if NCCL needs that.
     /// Returns a notice if it is not possible, or if the volume loses its limit.
-    fn share_memory(&mut self, launch: &Launch) -> Option<String> {
+    pub(super) fn share_memory(&mut self, launch: &Launch) -> Option<String> {
         let mut mounts = launch.spec.role.pod.main_container().mounts.iter();
         let mount = mounts.find(|mount| Path::new(&mount.path) == Path::new(SHARED_MEMORY))?;
         let Ok(&Root::Memory { limit, .. }) = self.root(mount) else { return None };
