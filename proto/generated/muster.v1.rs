@@ -1941,6 +1941,9 @@ pub struct StatusReply {
     /// How far this member's clock is ahead of cluster time. Set only if it is so far off that it is ignored.
     #[prost(sint64, optional, tag = "13")]
     pub clock_offset_ms: ::core::option::Option<i64>,
+    /// The nodes have AMD GPUs, and no NVIDIA GPUs. For users who may not list nodes.
+    #[prost(bool, tag = "14")]
+    pub has_only_amd_gpus: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowPipelineRunRequest {

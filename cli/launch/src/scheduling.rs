@@ -5,7 +5,8 @@ use muster_kinds::{
 };
 use muster_model::annotations::{AFTER, ARRAY, PREEMPTIBLE};
 use muster_model::{
-    ArrayIndexes, Dependency, TopologyRequest, is_dns1123_subdomain, is_label_key, is_label_value,
+    ArrayIndexes, Dependency, GpuVendor, TopologyRequest, is_dns1123_subdomain, is_label_key,
+    is_label_value,
 };
 use serde_json::Value;
 
@@ -17,6 +18,8 @@ use crate::options::Program;
 pub struct KnownNames {
     /// The number of GPUs that the job's queue sets for a run that does not ask for any.
     pub default_gpus: Option<String>,
+    /// Whose GPUs the cluster has, for a user who may not list its nodes.
+    pub gpu_vendor: GpuVendor,
     pub is_workload_class: bool,
     pub missing_jobs: Vec<Dependency>,
 }

@@ -20,9 +20,11 @@ pub struct Selection {
 
 impl Selection {
     /// Parses the flags. They are checked against `nodes` if the labels of those are known.
+    /// `default_vendor` applies unless the flags or the nodes point to AMD's GPUs.
     pub(crate) fn read(
         flags: &Program,
         nodes: &[LabelledNode],
+        default_vendor: GpuVendor,
         problems: &mut Vec<String>,
     ) -> Self {
         let are_labels_known = nodes.iter().any(|node| !node.labels.is_empty());
@@ -30,7 +32,7 @@ impl Selection {
             nodes.iter().filter_map(|node| node.labels.get(key).cloned()).collect()
         };
 
-        let mut selection = Self::default();
+        let mut selection = Self { gpu_vendor: default_vendor, ..Self::default() };
         for text in &flags.node_selector {
             let Some((key, value)) = text.split_once('=') else {
                 problems.push(format!("--node-selector {text}: write KEY=VALUE"));
@@ -67,7 +69,9 @@ impl Selection {
             let mut selected = nodes.iter().filter(|node| selection.selects(node));
             selected.any(|node| node.gpu_vendor == vendor && node.size.gpus > 0)
         };
-        if has_gpus_of(GpuVendor::Amd) && !has_gpus_of(GpuVendor::Nvidia) {
+        if selection.labels.contains_key(GpuVendor::Amd.model_label())
+            || has_gpus_of(GpuVendor::Amd) && !has_gpus_of(GpuVendor::Nvidia)
+        {
             selection.gpu_vendor = GpuVendor::Amd;
         }
 
@@ -183,7 +187,7 @@ mod tests {
             ..Program::default()
         };
         let mut problems = Vec::new();
-        let sizes = Selection::read(&flags, &nodes, &mut problems).sizes(&nodes);
+        let sizes = Selection::read(&flags, &nodes, GpuVendor::Nvidia, &mut problems).sizes(&nodes);
         if problems.is_empty() {
             Ok(sizes.iter().map(|node| node.gpus).collect())
         } else {
@@ -214,7 +218,9 @@ mod tests {
                 gpus: gpus.map(Into::into),
                 ..Program::default()
             };
-            Selection::read(&flags, nodes, &mut Vec::new()).gpu_fault(&flags, nodes).is_some()
+            Selection::read(&flags, nodes, GpuVendor::Nvidia, &mut Vec::new())
+                .gpu_fault(&flags, nodes)
+                .is_some()
         };
 
         let nodes = [node(7, Some("node a: XID 48")), node(0, Some("node b: XID 79"))];
@@ -246,7 +252,7 @@ mod tests {
         let choose = |nodes: &[LabelledNode], models: &[&str]| {
             let gpu_model = models.iter().map(|model| (*model).to_owned()).collect();
             let flags = Program { gpu_model, ..Program::default() };
-            let selection = Selection::read(&flags, nodes, &mut Vec::new());
+            let selection = Selection::read(&flags, nodes, GpuVendor::Nvidia, &mut Vec::new());
             let gpus: Vec<u64> = selection.sizes(nodes).iter().map(|size| size.gpus).collect();
             (selection.gpu_vendor, gpus)
         };

@@ -59,7 +59,7 @@ pub fn build(
     check_processes(&program, flags, is_launcher, &mut problems);
 
     let per_gpu = program.python().is_some() && !is_launcher && !flags.no_torchrun_env;
-    let selection = Selection::read(flags, cluster_nodes, &mut problems);
+    let selection = Selection::read(flags, cluster_nodes, known.gpu_vendor, &mut problems);
     let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
     let sizes = selection.sizes(cluster_nodes);
     let is_local = is_shared
@@ -232,7 +232,7 @@ fn is_in_home(file: &Path) -> bool {
 }
 
 /// Installs a uv project, and freezes an environment of this machine that the nodes do not share.
-fn prepare_environment(
+pub(crate) fn prepare_environment(
     mut resolved: ResolvedEnvironment,
     flags: &options::Program,
     directory: &Path,

@@ -37,8 +37,8 @@ use super::cp;
 use super::pipeline::start;
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
-use crate::cluster::{folder, nodes};
 use crate::connect::Reconnect;
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::files::{self, Manifest};
@@ -73,11 +73,8 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
 
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
-    let (cluster_nodes, known) = tokio::join!(
-        nodes::of(&client),
-        known_names::look_up(&client, &global.namespace, &args.program)
-    );
-    let cluster_nodes = cluster_nodes?;
+    let (cluster_nodes, known) =
+        known_names::with_nodes(&client, &global.namespace, &args.program).await?;
 
     let training = match script::directory_to_send(&client, global, args).await? {
         None => script::training(args, &cluster_nodes, &known, true)?,

@@ -29,7 +29,7 @@ pub use objects::{
     jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,
     replica_pod, replica_summaries, stored_object, waiting_event,
 };
-pub use pending::{PendingReasons, Reader, outlook_text, wait_text};
+pub use pending::{PendingReasons, Reader, has_only_amd_gpus, outlook_text, wait_text};
 pub use random::name_suffix;
 pub use rest::{
     CachedObject, Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext,

@@ -129,16 +129,19 @@ pub fn wait_text(state: &State, wait: &Wait, reader: Reader<'_>) -> String {
 /// Points to AMD's resource if a job waits for NVIDIA GPUs in a cluster that has only AMD's.
 fn amd_alternative(state: &State, wait: &Wait) -> &'static str {
     let Wait::NeverFits { shortage, .. } = wait else { return "" };
-    let is_offered = |vendor: GpuVendor| {
-        state.tables().nodes.iter().any(|(_, node)| node.capacity.get(&vendor.resource()) > 0)
-    };
-    if shortage.resource.is_nvidia_device()
-        && is_offered(GpuVendor::Amd)
-        && !is_offered(GpuVendor::Nvidia)
-    {
+    if shortage.resource.is_nvidia_device() && has_only_amd_gpus(state) {
         return "; the nodes have AMD GPUs, which a manifest requests as amd.com/gpu";
     }
     ""
+}
+
+/// Whether the nodes have AMD GPUs, and no NVIDIA GPUs.
+pub fn has_only_amd_gpus(state: &State) -> bool {
+    let is_offered = |vendor: GpuVendor| {
+        let resource = vendor.resource();
+        state.tables().nodes.iter().any(|(_, node)| node.capacity.get(&resource) > 0)
+    };
+    is_offered(GpuVendor::Amd) && !is_offered(GpuVendor::Nvidia)
 }
 
 /// Names the faults that may be the reason why no node has enough GPUs.

@@ -1,17 +1,32 @@
-//! Looks up the queue, the priority class and the jobs that the options of a program name.
+//! Looks up the nodes, and the queue, the priority class and the jobs that the options of a program name.
 
 use muster_client::Client;
+use muster_launch::nodes::LabelledNode;
 use muster_launch::options::Program;
 use muster_launch::scheduling::KnownNames;
-use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
+use muster_model::{Dependency, GpuVendor};
 
-use crate::cluster::objects;
+use crate::cluster::{nodes, objects};
+use crate::exit::Failure;
 use crate::target::get_request;
+
+pub(super) async fn with_nodes(
+    client: &Client,
+    namespace: &str,
+    flags: &Program,
+) -> Result<(Vec<LabelledNode>, KnownNames), Failure> {
+    let (nodes, mut known) = tokio::join!(nodes::of(client), look_up(client, namespace, flags));
+    let nodes = nodes?;
+    if nodes.is_empty() && client.status().await?.has_only_amd_gpus {
+        known.gpu_vendor = GpuVendor::Amd;
+    }
+    Ok((nodes, known))
+}
 
 /// Whatever cannot be read is left to the coordinator, which warns about names that it does not
 /// know.
-pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownNames {
+async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownNames {
     let get = |kind: &str, name: &str| client.get(get_request(kind, namespace, name));
     let mut known = KnownNames::default();
     if flags.gpus.is_none()

@@ -15,8 +15,8 @@ use super::args::Run;
 use super::known_names;
 use super::refusals::with_flags;
 use crate::args::{Format, Global};
+use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
-use crate::cluster::{folder, nodes};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -98,10 +98,7 @@ pub(super) async fn print(
 ) -> Result<(), Failure> {
     let client = connect(global).ok();
     let (cluster_nodes, known) = match &client {
-        Some(client) => (
-            nodes::of(client).await?,
-            known_names::look_up(client, &global.namespace, &args.program).await,
-        ),
+        Some(client) => known_names::with_nodes(client, &global.namespace, &args.program).await?,
         None => (muster_launch::nodes::this_machine(), KnownNames::default()),
     };
 

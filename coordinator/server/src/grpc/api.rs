@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, Feed, PendingReasons, Writer, audit, caller, status_of};
+use muster_apiserver::{
+    Caller, Feed, PendingReasons, Writer, audit, caller, has_only_amd_gpus, status_of,
+};
 use muster_driver::Driver;
 use muster_model::AccessRole;
 use muster_proto::v1 as wire;
@@ -260,6 +262,7 @@ impl wire::muster_server::Muster for Api {
             (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
         });
         Ok(Response::new(wire::StatusReply {
+            has_only_amd_gpus: self.context.driver.read_applied(has_only_amd_gpus),
             clock_offset_ms: muster_driver::Clock.large_offset(),
             unoptimized: cfg!(debug_assertions),
             version: env!("CARGO_PKG_VERSION").into(),

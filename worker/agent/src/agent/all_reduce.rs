@@ -156,6 +156,11 @@ impl AllReduces {
         let taken: BTreeSet<u32> = others.flat_map(|replica| replica.gpus).collect();
         let lost = self.lost_gpus.borrow().clone();
         let machine = self.machine.borrow();
+        if !machine.amd_gpus.is_empty() {
+            let note = Some("its AMD GPUs are not checked".to_owned());
+            return Selection { note, ..Selection::default() };
+        }
+
         let mut uuids = BTreeMap::new();
         let mut left_out = BTreeMap::<_, Vec<_>>::new();
         for gpu in &machine.gpus {
