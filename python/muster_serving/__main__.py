@@ -8,6 +8,7 @@ import os
 import sys
 import traceback
 from pathlib import Path
+from typing import Any
 
 from .api import Api
 from .listener import serve
@@ -60,30 +61,65 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument("--model_id")
     parser.add_argument("--model_revision")
     options, rest = parser.parse_known_args()
-    if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS):
+    if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS, "python"):
         parser.error(f"unknown format {options.format}")
     return options, rest
 
 
 def main() -> None:
     options, rest = _parse()
+    # Importing code from the model's folder must not change that folder.
+    sys.dont_write_bytecode = True
+    if options.format == "python":
+        # A user's code may fetch its model itself.
+        del _VARIABLES["HF_HUB_OFFLINE"]
     for name, value in _VARIABLES.items():
         os.environ.setdefault(name, value)
+    options.chosen = {
+        "file": options.model_dir.name,
+        "format": options.format,
+        "results": options.results,
+    }
     if options.format in _LANGUAGE_SERVERS:
         from . import language
 
         return language.serve(options, rest)
-    options.rest = rest
-    if rest and options.format != "alibi":
-        print(f"warning: these arguments have no effect: {' '.join(rest)}", file=sys.stderr)
+
+    if options.format == "python":
+        from . import predictor
+
+        predictor.serve(options, rest)
+
+    # A pickle may name modules that lie beside it. They must not hide installed ones.
+    folder = options.model_dir if options.model_dir.is_dir() else options.model_dir.parent
+    sys.path.append(str(folder))
+
     module, library = _FORMATS[options.format]
     try:
-        model = importlib.import_module(f".{module}", __package__).load(options)
+        model = _load(module, options, rest)
     except Exception as error:
         traceback.print_exc()
         sys.exit(_explain(error, options, library))
+
+    model.chosen = {**options.chosen, "library": _release(library), **getattr(model, "chosen", {})}
     model.version = version_of(options.model_dir)
     serve(Api(options.model_name, model, options.max_body_bytes), options.http_port)
+
+
+def _load(module_name: str, options: argparse.Namespace, rest: list[str]) -> Any:
+    module = importlib.import_module(f".{module_name}", __package__)
+    parser = argparse.ArgumentParser("muster_serving", allow_abbrev=False)
+    if hasattr(module, "add_arguments"):
+        module.add_arguments(parser)
+    _, options.rest = parser.parse_known_args(rest, options)
+    if options.rest and options.format != "alibi":
+        print(f"warning: these arguments have no effect: {' '.join(options.rest)}", file=sys.stderr)
+    return module.load(options)
+
+
+def _release(library: str) -> str:
+    version = getattr(sys.modules.get(library), "__version__", "")
+    return f"{library} {version}".rstrip()
 
 
 def _explain(error: Exception, options: argparse.Namespace, library: str) -> str:
@@ -93,7 +129,15 @@ def _explain(error: Exception, options: argparse.Namespace, library: str) -> str
         text += f" (it was saved with {options.saved_with})"
     text += f": {type(error).__name__}: {summary(error)}"
     if isinstance(error, ModuleNotFoundError):
-        text += "; add its package with muster.dev/packages, or `muster serve --packages`"
+        text += (
+            "; put the module beside the model, or name its package in a requirements.txt there, "
+            "in muster.dev/packages or with `muster serve --packages`"
+        )
+    elif isinstance(error, AttributeError) and "__main__" in str(error):
+        text += (
+            "; the training script defines it, so move it to a module beside the model, import it "
+            "from there, and save the model again"
+        )
     return text
 
 

@@ -27,9 +27,9 @@ def socket_path() -> str | None:
     return f"/proc/self/fd/{os.open(path.parent, os.O_PATH)}/{path.name}"
 
 
-def serve(api: Api, port: int) -> None:
-    loop, runner = uvloop.new_event_loop(), Runner()
-    asyncio.set_event_loop(loop)
+def listen(api: Api, port: int, runner: Runner) -> asyncio.AbstractEventLoop:
+    """Returns a loop that answers requests once it runs."""
+    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
 
     def accept() -> Connection:
         return Connection(api, runner)
@@ -38,10 +38,16 @@ def serve(api: Api, port: int) -> None:
         loop.run_until_complete(loop.create_unix_server(accept, path, backlog=_BACKLOG))
     else:
         loop.run_until_complete(loop.create_server(accept, "127.0.0.1", port, backlog=_BACKLOG))
-    loop.add_signal_handler(signal.SIGTERM, loop.stop)
     print(f"serving {api.name} ({api.model.platform})", flush=True)
     # Collections would otherwise walk through all objects of the libraries.
     gc.freeze()
+    return loop
+
+
+def serve(api: Api, port: int) -> None:
+    loop = listen(api, port, Runner())
+    asyncio.set_event_loop(loop)
+    loop.add_signal_handler(signal.SIGTERM, loop.stop)
     loop.run_forever()
     # The gateway has no request open at this point, and unloading the libraries takes seconds.
     sys.stdout.flush()

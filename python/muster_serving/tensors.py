@@ -10,14 +10,14 @@ import numpy as np
 from . import json_body
 from .model import Array, RequestError, to_array
 
-_TYPES: dict[str, np.dtype[Any]] = {
+TYPES: dict[str, np.dtype[Any]] = {
     "BOOL": np.dtype("?"),
     **{f"INT{8 * size}": np.dtype(f"<i{size}") for size in (1, 2, 4, 8)},
     **{f"UINT{8 * size}": np.dtype(f"<u{size}") for size in (1, 2, 4, 8)},
     **{f"FP{8 * size}": np.dtype(f"<f{size}") for size in (2, 4, 8)},
     "BYTES": np.dtype(object),
 }
-_NAMES = {dtype: name for name, dtype in _TYPES.items()}
+_NAMES = {dtype: name for name, dtype in TYPES.items()}
 _MAX_DIMENSIONS = 32
 
 
@@ -26,15 +26,15 @@ def datatype(dtype: np.dtype[Any]) -> str:
 
 
 def _layout(name: str, type_name: Any, shape: Any) -> tuple[np.dtype[Any], int]:
-    if not isinstance(type_name, str) or type_name not in _TYPES:
-        raise RequestError(f"the datatype of input {name} must be one of {', '.join(_TYPES)}")
+    if not isinstance(type_name, str) or type_name not in TYPES:
+        raise RequestError(f"the datatype of input {name} must be one of {', '.join(TYPES)}")
     if (
         not isinstance(shape, list)
         or len(shape) > _MAX_DIMENSIONS
         or not all(type(size) is int and 0 < size < 2**63 for size in shape)
     ):
         raise RequestError(f"the shape of input {name} must be a list of positive integers")
-    return _TYPES[type_name], math.prod(shape)
+    return TYPES[type_name], math.prod(shape)
 
 
 def _to_text(name: str, items: Any) -> Array:

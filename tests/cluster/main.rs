@@ -47,6 +47,7 @@ mod pipelines;
 mod placement;
 mod pods;
 mod power_cut;
+mod predictors;
 mod procedures;
 mod programs;
 mod queues;

@@ -7,6 +7,7 @@ mod examples;
 mod gpu_sites;
 mod launchers;
 mod node_health;
+mod predictors;
 mod recovery;
 mod restarts;
 mod resuming;

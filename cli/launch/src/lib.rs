@@ -21,6 +21,7 @@ mod sbatch;
 pub mod scheduling;
 pub mod search;
 mod selection;
+pub mod service;
 pub mod shell;
 mod shell_variables;
 mod size;

@@ -220,7 +220,7 @@ impl TrainingSpec {
 }
 
 /// Escapes a word for a manifest, in which `$(NAME)` would be expanded and `$$` would become `$`.
-fn escape(word: &str) -> String {
+pub fn escape(word: &str) -> String {
     let needs_escaping = word.contains("$(") || word.contains("$$");
     if needs_escaping { word.replace('$', "$$") } else { word.to_owned() }
 }

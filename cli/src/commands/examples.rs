@@ -68,6 +68,8 @@ const FILES: &[(&str, &str)] = files![
     "queues/teams.yaml",
     "queues/vision.yaml",
     "serving/iris.py",
+    "serving/predictor.py",
+    "serving/train_points.py",
     "tfjob/cluster.py",
     "tfjob/strategy.yaml",
     "tfjob/tfjob.yaml",

@@ -163,7 +163,7 @@ pub(crate) enum Command {
     /// Run a training program or submit manifests, follow the jobs, and exit with their result.
     Run(Box<Run>),
     /// Serve a model, and print its URL and a curl command that calls it.
-    Serve(Serve),
+    Serve(Box<Serve>),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
     /// Stop the coordinator and agent on this machine. Running jobs continue when they are started

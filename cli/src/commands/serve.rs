@@ -1,9 +1,11 @@
 //! `muster serve`: applies an InferenceService for a model, and says how to call it.
 
 pub(crate) mod args;
+mod chosen;
 mod curl;
 mod manifest;
-mod model;
+pub(crate) mod model;
+mod predictor;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,8 +21,10 @@ use muster_model::routes::route_url;
 use serde_json::{Value, json};
 
 use self::args::Serve;
+use self::chosen::Revision;
 use self::manifest::Service;
-use self::model::Model;
+use self::model::{Location, Model};
+use self::predictor::Predictor;
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -33,22 +37,61 @@ use crate::target::get_request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// What the arguments name.
+enum Subject {
+    Model(Model),
+    Predictor(Predictor, Option<Model>),
+}
+
+impl Subject {
+    fn read(args: &Serve) -> Result<Self, Failure> {
+        let Some(predictor) = Predictor::read(args)? else {
+            return Ok(Self::Model(Model::parse(&args.model)?));
+        };
+        let model = args.predictor_model.as_deref().map(Model::parse).transpose()?;
+        Ok(Self::Predictor(predictor, model))
+    }
+
+    fn service<'a>(&'a self, args: &'a Serve) -> Result<Service<'a>, Failure> {
+        match self {
+            Self::Model(model) => Service::new(args, None, &model.title()),
+            Self::Predictor(predictor, _) => {
+                Service::new(args, Some(predictor), &predictor.title())
+            }
+        }
+    }
+
+    fn in_place(&self) -> Location {
+        match self {
+            Self::Model(model) => model.in_place(),
+            Self::Predictor(predictor, model) => predictor.in_place(model.as_ref()),
+        }
+    }
+
+    async fn locate(&self, client: &Client, global: &Global) -> Result<Location, Failure> {
+        match self {
+            Self::Model(model) => model.locate(client, global).await,
+            Self::Predictor(predictor, model) => {
+                predictor.locate(client, global, model.as_ref()).await
+            }
+        }
+    }
+}
+
 pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {
-    let model = Model::parse(&args.model)?;
-    let service = Service::new(args, &model)?;
-    let format = args.output.output;
-    let name = service.name.as_str();
+    let subject = Subject::read(args)?;
+    let service = subject.service(args)?;
     if args.dry_run {
-        let format = if format == Format::Json { format } else { Format::Yaml };
-        print_value(&service.manifest(&model.in_place()), format)?;
+        let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };
+        print_value(&service.manifest(&subject.in_place()), format)?;
         return Ok(ExitCode::SUCCESS);
     }
 
     let client = Reconnect::new(global).client().await?;
     // If Muster has just started, wait for its node to join.
     nodes::of(&client).await?;
-    apply(&client, global, &service.manifest(&model.in_place()), true).await?;
-    let location = model.locate(&client, global).await?;
+    apply(&client, global, &service.manifest(&subject.in_place()), true).await?;
+    let location = Box::pin(subject.locate(&client, global)).await?;
 
     // The service needs its Secret at once, and can own it only when it exists itself.
     if let Some(secret) = service.own_secret(None) {
@@ -62,34 +105,72 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
         apply(&client, global, &secret, false).await?;
     }
 
-    let status = follow(&client, &global.namespace, name, args.detach).await?;
-    let Some(url) = status.url else {
+    let status = follow(&client, &global.namespace, &service.name, args.detach).await?;
+    report(&client, global, args, &service.name, &status).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints what the service serves, and how to call it.
+async fn report(
+    client: &Client,
+    global: &Global,
+    args: &Serve,
+    name: &str,
+    status: &ServiceStatus,
+) -> Result<(), Failure> {
+    let Some(url) = &status.url else {
         let text = "the coordinator has no gateway; its log says why";
         return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
     };
 
     // A notebook has neither a token nor the cluster's authority.
-    let url = match std::env::var(GATEWAY_VARIABLE) {
-        Ok(gateway) if url.starts_with("https:") => route_url(&gateway, &global.namespace, name),
-        _ => url,
+    let reachable = |url: &str| match std::env::var(GATEWAY_VARIABLE) {
+        Ok(gateway) if url.starts_with("https:") => {
+            route_url(&gateway, &global.namespace, url.rsplit('/').next().unwrap_or(name))
+        }
+        _ => url.to_owned(),
     };
-    let command =
-        if args.detach { None } else { Some(curl::command(&client, global, &url, name).await?) };
-    match format {
-        Format::Json | Format::Yaml => print_value(
-            &json!({"name": name, "namespace": global.namespace, "url": url, "curl": command}),
-            format,
-        )?,
+    let revision = Revision::latest(status);
+    let latest_url = reachable(revision.url.as_ref().unwrap_or(url));
+    let url = reachable(url);
+    let usage = if args.detach {
+        None
+    } else {
+        Some(curl::usage(client, global, &url, &latest_url, name).await?)
+    };
+
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            let value = json!({
+                "name": name,
+                "namespace": global.namespace,
+                "url": url,
+                "curl": usage.as_ref().map(|usage| &usage.command),
+                "chosen": usage.as_ref().map(|usage| &usage.chosen),
+                "revision": revision.name,
+                "storageUri": revision.storage_uri,
+                "pins": revision.pins,
+            });
+            print_value(&value, format)?;
+        }
         Format::Name => line(format!("inferenceservice/{name}")),
         Format::Table | Format::Wide => {
+            if let Some(usage) = usage.as_ref().filter(|usage| !usage.chosen.is_empty()) {
+                print_message(chosen::describe(&usage.chosen));
+            }
+            for pin in &revision.pins {
+                print_message(format!("content: {pin} of {}", pin.uri));
+            }
+
             let state = if args.detach { "is starting" } else { "is ready" };
             print_message(format!("{name} {state}; `muster delete isvc {name}` stops it"));
             line(url);
-            command.into_iter().for_each(line);
+            if let Some(usage) = usage {
+                line(usage.command);
+            }
         }
     }
-
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn apply(

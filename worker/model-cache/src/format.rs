@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// In the order of preference when a folder holds several and the manifest names none.
+/// In the order of preference when one folder is a model of several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Format {
     Mlflow,
@@ -14,10 +14,12 @@ pub(crate) enum Format {
     Xgboost,
     LightGbm,
     Alibi,
+    /// A user's own code. It is never inferred from files.
+    Python,
 }
 
 impl Format {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Mlflow,
         Self::HuggingFace,
         Self::TensorFlow,
@@ -27,6 +29,7 @@ impl Format {
         Self::Xgboost,
         Self::LightGbm,
         Self::Alibi,
+        Self::Python,
     ];
 
     /// Its name in manifests, in the server's arguments and in the image map.
@@ -41,6 +44,7 @@ impl Format {
             Self::Xgboost => "xgboost",
             Self::LightGbm => "lightgbm",
             Self::Alibi => "alibi",
+            Self::Python => "python",
         }
     }
 
@@ -56,6 +60,7 @@ impl Format {
             Self::Xgboost => "a file of save_model(): NAME.json, .ubj or .bst",
             Self::LightGbm => "a file of save_model(): NAME.txt or .bst",
             Self::Alibi => "the file explainer.dill",
+            Self::Python => "a Python file with load() and predict()",
         }
     }
 
@@ -70,7 +75,7 @@ impl Format {
             Self::Xgboost => Some("xgboost"),
             Self::LightGbm => Some("lightgbm"),
             Self::PyTorch => Some("torch, torch._dynamo, torch._export.serde.serialize"),
-            Self::Onnx => Some("numpy"),
+            Self::Onnx | Self::Python => Some("numpy"),
             Self::Mlflow | Self::HuggingFace | Self::TensorFlow | Self::Alibi => None,
         }
     }

@@ -1,8 +1,9 @@
 //! Finds the model among a folder's files, and the libraries that saved it. Nothing is unpickled.
 
+mod choice;
+mod companions;
 mod libraries;
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
@@ -11,6 +12,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::format::Format;
+use choice::{Candidate, choose};
+pub use companions::companions;
 pub(crate) use libraries::Libraries;
 use libraries::find;
 
@@ -33,28 +36,20 @@ pub(crate) enum Error {
     Io(#[from] io::Error),
     #[error("it holds {found}, but {wanted}{advice}")]
     NoModel { found: String, wanted: String, advice: String },
-    #[error("it holds several models ({0}); name one of them in the address")]
+    #[error(
+        "it holds several models ({0}); name one of them in the address, or combine them in a \
+         predictor: muster serve predictor.py FOLDER"
+    )]
     Ambiguous(String),
 }
 
-/// A file that is a model, or marks a folder as one.
-#[derive(Debug, Clone)]
-struct Candidate {
-    format: Format,
-    file: PathBuf,
-}
-
-impl Candidate {
-    /// Lower is better: near the root, of a preferred format, the latest version, named `model`.
-    fn rank(&self) -> impl Ord + use<> {
-        let folder = self.file.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        let version = folder.and_then(|name| name.parse::<u64>().ok());
-        let is_usual_name = self.file.file_stem().is_some_and(|stem| stem == "model");
-        (self.file.components().count(), self.format, Reverse(version), !is_usual_name)
-    }
-}
-
 pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection, Error> {
+    if wanted == Some(Format::Python) {
+        // The user's code knows which files it needs.
+        let libraries = Libraries::of(Format::Python, root)?;
+        return Ok(Inspection { format: Format::Python, path: root.to_owned(), libraries });
+    }
+
     let files = walk(root)?;
     let recognize =
         |file: &PathBuf| Some(Candidate { format: classify(file)?, file: file.clone() });
@@ -76,21 +71,14 @@ pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection,
         candidates.push(Candidate { format, file: file.clone() });
     }
 
-    candidates.sort_by_key(Candidate::rank);
-    let Some(best) = candidates.first() else { return Err(no_model(root, &files, wanted, &all)) };
-    let equals = candidates.iter().filter(|other| other.rank() == best.rank());
-    let equals: Vec<PathBuf> = equals.map(|other| other.file.clone()).collect();
-    if equals.len() > 1 {
-        return Err(Error::Ambiguous(names(root, &equals)));
+    if candidates.is_empty() {
+        return Err(no_model(root, &files, wanted, &all));
     }
 
-    let is_folder =
-        matches!(best.format, Format::Mlflow | Format::HuggingFace | Format::TensorFlow);
-    let path = match best.file.parent() {
-        Some(folder) if is_folder => folder.to_owned(),
-        _ => best.file.clone(),
-    };
-    Ok(Inspection { format: best.format, path, libraries: Libraries::of(best.format, &best.file)? })
+    let best = choose(&candidates, wanted.is_some())
+        .map_err(|models| Error::Ambiguous(names(root, &models)))?;
+    let libraries = Libraries::of(best.format, &best.file)?;
+    Ok(Inspection { format: best.format, path: best.path().to_owned(), libraries })
 }
 
 /// Lists the files that are not hidden, those near the root first.
@@ -197,8 +185,13 @@ fn no_model(root: &Path, files: &[PathBuf], wanted: Option<Format>, others: &[Ca
         format!(". It looks like a model of the format {}", other.format.name())
     } else if has(&["mar"]) {
         ". A TorchServe archive needs a ServingRuntime with TorchServe's image".to_owned()
-    } else if has(&["pt", "pth", "ckpt"]) {
-        ". torch.save() does not store a model's code; use torch.export.save()".to_owned()
+    } else if has(&["pt", "pth", "ckpt", "safetensors", "distcp"]) {
+        ". Weights do not include a model's code. Load them in a Python file with load() and \
+         predict(), and run `muster serve predictor.py WEIGHTS`, or use torch.export.save()"
+            .to_owned()
+    } else if has(&["py"]) {
+        ". For a Python file with load() and predict(), name that file, or the format python"
+            .to_owned()
     } else if has(&["keras", "h5"]) {
         ". Write a SavedModel with model.export()".to_owned()
     } else {
@@ -248,6 +241,29 @@ mod tests {
         let json = [("metrics.json", "{}"), ("trees.json", r#"{"learner":{}}"#)];
         assert_eq!(choose(&json, Some(Format::Xgboost)), "xgboost trees.json");
         assert_eq!(choose(&[("output", "?")], Some(Format::Onnx)), "onnx output");
+    }
+
+    #[test]
+    fn of_several_models_only_the_one_named_model_is_taken() {
+        let trees = r#"{"learner":{}}"#;
+        let beside = [("scaler.pkl", ""), ("model.json", trees)];
+        assert_eq!(choose(&beside, None), "xgboost model.json");
+        let parts = [("MLmodel", ""), ("data/model.pkl", ""), ("model.onnx", "")];
+        assert_eq!(choose(&parts, None), "mlflow ");
+        let explained = [("explainer.dill", ""), ("forest.pkl", "")];
+        assert_eq!(choose(&explained, None), "sklearn forest.pkl");
+
+        for files in [
+            [("scaler.pkl", ""), ("trees.json", trees)],
+            [("scaler.pkl", ""), ("out/model.json", trees)],
+            [("model.pkl", ""), ("model.onnx", "")],
+        ] {
+            let answer = choose(&files, None);
+            assert!(answer.starts_with("it holds several models"), "{answer}");
+            assert!(files.iter().all(|(name, _)| answer.contains(name)), "{answer}");
+        }
+        let deeper = [("final.pkl", ""), ("old/model.pkl", "")];
+        assert_eq!(choose(&deeper, Some(Format::Sklearn)), "sklearn final.pkl");
     }
 
     #[test]

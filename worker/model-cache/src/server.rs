@@ -12,6 +12,7 @@ use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec
 
 use crate::format::Format;
 use crate::inspect::Inspection;
+use crate::predictor;
 use crate::provide::Error;
 use crate::store::{Store, create_private};
 
@@ -41,12 +42,15 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "http1.py",
     "http2.py",
     "json_body.py",
+    "kserve_predictor.py",
     "language.py",
     "listener.py",
     "mlflow_model.py",
     "model.py",
     "model_version.py",
     "onnx_model.py",
+    "plain_predictor.py",
+    "predictor.py",
     "protobuf.py",
     "runner.py",
     "table.py",
@@ -55,6 +59,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "tensors.py",
     "text_model.py",
     "torch_model.py",
+    "user_code.py",
     "v1.py",
     "v2.py"
 ];
@@ -98,7 +103,7 @@ pub(crate) fn is_unconfigured(container: &ContainerSpec) -> bool {
 }
 
 /// Returns the last value of an option, as the server's parser does.
-fn option<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
+pub(crate) fn option<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
     let args = &container.args;
     let value = |index: usize| match args[index].strip_prefix(name)? {
         "" => args.get(index + 1).map(String::as_str),
@@ -200,6 +205,9 @@ impl Request {
         let has_path = container.env.iter().any(|variable| variable.name == "PYTHONPATH");
         let path = format!("{}{}", if has_path { "$(PYTHONPATH):" } else { "" }, literal(package));
         container.env.push(EnvVar { name: "PYTHONPATH".into(), source: EnvSource::Value(path) });
+        if model.format == Format::Python {
+            predictor::configure(pod, self.container, &self.volume);
+        }
         annotate(pod, model);
         warning
     }
@@ -228,7 +236,7 @@ fn annotate(pod: &mut PodSpec, model: &Inspection) {
     }
 }
 
-fn package_name(requirement: &str) -> String {
+pub(crate) fn package_name(requirement: &str) -> String {
     let is_in_name = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
     let name: String = requirement.trim().chars().take_while(is_in_name).collect();
     name.to_lowercase().replace('_', "-")

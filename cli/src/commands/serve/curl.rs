@@ -11,6 +11,7 @@ use muster_trust::{Identity, KeyAndRequest, UserToken, write_private};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::chosen::Chosen;
 use crate::args::Global;
 use crate::connect::{data_dir, read_token};
 use crate::exit::Failure;
@@ -23,6 +24,15 @@ struct Example {
     path: String,
     /// Null if it is too long for a command line.
     body: Value,
+    /// Absent if the node has an older version.
+    #[serde(default)]
+    chosen: Chosen,
+}
+
+/// How to call a service, and what its server has chosen.
+pub(super) struct Usage {
+    pub(super) command: String,
+    pub(super) chosen: Chosen,
 }
 
 /// With what the user is known to the cluster.
@@ -32,12 +42,14 @@ enum Proof {
     Certificate(PathBuf),
 }
 
-pub(super) async fn command(
+/// Asks the revision at `latest_url` for a request, which the command sends to `url`.
+pub(super) async fn usage(
     client: &Client,
     global: &Global,
     url: &str,
+    latest_url: &str,
     name: &str,
-) -> Result<String, Failure> {
+) -> Result<Usage, Failure> {
     let mut words = vec!["curl".to_owned()];
     if let Some(file) = write_settings(client, global, url).await? {
         words.extend(["-K".to_owned(), file.display().to_string()]);
@@ -54,7 +66,7 @@ pub(super) async fn command(
     let answer = tokio::process::Command::new("curl")
         .args(&words[1..])
         .args(["--silent", "--show-error", "--fail", "--max-time", "20"])
-        .arg(format!("{url}/v1/models/{name}/example"))
+        .arg(format!("{latest_url}/v1/models/{name}/example"))
         .stdin(Stdio::null())
         .output()
         .await;
@@ -67,18 +79,20 @@ pub(super) async fn command(
     let example =
         answer.ok().and_then(|answer| serde_json::from_slice::<Example>(&answer.stdout).ok());
     let example = example.filter(|example| example.path.starts_with('/')).unwrap_or_else(|| {
-        Example { path: format!("/v1/models/{name}:predict"), body: json!({"instances": [[0]]}) }
+        let path = format!("/v1/models/{name}:predict");
+        Example { path, body: json!({"instances": [[0]]}), chosen: Chosen::new() }
     });
     let curl = |arguments: &[&str]| format!("{} {}", shell_line(&words), shell_line(arguments));
 
     let target = format!("{url}{}", example.path);
-    Ok(match example.body {
+    let command = match example.body {
         Value::Null => {
             let download = curl(&["-s", &format!("{url}/v1/models/{name}/example/body")]);
             format!("{download} | {}", curl(&[&target, "-d", "@-"]))
         }
         body => curl(&[&target, "-d", &body.to_string()]),
-    })
+    };
+    Ok(Usage { command, chosen: example.chosen })
 }
 
 /// Writes the credentials to a file of curl's options, which keeps them off the command line.

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use muster_launch::manifest::escape;
 use muster_model::annotations::{FOLDER, PACKAGES};
 use muster_model::is_dns1123_subdomain;
 use serde_json::{Value, json};
 
 use super::args::Serve;
-use super::model::{Location, Model};
+use super::model::Location;
+use super::predictor::Predictor;
 use crate::exit::Failure;
+use crate::output::print_message;
 
 const API_VERSION: &str = "serving.kserve.io/v1beta1";
 const SERVICE_KIND: &str = "InferenceService";
@@ -19,15 +22,25 @@ const MAX_DEFAULT_NAME_LEN: usize = 36;
 pub(super) struct Service<'a> {
     pub(super) name: String,
     args: &'a Serve,
-    /// The Secret with which the model is fetched.
-    secret: Option<String>,
-    /// The entries of that Secret, if it is the service's own.
+    predictor: Option<&'a Predictor>,
+    env: Vec<(String, String)>,
+    /// The Secrets whose entries the server gets. Its own comes last.
+    secrets: Vec<String>,
+    /// The entries of the service's own Secret.
     variables: BTreeMap<&'a str, String>,
 }
 
 impl<'a> Service<'a> {
-    pub(super) fn new(args: &'a Serve, model: &Model) -> Result<Self, Failure> {
-        let name = args.name.clone().unwrap_or_else(|| default_name(&model.title()));
+    /// `title` is the word after which it is named by default.
+    pub(super) fn new(
+        args: &'a Serve,
+        predictor: Option<&'a Predictor>,
+        title: &str,
+    ) -> Result<Self, Failure> {
+        let name = args.name.clone().unwrap_or_else(|| default_name(title));
+        let notify = |message: &str| print_message(message);
+        let env = muster_launch::service::variables(&args.program_options(), &notify)?;
+
         let mut secrets = Vec::new();
         let mut variables = BTreeMap::new();
         let mut problems = Vec::new();
@@ -49,16 +62,16 @@ impl<'a> Service<'a> {
             }
         }
 
-        secrets.extend((!variables.is_empty()).then(|| format!("{name}-storage")));
-        if secrets.len() > 1 {
-            problems.push("--secret: name either one Secret, or variables".to_owned());
+        if !variables.is_empty() {
+            // The revision that serves until this one has loaded must keep its own values.
+            secrets.push(format!("{name}-{:08x}", uuid::Uuid::new_v4().as_fields().0));
         }
         if args.max_replicas.is_some_and(|max| max < args.min_replicas.max(1)) {
             problems.push("--max-replicas must be at least 1 and --min-replicas".to_owned());
         }
 
         if problems.is_empty() {
-            Ok(Self { name, args, secret: secrets.pop(), variables })
+            Ok(Self { name, args, predictor, env, secrets, variables })
         } else {
             Err(Failure::usage(problems.join("\n")))
         }
@@ -66,20 +79,6 @@ impl<'a> Service<'a> {
 
     pub(super) fn manifest(&self, location: &Location) -> Value {
         let args = self.args;
-        let mut annotations = BTreeMap::new();
-        match &location.folder {
-            Some(folder) => annotations.insert(FOLDER, folder.clone()),
-            // The address may be the same as last time, and hold another model.
-            None => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                annotations.insert("serving.muster.dev/requested-at", now.as_millis().to_string())
-            }
-        };
-
-        if !args.packages.is_empty() {
-            annotations.insert(PACKAGES, args.packages.join(", "));
-        }
-
         let gpus = args.gpus.filter(|gpus| *gpus > 0).map(|gpus| gpus.to_string());
         let amounts = [("cpu", &args.cpus), ("memory", &args.memory), ("nvidia.com/gpu", &gpus)];
         let limits: BTreeMap<&str, &String> = amounts
@@ -88,25 +87,24 @@ impl<'a> Service<'a> {
             .collect();
 
         let mut predictor = json!({
-            "annotations": annotations,
+            "annotations": self.annotations(location),
             "minReplicas": args.min_replicas,
             "maxReplicas": args.max_replicas.unwrap_or(args.min_replicas.max(1)),
-            "model": {
-                "modelFormat": {"name": args.format.as_deref().unwrap_or("auto")},
-                "runtime": "muster-model-server",
-                "storageUri": location.uri,
-            },
+            "model": self.model(location),
         });
         if !limits.is_empty() {
             predictor["model"]["resources"] = json!({"requests": limits, "limits": limits});
         }
 
+        let mut metadata = json!({"name": self.name});
         if let Some(percent) = args.canary {
             predictor["canaryTrafficPercent"] = percent.into();
+            // This gives the new revision a URL of its own.
+            metadata["annotations"]["serving.kserve.io/enable-tag-routing"] = "true".into();
         }
-        let mut metadata = json!({"name": self.name});
-        if let Some(secret) = &self.secret {
-            metadata["annotations"] = json!({"serving.kserve.io/storageSecretName": secret});
+        // With several, the model is fetched with the server's variables.
+        if let [secret] = &self.secrets[..] {
+            metadata["annotations"]["serving.kserve.io/storageSecretName"] = secret.as_str().into();
         }
 
         json!({
@@ -117,12 +115,61 @@ impl<'a> Service<'a> {
         })
     }
 
+    fn annotations(&self, location: &Location) -> BTreeMap<&'static str, String> {
+        let mut annotations = BTreeMap::new();
+        if let Some(folder) = &location.folder {
+            annotations.insert(FOLDER, folder.clone());
+        }
+        // The address may be the same as last time, and hold another model.
+        if !location.is_sent {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            annotations.insert("serving.muster.dev/requested-at", now.as_millis().to_string());
+        }
+
+        if let Some(predictor) = self.predictor {
+            annotations.extend(predictor.environment.annotations.iter().cloned());
+        } else if !self.args.packages.is_empty() {
+            annotations.insert(PACKAGES, self.args.packages.join(", "));
+        }
+        annotations
+    }
+
+    fn model(&self, location: &Location) -> Value {
+        let mut format = self.args.format.as_deref().unwrap_or("auto");
+        let mut arguments = Vec::new();
+        if let Some(predictor) = self.predictor {
+            format = "python";
+            arguments = predictor.arguments();
+            arguments.extend(location.is_folder.then(|| "--model_is_folder".to_owned()));
+        }
+        arguments.extend(self.args.server_arguments.iter().cloned());
+
+        let mut model = json!({
+            "modelFormat": {"name": format},
+            "runtime": "muster-model-server",
+            "storageUri": location.uri,
+        });
+        if !arguments.is_empty() {
+            model["args"] = arguments.iter().map(|word| escape(word)).collect();
+        }
+        if !self.env.is_empty() {
+            let variable =
+                |(name, value): &(String, String)| json!({"name": name, "value": escape(value)});
+            model["env"] = self.env.iter().map(variable).collect();
+        }
+        if !self.secrets.is_empty() {
+            let source = |name| json!({"secretRef": {"name": name}});
+            model["envFrom"] = self.secrets.iter().map(source).collect();
+        }
+        model
+    }
+
     /// Returns the Secret for the shell's variables, if any were named.
     pub(super) fn own_secret(&self, service_uid: Option<&str>) -> Option<Value> {
         if self.variables.is_empty() {
             return None;
         }
-        let mut metadata = json!({"name": self.secret.as_ref()?});
+        let mut metadata = json!({"name": self.secrets.last()?});
         if let Some(uid) = service_uid {
             metadata["ownerReferences"] = json!([{
                 "apiVersion": API_VERSION,

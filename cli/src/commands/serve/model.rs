@@ -5,11 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
+use muster_kinds::models::{MODELS, ModelSpec, ModelVersion};
 use muster_model::{ErrorCode, StorageUri, without_query};
+use serde::Deserialize;
 
 use crate::args::Global;
 use crate::cluster::folder;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::target::get_request;
 
 /// A larger model is not sent if the nodes see it.
@@ -20,7 +23,7 @@ const MODEL_ENDINGS: [&str; 12] =
     ["joblib", "pkl", "pickle", "onnx", "pt", "pt2", "json", "ubj", "bst", "txt", "zip", "gz"];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Model {
+pub(crate) enum Model {
     /// An absolute path on this machine.
     Local(PathBuf),
     /// A `storageUri`.
@@ -30,18 +33,36 @@ pub(super) enum Model {
 /// What the manifest says of a model.
 pub(super) struct Location {
     pub(super) uri: String,
-    /// The sent folder in which a relative `uri` is.
+    /// The folder that was sent.
     pub(super) folder: Option<String>,
+    /// Whether `uri` is a path in that folder.
+    pub(super) is_sent: bool,
+    /// Whether the model is a folder, although the node names its only file.
+    pub(super) is_folder: bool,
+}
+
+impl Location {
+    pub(super) fn at(uri: String) -> Self {
+        Self { uri, folder: None, is_sent: false, is_folder: false }
+    }
+
+    pub(super) fn sent(path: &Path) -> Self {
+        Self { is_sent: true, ..Self::at(path.display().to_string()) }
+    }
 }
 
 impl Model {
-    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         let path = Path::new(text);
         let is_like_file = text.contains('/')
             || path.extension().is_some_and(|found| MODEL_ENDINGS.iter().any(|end| found == *end));
         let uri = match text.split_once(':') {
             Some((_, rest)) if rest.starts_with("//") => text.to_owned(),
             _ if path.exists() => return Ok(Self::Local(fs::canonicalize(path)?)),
+            Some(("models" | "runs" | "mlflow-artifacts", rest)) if rest.starts_with('/') => {
+                text.to_owned()
+            }
+            _ if is_version(text) => format!("model://{text}"),
             Some((job, file)) => format!("job://{job}/{file}"),
             None if is_like_file => {
                 let message = format!(
@@ -69,6 +90,9 @@ impl Model {
                     job.into()
                 }
                 Ok(StorageUri::Artifact { run, .. }) => run.into(),
+                Ok(StorageUri::Version { model: name, .. } | StorageUri::Mlflow { name, .. }) => {
+                    name.into()
+                }
                 Ok(StorageUri::HuggingFace { repository, .. }) => {
                     repository.rsplit('/').next().unwrap_or(repository).into()
                 }
@@ -83,7 +107,51 @@ impl Model {
             Self::Local(path) => format!("file://{}", path.display()),
             Self::Address(uri) => uri.clone(),
         };
-        Location { uri, folder: None }
+        Location::at(uri)
+    }
+
+    /// Fails if the job or the version that the address names does not exist.
+    pub(super) async fn check(&self, client: &Client, global: &Global) -> Result<(), Failure> {
+        if let Self::Address(uri) = self
+            && let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
+                StorageUri::parse(uri)
+        {
+            client.get(get_request("", &global.namespace, job)).await?;
+        }
+        self.version(client, global).await.map(drop)
+    }
+
+    /// Whether it is a stored version that was added as a folder with one file.
+    pub(super) async fn is_folder_with_one_file(
+        &self,
+        client: &Client,
+        global: &Global,
+    ) -> Result<bool, Failure> {
+        let Some(version) = self.version(client, global).await? else { return Ok(false) };
+        let Some(file) = version.file else { return Ok(false) };
+        let names_file = |address: &str| Path::new(address).ends_with(&file);
+        Ok(!names_file(&version.origin.source) && !names_file(&self.in_place().uri))
+    }
+
+    async fn version(
+        &self,
+        client: &Client,
+        global: &Global,
+    ) -> Result<Option<ModelVersion>, Failure> {
+        let Self::Address(uri) = self else { return Ok(None) };
+        let Ok(StorageUri::Version { model, version, .. }) = StorageUri::parse(uri) else {
+            return Ok(None);
+        };
+
+        let object = client.get(get_request(MODELS, &global.namespace, model)).await?;
+        let StoredModel { spec } = decode(&object.json)?;
+        let Some(found) = spec.find(version) else {
+            let text = format!(
+                "{model} has no version or alias {version}; `muster model list {model}` lists them"
+            );
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
+        };
+        Ok(Some(found.clone()))
     }
 
     /// Sends a local model, so that the service keeps this version when the file changes.
@@ -92,33 +160,60 @@ impl Model {
         client: &Client,
         global: &Global,
     ) -> Result<Location, Failure> {
-        let path = match self {
-            Self::Local(path) => path,
-            Self::Address(uri) => {
-                if let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
-                    StorageUri::parse(uri)
-                {
-                    client.get(get_request("", &global.namespace, job)).await?;
-                }
-                return Ok(self.in_place());
-            }
-        };
-        let parent = path.parent().unwrap_or(path);
-        let files = files(path, parent)?;
-        let bytes: u64 =
-            files.values().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
-        if bytes > MAX_COPIED_BYTES && folder::is_shared(client, &global.namespace, parent).await? {
+        self.check(client, global).await?;
+        let Self::Local(path) = self else { return Ok(self.in_place()) };
+        let Some(files) = files_to_send(client, global, path).await? else {
             return Ok(self.in_place());
-        }
+        };
         let folder = folder::send_files(client, global, path, files).await?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        Ok(Location { uri: name.into_owned(), folder: Some(folder) })
+        let name = Path::new(path.file_name().unwrap_or_default());
+        Ok(Location { folder: Some(folder), ..Location::sent(name) })
     }
 }
 
-/// Returns the files of a model by their paths below `parent`. Links are followed, because the
-/// cache of Hugging Face consists of them. Hidden files and virtual environments are left out.
-fn files(model: &Path, parent: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, Failure> {
+#[derive(Deserialize)]
+struct StoredModel {
+    spec: ModelSpec,
+}
+
+/// Whether a word has the form `NAME@VERSION[/PATH]`.
+fn is_version(text: &str) -> bool {
+    text.split_once('@').is_some_and(|(name, _)| !name.contains(['/', ':']))
+}
+
+/// Returns the files of a local model and those that it needs, by their paths beside it. Returns
+/// `None` if it is used in place.
+pub(super) async fn files_to_send(
+    client: &Client,
+    global: &Global,
+    model: &Path,
+) -> Result<Option<BTreeMap<PathBuf, PathBuf>>, Failure> {
+    let parent = model.parent().unwrap_or(model);
+    let found = with_companions(model, Path::new(model.file_name().unwrap_or_default()))?;
+
+    let bytes: u64 =
+        found.values().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+    if bytes > MAX_COPIED_BYTES && folder::is_shared(client, &global.namespace, parent).await? {
+        return Ok(None);
+    }
+    Ok(Some(found))
+}
+
+/// Returns the files of a model as if its path were `name`, and those that it needs.
+pub(crate) fn with_companions(
+    model: &Path,
+    name: &Path,
+) -> Result<BTreeMap<PathBuf, PathBuf>, Failure> {
+    let mut found = files(model, name)?;
+    for (name, path) in muster_models::companions(model, &fs::canonicalize(".")?)? {
+        found.extend(files(&path, &name)?);
+    }
+    Ok(found)
+}
+
+/// Returns the files of a model as if its path were `name`. Links are followed, because the cache
+/// of Hugging Face consists of them. Hidden files, bytecode and virtual environments are left out.
+fn files(model: &Path, name: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, Failure> {
     let refuse = |problem: &str| {
         let text = format!("{} {problem}; name the model's own file or folder", model.display());
         Failure::refused(ErrorCode::FOLDER_NOT_SENT, text)
@@ -134,8 +229,12 @@ fn files(model: &Path, parent: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, Fail
         if seen > MAX_FILES {
             return Err(refuse(&format!("has more than {MAX_FILES} files")));
         } else if path.is_file() {
-            found.insert(path.strip_prefix(parent).unwrap_or(&path).to_owned(), path.clone());
-        } else if path.is_dir() && !path.join("pyvenv.cfg").exists() {
+            let inside = path.strip_prefix(model).unwrap_or(&path);
+            found.insert(name.iter().chain(inside).collect(), path.clone());
+        } else if path.is_dir()
+            && !path.ends_with("__pycache__")
+            && !path.join("pyvenv.cfg").exists()
+        {
             let entries =
                 fs::read_dir(&path).map_err(|error| refuse(&format!("cannot be read: {error}")))?;
             let shown = entries
@@ -156,13 +255,17 @@ mod tests {
         for (text, uri, title) in [
             ("train", "checkpoint://train", "train"),
             ("train:out/model.pt2", "job://train/out/model.pt2", "train"),
+            ("churn@3", "model://churn@3", "churn"),
+            ("churn@best/a.pt", "model://churn@best/a.pt", "churn"),
+            ("models:/churn@champion", "models:/churn@champion", "churn"),
             ("hf://org/Tiny-1.5B:v2", "hf://org/Tiny-1.5B:v2", "Tiny-1.5B"),
             ("https://host/iris.joblib?sig=a/b", "https://host/iris.joblib?sig=a/b", "iris"),
         ] {
             let model = Model::parse(text).unwrap();
             assert_eq!((model.in_place().uri.as_str(), model.title().as_str()), (uri, title));
         }
-        for text in ["missing.joblib", "missing/folder", "ftp://host/model"] {
+        for text in ["missing.joblib", "missing/folder", "churn@", "runs:/1/m", "ftp://host/model"]
+        {
             assert!(Model::parse(text).is_err(), "{text}");
         }
     }

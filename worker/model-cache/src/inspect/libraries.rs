@@ -8,7 +8,10 @@ use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::pickle::Modules;
 use crate::format::Format;
+use crate::predictor::SERVER_PACKAGES;
+use crate::server::package_name;
 
 /// Libraries write their version near the beginning or the end of a file.
 const HEAD_BYTES: u64 = 16 << 20;
@@ -20,15 +23,7 @@ const BINARY_XGBOOST: &str = "1.7.6";
 
 const MIN_MLFLOW: [u32; 2] = [2, 19];
 
-/// Modules that a pickle may name, and their packages.
-const PICKLED_PACKAGES: [(&str, &str); 6] = [
-    ("lightgbm.", "lightgbm"),
-    ("catboost.", "catboost"),
-    ("imblearn.", "imbalanced-learn"),
-    ("category_encoders.", "category-encoders"),
-    ("cloudpickle.", "cloudpickle"),
-    ("dill._dill", "dill"),
-];
+pub(super) const REQUIREMENTS_FILE: &str = "requirements.txt";
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Libraries {
@@ -44,7 +39,10 @@ impl Libraries {
     pub(super) fn of(format: Format, file: &Path) -> io::Result<Self> {
         let mut found = Self::default();
         match format {
-            Format::Sklearn => found = Self::of_pickle(&ends(file)?),
+            Format::Sklearn => {
+                found = Self::of_pickle(&ends(file)?, file.parent().unwrap_or(file));
+            }
+            Format::Python => found.packages = SERVER_PACKAGES.map(str::to_owned).into(),
             Format::Xgboost => {
                 let bytes = ends(file)?;
                 let is_binary = !bytes.starts_with(b"{") && bytes.first() != Some(&0x80);
@@ -77,24 +75,28 @@ impl Libraries {
         Ok(found)
     }
 
-    fn of_pickle(bytes: &[u8]) -> Self {
-        let named =
-            PICKLED_PACKAGES.iter().filter(|(module, _)| find(bytes, module.as_bytes()).is_some());
-        let mut packages: Vec<String> = named.map(|(_, package)| (*package).to_owned()).collect();
-        if find(bytes, b"xgboost.").is_some() {
-            packages
-                .push(xgboost_version(bytes).map_or("xgboost".into(), |v| format!("xgboost=={v}")));
+    fn of_pickle(bytes: &[u8], folder: &Path) -> Self {
+        let listed = ends(&folder.join(REQUIREMENTS_FILE)).unwrap_or_default();
+        let listed = requirements(&String::from_utf8_lossy(&listed));
+        let mut packages = Modules::of(bytes, &[folder]).packages(&listed);
+
+        // The versions that saved the model take precedence over those of the file.
+        let version = version_after(bytes, b"_sklearn_version");
+        if version.is_some() {
+            packages.retain(|package| package_name(package) != "scikit-learn");
         }
-        if bytes.starts_with(&[0x04, 0x22, 0x4d, 0x18]) {
-            packages.push("lz4".into());
+        if let Some(xgboost) = packages.iter_mut().find(|found| package_name(found) == "xgboost")
+            && let Some(version) = xgboost_version(bytes)
+        {
+            *xgboost = format!("xgboost=={version}");
         }
-        Self { version: version_after(bytes, b"_sklearn_version"), packages, generates_text: false }
+        Self { version, packages, ..Self::default() }
     }
 }
 
 /// The lines of a requirements file that name a package of the index.
 fn requirements(text: &str) -> Vec<String> {
-    let lines = text.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().trim());
+    let lines = text.lines().map(|line| line.split(['#', '\\']).next().unwrap_or_default().trim());
     let is_package = |line: &&str| line.starts_with(char::is_alphanumeric) && !line.contains('/');
     let lines = lines.filter(|line| !is_outdated_mlflow(line));
     // A local version such as `+cpu` is not in the index.
@@ -123,7 +125,7 @@ fn is_outdated_mlflow(requirement: &str) -> bool {
 }
 
 /// Returns the beginning and the end of a file, decompressed if joblib compressed it.
-fn ends(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn ends(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(File::open(path)?);
     let size = file.get_ref().metadata()?.len();
     let start = file.fill_buf()?;
@@ -201,7 +203,7 @@ fn tensorflow_version(bytes: &[u8]) -> Option<String> {
 }
 
 /// Returns the first length-delimited field with this number, as far as `message` has it.
-fn protobuf_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
+pub(super) fn protobuf_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
     loop {
         let tag = varint(&mut message)?;
         let value = varint(&mut message)?;
@@ -244,16 +246,29 @@ mod tests {
 
     use super::*;
 
+    fn of_pickle(bytes: &[u8]) -> Libraries {
+        Libraries::of_pickle(bytes, tempfile::tempdir().unwrap().path())
+    }
+
+    #[test]
+    fn a_requirements_file_does_not_replace_the_version_that_saved_a_pickle() {
+        let folder = tempfile::tempdir().unwrap();
+        let listed = "scikit_learn==1.1\nshop==2 \\\n  --hash=sha256:0\npywin32; os_name == 'nt'\n";
+        std::fs::write(folder.path().join(REQUIREMENTS_FILE), listed).unwrap();
+        let found = Libraries::of_pickle(b"cshop\nM\nq _sklearn_version 1.3.2", folder.path());
+        assert_eq!(found.packages, ["shop==2", "pywin32; os_name == 'nt'"]);
+    }
+
     #[test]
     fn versions_are_read_from_each_format() {
         for pickle in [
             b"\x8c\x10_sklearn_version\x94\x8c\x051.3.2\x94ub".as_slice(),
             b"__sklearn_versionq1X\x05\0\0\x001.3.2q2ub",
         ] {
-            assert_eq!(Libraries::of_pickle(pickle).version.as_deref(), Some("1.3.2"));
+            assert_eq!(of_pickle(pickle).version.as_deref(), Some("1.3.2"));
         }
-        let pickled = b"xgboost.sklearn version[#L\0\0\0\0\0\0\0\x03i\x02i\x01i\x04}";
-        assert_eq!(Libraries::of_pickle(pickled).packages, ["xgboost==2.1.4"]);
+        let pickled = b"cxgboost.sklearn\nM\nq version[#L\0\0\0\0\0\0\0\x03i\x02i\x01i\x04}";
+        assert_eq!(of_pickle(pickled).packages, ["xgboost==2.1.4"]);
         assert_eq!(xgboost_version(br#"{"version": [3, 0, 1]}"#).as_deref(), Some("3.0.1"));
         let saved_model = b"\x08\x01\x12\x7f\x0a\x0b\x22\x01s\x2a\x062.13.0";
         assert_eq!(tensorflow_version(saved_model).as_deref(), Some("2.13.0"));
@@ -277,7 +292,7 @@ mod tests {
         #[test]
         fn any_bytes_give_a_dotted_number_or_nothing(rest in any::<Vec<u8>>()) {
             let bytes = [b"_sklearn_version\"version\":".as_slice(), &rest].concat();
-            let pickled = Libraries::of_pickle(&bytes).version;
+            let pickled = of_pickle(&bytes).version;
             let versions = [pickled, xgboost_version(&bytes), tensorflow_version(&rest)];
             for version in versions.into_iter().flatten() {
                 prop_assert!(version.chars().all(|c| c.is_ascii_digit() || c == '.'));

@@ -1,0 +1,302 @@
+//! Finds the modules that a pickle needs, and their files or packages. Nothing is unpickled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::libraries::find;
+use crate::server::package_name;
+
+const SHORT_BINUNICODE: u8 = 0x8c;
+const MEMOIZE: u8 = 0x94;
+const STACK_GLOBAL: u8 = 0x93;
+const FRAME: u8 = 0x95;
+const FRAME_LENGTH_BYTES: usize = 8;
+const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+const MAX_NAME_BYTES: usize = 255;
+/// How many folders and files of one package are read for their imports.
+const MAX_PACKAGE_ENTRIES: usize = 1000;
+
+/// The packages that are installed for the modules that a pickle names. A name is never looked up
+/// in the index, where anybody may have registered it.
+const PACKAGES: [(&str, &str); 23] = [
+    ("catboost", "catboost"),
+    ("category_encoders", "category-encoders"),
+    ("cloudpickle", "cloudpickle"),
+    ("dill", "dill"),
+    ("feature_engine", "feature-engine"),
+    ("hdbscan", "hdbscan"),
+    ("imblearn", "imbalanced-learn"),
+    ("interpret", "interpret-core"),
+    ("lightgbm", "lightgbm"),
+    ("lz4", "lz4"),
+    ("mlxtend", "mlxtend"),
+    ("ngboost", "ngboost"),
+    ("nltk", "nltk"),
+    ("polars", "polars"),
+    ("pyarrow", "pyarrow"),
+    ("pytz", "pytz"),
+    ("sklego", "scikit-lego"),
+    ("skorch", "skorch"),
+    ("skrub", "skrub"),
+    ("statsmodels", "statsmodels"),
+    ("torch", "torch"),
+    ("umap", "umap-learn"),
+    ("xgboost", "xgboost"),
+];
+/// The modules that the environment of every pickle has, each in the package of its name.
+const INSTALLED: [&str; 4] = ["joblib", "numpy", "pandas", "scipy"];
+/// Modules of Python and of scikit-learn that are common in pickles.
+const STANDARD: [&str; 12] = [
+    "__builtin__",
+    "_codecs",
+    "_loss",
+    "_operator",
+    "builtins",
+    "collections",
+    "copy_reg",
+    "copyreg",
+    "datetime",
+    "functools",
+    "operator",
+    "sklearn",
+];
+/// These store functions with their code, which may import anything.
+const CODE_PICKLERS: [&str; 2] = ["cloudpickle", "dill"];
+
+/// The top-level modules that a pickle needs.
+#[derive(Debug, Default)]
+pub(super) struct Modules {
+    /// Those that it names, and those that the user's own import.
+    pub(super) names: BTreeSet<String>,
+    /// The file or folder of each of the user's own.
+    pub(super) own: BTreeMap<String, PathBuf>,
+}
+
+impl Modules {
+    /// The user's own modules are looked for in `folders`, in this order.
+    pub(super) fn of(pickle: &[u8], folders: &[&Path]) -> Self {
+        let mut modules = Self::default();
+        let mut pending = named_modules(pickle);
+        if pickle.starts_with(&LZ4_MAGIC) {
+            // It is not decompressed, but leaves the first occurrence of most words as it is.
+            pending.push("lz4".into());
+            let names = PACKAGES.iter().map(|(module, _)| (*module).to_owned());
+            pending
+                .extend(names.filter(|name| find(pickle, format!("{name}.").as_bytes()).is_some()));
+        }
+
+        while let Some(name) = pending.pop() {
+            if !modules.names.insert(name.clone()) || is_provided(&name) {
+                continue;
+            }
+            if let Some(path) = folders.iter().find_map(|folder| find_module(folder, &name)) {
+                pending.extend(imports_below(&path));
+                modules.own.insert(name, path);
+            }
+        }
+        modules
+    }
+
+    /// Returns the packages to install: those of the known modules, and those of `listed`, the
+    /// lines of a requirements file, that the model may need. That file often describes a whole
+    /// project, so all of it is taken only if the model has code that is not known.
+    pub(super) fn packages(&self, listed: &[String]) -> Vec<String> {
+        let known = self.names.iter().filter_map(|name| package_of(name));
+        let mut packages: Vec<String> = known.map(str::to_owned).collect();
+        let is_unknown = |name: &String| CODE_PICKLERS.contains(&&**name) || !is_provided(name);
+        let needs_all = self.names.is_empty() || self.names.iter().any(is_unknown);
+
+        let needed = packages.clone();
+        for line in listed {
+            let name = package_name(line);
+            let is_installed = INSTALLED.contains(&name.as_str());
+            // A bare name would lift the bounds that an old scikit-learn needs.
+            let is_bare = line.len() == name.len();
+            let is_wanted = if is_installed {
+                !is_bare
+            } else {
+                needs_all || needed.contains(&name) || name == "scikit-learn"
+            };
+            if is_wanted {
+                packages.retain(|package| *package != name);
+                packages.push(line.clone());
+            }
+        }
+        packages
+    }
+}
+
+fn package_of(module: &str) -> Option<&'static str> {
+    PACKAGES.iter().find(|(name, _)| *name == module).map(|(_, package)| *package)
+}
+
+fn is_provided(module: &str) -> bool {
+    INSTALLED.contains(&module) || STANDARD.contains(&module) || package_of(module).is_some()
+}
+
+/// Looks for the instructions that name a class or a function. They cannot be read one after the
+/// other, because joblib writes the bytes of arrays between them.
+fn named_modules(pickle: &[u8]) -> Vec<String> {
+    let mut modules = Vec::new();
+    for (index, opcode) in pickle.iter().enumerate() {
+        let module = match *opcode {
+            SHORT_BINUNICODE => stack_global(&pickle[index + 1..]),
+            b'c' => text_global(&pickle[index + 1..]),
+            _ => None,
+        };
+        modules.extend(module.and_then(top_level));
+    }
+    modules
+}
+
+/// Reads protocol 4: the module, then the name or a reference to it, and then the instruction.
+fn stack_global(bytes: &[u8]) -> Option<&[u8]> {
+    let (module, mut rest) = memoized_text(bytes)?;
+    if let [FRAME, frame @ ..] = rest {
+        rest = frame.get(FRAME_LENGTH_BYTES..)?;
+    }
+    let rest = match rest {
+        [SHORT_BINUNICODE, name @ ..] => memoized_text(name)?.1,
+        [b'h', _, rest @ ..] | [b'j', _, _, _, _, rest @ ..] => rest,
+        _ => return None,
+    };
+    (rest.first() == Some(&STACK_GLOBAL)).then_some(module)
+}
+
+fn memoized_text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first()?;
+    let (text, rest) = rest.split_at_checked(usize::from(*length))?;
+    Some((text, rest.strip_prefix(&[MEMOIZE])?))
+}
+
+/// Reads older protocols: the module and the name in lines, and an instruction that memoizes them.
+fn text_global(bytes: &[u8]) -> Option<&[u8]> {
+    let (module, rest) = name_in_line(bytes)?;
+    let (_, rest) = name_in_line(rest)?;
+    matches!(rest, [b'p' | b'q' | b'r', ..]).then_some(module)
+}
+
+fn name_in_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = bytes.iter().take(MAX_NAME_BYTES).position(|byte| !is_in_name(*byte))?;
+    let (name, rest) = bytes.split_at(length);
+    if name.is_empty() { None } else { Some((name, rest.strip_prefix(b"\n")?)) }
+}
+
+fn is_in_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'.'
+}
+
+fn top_level(module: &[u8]) -> Option<String> {
+    let first = module.split(|byte| *byte == b'.').next()?;
+    let is_name = !first.is_empty() && first.iter().copied().all(is_in_name);
+    is_name.then(|| String::from_utf8_lossy(first).into_owned())
+}
+
+fn find_module(folder: &Path, name: &str) -> Option<PathBuf> {
+    let package = folder.join(name);
+    let file = package.with_extension("py");
+    if file.is_file() && !package.join("__init__.py").is_file() {
+        return Some(file);
+    }
+    (!python_files(&package).is_empty()).then_some(package)
+}
+
+/// Returns a Python file, or those below a folder.
+fn python_files(path: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut pending = vec![path.to_owned()];
+    for _ in 0..MAX_PACKAGE_ENTRIES {
+        let Some(path) = pending.pop() else { break };
+        if path.extension().is_some_and(|extension| extension == "py") && path.is_file() {
+            files.push(path);
+        } else if let Ok(entries) = fs::read_dir(&path) {
+            pending.extend(entries.flatten().map(|entry| entry.path()));
+        }
+    }
+    files
+}
+
+/// Returns the top-level modules in the `import` statements of a module or a package.
+fn imports_below(path: &Path) -> Vec<String> {
+    let mut modules = Vec::new();
+    for file in python_files(path) {
+        // Python reports a file that cannot be read, if it is imported at all.
+        let text = fs::read(file).unwrap_or_default();
+        for line in String::from_utf8_lossy(&text).lines() {
+            let names = match line.trim_start().split_once(' ') {
+                Some(("import", list)) => list.split(',').collect(),
+                Some(("from", rest)) => vec![rest],
+                _ => continue,
+            };
+            let names = names.into_iter().filter_map(|name| name.split_whitespace().next());
+            modules.extend(names.filter_map(|name| top_level(name.as_bytes())));
+        }
+    }
+    modules
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn modules(names: &[&str]) -> Modules {
+        Modules { names: names.iter().map(|name| (*name).into()).collect(), own: BTreeMap::new() }
+    }
+
+    #[test]
+    fn the_modules_of_every_protocol_are_found_with_those_that_they_import() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("shop")).unwrap();
+        for (name, text) in [
+            ("features.py", "import os, shop.prices as p\ndef double(): import pyarrow\n"),
+            ("shop/prices.py", "def rate():\n    from polars import col\n"),
+            ("unused.py", ""),
+        ] {
+            fs::write(folder.path().join(name), text).unwrap();
+        }
+
+        for protocol in 0..=5 {
+            let script = format!(
+                "import features, fractions, pickle, sys; sys.stdout.buffer.write(pickle.dumps(\
+                 ['unused', 'double', features.double, fractions.Fraction], {protocol}))"
+            );
+            let mut python = Command::new("python3");
+            let pickle = python.args(["-c", &script]).current_dir(&folder).output().unwrap().stdout;
+
+            let found = Modules::of(&pickle, &[folder.path()]);
+            assert_eq!(Vec::from_iter(found.own.keys()), ["features", "shop"], "{protocol}");
+            assert!(found.names.contains("fractions"), "{found:?}");
+            assert_eq!(found.packages(&[]), ["polars"]);
+        }
+    }
+
+    #[test]
+    fn a_requirements_file_is_taken_whole_only_for_unknown_code() {
+        let listed = ["torch", "numpy", "pandas==2.2.0", "PyArrow<20"].map(str::to_owned);
+        let known = modules(&["sklearn", "numpy", "pyarrow"]);
+        assert_eq!(known.packages(&[]), ["pyarrow"]);
+        assert_eq!(known.packages(&listed), ["pandas==2.2.0", "PyArrow<20"]);
+        let unknown = modules(&["sklearn", "shop"]);
+        assert_eq!(unknown.packages(&listed), ["torch", "pandas==2.2.0", "PyArrow<20"]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn no_bytes_name_a_module_outside_the_folder(name in r"[./a]{0,6}", rest: Vec<u8>) {
+            let start = [&[SHORT_BINUNICODE, name.len() as u8], name.as_bytes(), b"\x94h\0\x93"];
+            for module in named_modules(&[start.concat(), rest].concat()) {
+                prop_assert!(!module.is_empty() && !module.contains(['/', '.']));
+            }
+        }
+    }
+}
