@@ -3,6 +3,7 @@
 mod choice;
 mod companions;
 mod libraries;
+mod pickle;
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
