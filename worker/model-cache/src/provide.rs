@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use muster_blobs::{Digest, Source};
 use muster_disk::{FileSystem, human_size};
+use muster_model::annotations::PIN_MODEL;
 use muster_model::{
     HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, PodSpec, Uid, VolumeSource,
     without_query,
@@ -83,7 +84,10 @@ pub enum Error {
         human_size(found.bytes)
     )]
     Changed { pinned: Box<ModelPin>, found: Box<ModelPin> },
-    #[error("the model {uri} has changed while it was loaded")]
+    #[error(
+        "the model {uri} has changed while it was loaded; if other programs keep writing there, \
+         set the annotation {PIN_MODEL} to \"false\""
+    )]
     ChangedWhileLoading { uri: String },
     #[error("the model {uri} cannot be served: {source}")]
     Unusable { uri: String, source: TaskError },

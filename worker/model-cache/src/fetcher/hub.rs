@@ -64,7 +64,12 @@ fn is_git_id(text: &str) -> bool {
 /// Returns the commit that a branch or tag has now. Some mirrors know only branches.
 async fn commit(web: &Web, url: &str) -> Result<Option<String>, Error> {
     let response = match web.get(url, 0).await {
-        Err(Error::Answer { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+        // If the repository is missing or closed, its listing says so.
+        Err(Error::Answer { status, .. })
+            if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS =>
+        {
+            return Ok(None);
+        }
         response => response?,
     };
     match web::json::<Revision>(response).await {
