@@ -1,5 +1,8 @@
 //! Where models come from, the built-in model server, and `muster serve`.
 
+mod downloads;
+mod pins;
+
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

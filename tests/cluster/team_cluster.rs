@@ -6,6 +6,7 @@ mod closed_network;
 mod examples;
 mod gpu_sites;
 mod launchers;
+mod model_pins;
 mod node_health;
 mod predictors;
 mod recovery;

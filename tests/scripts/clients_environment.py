@@ -33,6 +33,7 @@ PACKAGES = {
         # kserve's client does not work with the latest version.
         "kubernetes==35.0.0",
     ],
+    "mlflow-server": ["mlflow==3.19.0"],
     "model-clients": ["openai==3.76.1", "tritonclient[http,grpc]==2.75.0"],
     "tensorflow-2.13": ["tensorflow-cpu==2.13.0"],
     # kfp needs older versions of some of the packages above.

@@ -1,5 +1,7 @@
 //! InferenceServices and InferenceGraphs on a node whose servers are played by the test.
 
+mod pins;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_controllers::{
@@ -61,8 +63,12 @@ fn model_of(job: &Job) -> &str {
 
 impl World {
     fn new(changes_leader: bool) -> Self {
+        Self::of_version(env!("CARGO_PKG_VERSION"), changes_leader)
+    }
+
+    fn of_version(version: &str, changes_leader: bool) -> Self {
         let mut member = Member::new(controllers());
-        member.upgrade();
+        member.announce(version);
         let gateway = AnnounceGateway { member: MemberId(1), url: "http://gateway".into() };
         member.command(Body::AnnounceGateway(gateway)).into_result().unwrap();
         let register = RegisterNode {
