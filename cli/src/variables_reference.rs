@@ -137,6 +137,7 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),
             ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training-protocol.md)"),
             ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
+            ("MUSTER_MODEL_VERSION", "In a server: the number of its model's stored version"),
             ("MUSTER_MODEL_RESULTS", "In the stock model server: the default of `--results`"),
             (
                 "MUSTER_GATEWAY",

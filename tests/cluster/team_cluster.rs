@@ -7,6 +7,7 @@ mod examples;
 mod gpu_sites;
 mod launchers;
 mod model_pins;
+mod model_versions;
 mod node_health;
 mod predictors;
 mod recovery;

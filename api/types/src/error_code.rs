@@ -81,6 +81,8 @@ error_codes! {
     CHECKPOINT_REFUSED = 2014,
     /// Data on a node cannot be moved or deleted.
     DATA_REFUSED = 2015,
+    /// A version of a model cannot be added or removed.
+    MODEL_REFUSED = 2016,
     /// The agent cannot start.
     AGENT_START_FAILED = 3001,
     /// The environment cannot be built.

@@ -214,6 +214,7 @@ fn to_json(restored: &Restored, data: &Path) -> Value {
         "unfinishedRuns": restored.unfinished_runs,
         "missing": {
             "modelsOfServices": missing.services,
+            "modelVersions": missing.versions,
             "foldersOfExperiments": missing.experiments,
             "foldersOfJobs": missing.jobs,
             "data": restored.lost_data,
@@ -228,6 +229,7 @@ fn print_missing(restored: &Restored, data: &Path) {
     let missing = &restored.missing_folders;
     let lists = [
         ("services whose model is missing", &missing.services, "run `muster serve` again"),
+        ("model versions whose files are missing", &missing.versions, "add them again"),
         ("experiments whose folder is missing", &missing.experiments, "submit them again"),
         ("jobs whose folder is missing", &missing.jobs, "submit them again"),
     ];

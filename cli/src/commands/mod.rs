@@ -23,6 +23,7 @@ mod kubeconfig;
 mod login;
 mod logs;
 mod members;
+mod model;
 mod nodes;
 mod notebook;
 mod pipeline;
@@ -69,6 +70,7 @@ use self::kubeconfig::Kubeconfig;
 use self::login::args::Login;
 use self::logs::args::Logs;
 use self::members::Members;
+use self::model::args::ModelCommand;
 use self::nodes::args::Nodes;
 use self::notebook::args::Notebook;
 use self::pipeline::args::PipelineCommand;
@@ -164,6 +166,9 @@ pub(crate) enum Command {
     Run(Box<Run>),
     /// Serve a model, and print its URL and a curl command that calls it.
     Serve(Box<Serve>),
+    /// Keep numbered versions of models, and give them aliases.
+    #[command(subcommand)]
+    Model(ModelCommand),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
     /// Stop the coordinator and agent on this machine. Running jobs continue when they are started
@@ -292,6 +297,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         }
         Command::Run(args) => client(run::run(&global, &args)),
         Command::Serve(args) => client(serve::run(&global, &args)),
+        Command::Model(command) => client(model::run(&global, command)),
         Command::Apply(args) => client(apply::run(&global, &args)),
         Command::Get(args) => client(get::run(&global, &args)),
         Command::Describe(args) => client(describe::run(&global, &args)),

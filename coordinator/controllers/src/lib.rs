@@ -48,7 +48,9 @@ pub use jobs::{
 };
 pub use manager::{Concern, Manager, Task};
 pub use models::versions as model_versions;
-pub use models::{ModelAddress, ModelError, ModelRequest, resolve_model};
+pub use models::{
+    ModelAddress, ModelError, ModelOutput, ModelRequest, OutputFiles, find_output, resolve_model,
+};
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};
 pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding};
@@ -58,6 +60,6 @@ pub use recurring::Recurring;
 pub use retention::{JobsWithCopies, ended_at};
 pub use runs::{EarlierAttempt, RunProgress, Runs, run_progress, run_spec};
 pub use services::{db_manager, served_algorithms, stopping_services, suggestion_services};
-pub use serving::{InferenceGraphs, InferenceServices, serving_runtimes};
+pub use serving::{InferenceGraphs, InferenceServices, model_uses, serving_runtimes};
 pub use trials::Trials;
 pub use versions::{PipelineVersion, pipeline_version};

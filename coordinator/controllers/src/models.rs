@@ -1,6 +1,7 @@
 //! Resolves the address of a model to the place of its files and the Secret that opens it.
 
 mod credentials;
+mod origin;
 mod outputs;
 pub mod versions;
 
@@ -12,6 +13,8 @@ use muster_model::{
 };
 use muster_state::State;
 use serde_json::Value;
+
+pub use self::origin::{ModelOutput, OutputFiles, find_output};
 
 /// What a manifest says about one model.
 #[derive(Debug, Clone, Copy)]
@@ -61,6 +64,11 @@ pub enum ModelError {
         if .found.is_empty() { "none so far".to_owned() } else { .found.join(", ") }
     )]
     NoArtifact { run: String, wanted: String, found: Vec<String> },
+    #[error(
+        "a version is made of a file or folder of this machine, JOB, JOB:PATH, checkpoint://, \
+         job:// or run://; download other models first"
+    )]
+    NotAnOutput,
     #[error(transparent)]
     Version(#[from] versions::VersionError),
     #[error(transparent)]

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_blobs::{Peer, Source};
+use muster_controllers::model_versions::Model;
 use muster_controllers::{Experiments, ended_at};
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
 use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::models::MODELS;
 use muster_kinds::serving::SERVICES;
 use muster_sessions::PeerDialer;
 use muster_state::{Job, Object, Owned, State};
@@ -24,12 +26,14 @@ pub(crate) use take_back::take_back;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the folders of jobs that may still start ranks, of experiments that may still start
-/// trials, and of services.
+/// trials, of services, and of the versions of models.
 pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     let of_jobs = unfinished_jobs(state).flat_map(of_job);
     let of_experiments = Experiments::folders(state).filter_map(|folder| folder.parse().ok());
     let of_services = state.objects_of(SERVICES).flat_map(|(_, service)| of_object(service));
-    of_jobs.chain(of_experiments).chain(of_services).collect()
+    let of_models =
+        state.objects_of(MODELS).flat_map(|(_, model)| after_key(&model.json, "digest"));
+    of_jobs.chain(of_experiments).chain(of_services).chain(of_models).collect()
 }
 
 /// Returns the folders in use that `store` lacks. Blocks.
@@ -51,13 +55,20 @@ fn of_job(job: &Job) -> impl Iterator<Item = Digest> {
 /// Returns the folders that an object names in its manifest and in its status. That of a service
 /// has its revisions, which may have no replica at present.
 fn of_object(object: &Object) -> Vec<Digest> {
-    let key = format!("\"{}\":\"", muster_model::annotations::FOLDER);
     let mut folders = Vec::new();
     for json in std::iter::once(&object.json).chain(&object.status) {
-        let values = json.split(key.as_str()).skip(1);
-        folders.extend(values.filter_map(|rest| rest.split('"').next()?.parse::<Digest>().ok()));
+        folders.extend(after_key(json, muster_model::annotations::FOLDER));
+        // The location of a version, which may have been removed from its model.
+        folders.extend(after_key(json, "folder"));
     }
     folders
+}
+
+/// Returns the digests that are values of a key anywhere in a JSON text, without parsing it.
+fn after_key(json: &str, key: &str) -> Vec<Digest> {
+    let key = format!("\"{key}\":\"");
+    let values = json.split(key.as_str()).skip(1);
+    values.filter_map(|rest| rest.split('"').next()?.parse().ok()).collect()
 }
 
 /// What needs certain folders.
@@ -69,6 +80,8 @@ pub struct FolderUsers {
     pub experiments: Vec<String>,
     /// The unfinished jobs without an owner, as `KIND NAMESPACE/NAME`.
     pub jobs: Vec<String>,
+    /// The versions of models, as `NAMESPACE/NAME@NUMBER`.
+    pub versions: Vec<String>,
 }
 
 impl FolderUsers {
@@ -83,6 +96,15 @@ impl FolderUsers {
         for (key, experiment) in state.objects_of(EXPERIMENTS) {
             if needs(experiment) && ended_at(state, key, experiment).is_none() {
                 users.experiments.push(format!("{}/{}", key.namespace, key.name));
+            }
+        }
+        for Model { key, spec } in crate::models::all(state) {
+            for version in spec.versions {
+                if version.digest.parse().is_ok_and(|folder| folders.contains(&folder)) {
+                    users
+                        .versions
+                        .push(format!("{}/{}@{}", key.namespace, key.name, version.number));
+                }
             }
         }
         for job in unfinished_jobs(state) {

@@ -20,6 +20,7 @@ mod idle;
 mod leader;
 mod lighthouses;
 mod metrics;
+mod models;
 mod node_faults;
 mod notebooks;
 mod peers;

@@ -4,8 +4,8 @@
 //! The coordinator opens no file itself. A node that has it reads it with the rights of the step's
 //! job, and a bucket is read with the keys of the run's namespace.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use axum::body::{Body, Bytes};
 use futures_util::stream::{self, BoxStream};
@@ -17,7 +17,7 @@ use muster_apiserver::{Caller, RestContext, require_own_account};
 use muster_buckets::{Location, Object};
 use muster_controllers::{Runs, run_progress};
 use muster_driver::Clock;
-use muster_model::{Rank, ReplicaId, Uid};
+use muster_model::{Namespace, Rank, ReplicaId, Uid};
 use muster_pipelines::{Artifact, StepFolder, TaskProgress, in_bucket};
 use muster_proto::v1 as wire;
 use muster_sessions::{FolderSurvey, Missing, Whereabouts};
@@ -33,9 +33,20 @@ const MAX_BUCKET_OBJECTS: usize = 10_000;
 
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
-enum Content {
-    File { size: u64, chunks: Chunks },
+/// The bytes of an artifact.
+pub enum Content {
+    File {
+        size: u64,
+        chunks: Chunks,
+    },
+    /// A tar archive with one top-level folder.
     Archive(Chunks),
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Content").finish_non_exhaustive()
+    }
 }
 
 /// Returns whether the caller may read artifacts of a run. Steps decide what they put there, as
@@ -59,9 +70,8 @@ pub(super) async fn open(
     let run = Subject::from_query(query)?;
     require_access(caller, &run)?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
-    let snapshot = Arc::clone(&state);
     let key = run.key();
-    let progress = tokio::task::spawn_blocking(move || run_progress(&snapshot, &key)).await;
+    let progress = tokio::task::spawn_blocking(move || run_progress(&state, &key)).await;
     let tasks = progress.map_err(|_| run.missing())??.ok_or_else(|| run.missing())?.progress.tasks;
     let index = query.get("index").and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
     let task = tasks.iter().find(|task| Some(task.path.as_str()) == query.get("task"));
@@ -71,13 +81,28 @@ pub(super) async fn open(
     });
     let (task, uri) = found.ok_or_else(|| not_found("The run has no such artifact."))?;
 
+    Ok(respond(read(context, caller, &run.namespace, task, uri).await?))
+}
+
+/// Starts to read the artifact at `uri` that a task has written.
+///
+/// # Errors
+/// If it is missing, or its step ran as an account that the caller may not use.
+pub async fn read(
+    context: &RestContext,
+    caller: &Caller,
+    namespace: &Namespace,
+    task: &TaskProgress,
+    uri: &str,
+) -> Result<Content> {
+    let state = context.driver.applied();
     let content = if in_bucket(uri) {
-        let setting = |name: &str| Runs::storage_setting(&state, run.namespace.as_str(), name);
+        let setting = |name: &str| Runs::storage_setting(&state, namespace.as_str(), name);
         let location = Location::new(uri, setting).map_err(|error| not_found(error.to_string()))?;
         read_bucket(location, uri).await
     } else {
         let id = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
-        let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == run.namespace);
+        let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == *namespace);
         let job = job.ok_or_else(|| {
             not_found(format!("The job that wrote {uri} was deleted, so no node can read it."))
         })?;
@@ -86,8 +111,7 @@ pub(super) async fn open(
         unpack_single_file(read_nodes(context, &state, job, uri).await?).await
     };
 
-    let content = content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
-    Ok(respond(content))
+    content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))
 }
 
 /// The content is never given a type that a browser would run.

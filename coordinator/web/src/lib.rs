@@ -28,6 +28,7 @@ mod usage;
 mod utilization;
 mod view;
 
+pub use artifact::{Content as ArtifactContent, read as read_artifact};
 pub use browser::BrowserGuard;
 pub use proxy::WebProxy;
 pub use routes::{WebService, is_call_path, is_site_path};

@@ -20,6 +20,7 @@ use std::time::SystemTime;
 use muster_blobs::Digest;
 
 use crate::boot_stamp;
+use crate::content::Content;
 use crate::error::Error;
 use crate::list::List;
 
@@ -122,6 +123,18 @@ impl Store {
             return Ok(None);
         }
         List::decode(&bytes).map(Some)
+    }
+
+    /// Returns the bytes of a file whose parts are in the store.
+    ///
+    /// # Errors
+    /// If a part cannot be read.
+    pub fn read(&self, content: &Content) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::new();
+        for path in content.digests().iter().map(|part| self.part_path(*part)) {
+            bytes.extend(fs::read(&path).map_err(Error::io(&path))?);
+        }
+        Ok(bytes)
     }
 
     /// Returns the missing parts of a folder, and marks the folder as used if there are none. If

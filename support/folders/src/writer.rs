@@ -60,7 +60,7 @@ impl FolderWriter {
     ///
     /// # Errors
     /// If a path is invalid, a part is missing, or the store cannot be written.
-    pub fn finish(&self) -> Result<(Digest, List), Error> {
+    pub fn finish(&self) -> Result<Digest, Error> {
         let mut entries = self.files.clone();
         for parent in self.files.keys().flat_map(|path| path.ancestors().skip(1)) {
             if !parent.as_os_str().is_empty() {
@@ -75,7 +75,7 @@ impl FolderWriter {
             return Err(Error::Protocol("parts of the folder are missing"));
         }
         muster_disk::sync_file_system(self.store.root()).map_err(Error::io(self.store.root()))?;
-        Ok((folder, list))
+        Ok(folder)
     }
 
     fn store_part(&self, bytes: &[u8]) -> Result<Digest, Error> {
@@ -104,7 +104,7 @@ mod tests {
         let (content, digest) = writer.store(Path::new(path), bytes)?;
         assert_eq!(digest, Digest::of(bytes));
         writer.insert(path.into(), content, 0o600);
-        Ok(writer.finish()?.0)
+        writer.finish()
     }
 
     #[test]

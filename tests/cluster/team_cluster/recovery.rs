@@ -17,7 +17,7 @@ fn uid_of_new_team(cluster: &TeamCluster, team: &str) -> String {
 }
 
 /// Replaces the coordinator's files with the backup, and starts it again.
-fn restore(cluster: &mut TeamCluster) -> Outcome {
+pub(super) fn restore(cluster: &mut TeamCluster) -> Outcome {
     cluster.machines.kill(TeamCluster::COORDINATOR);
     let data = cluster.machines.data(TeamCluster::COORDINATOR);
     std::fs::remove_dir_all(cluster.path(TeamCluster::COORDINATOR, data.join("coordinator")))

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use muster_model::copies::Durability;
 use muster_model::{
-    ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
+    Checkpoint, ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
 };
-use muster_pipelines::{StepFolder, in_bucket};
-use muster_state::{Job, Owned};
+use muster_pipelines::{Artifact, StepFolder, in_bucket};
+use muster_state::{Job, Owned, Training};
 
 use super::{ModelError, Place, Scope, remote};
-use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, STORAGE_SECRET, run_progress};
+use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, RunProgress, STORAGE_SECRET, run_progress};
 
 /// Returns the newest job with this name, of whatever kind.
-fn find_job<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Job, ModelError> {
+pub(super) fn find_job<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Job, ModelError> {
     let ids = scope.state.in_namespace(scope.namespace).map_while(|found| match found {
         Owned::Job(id) => Some(id),
         Owned::Object(_) => None,
@@ -23,12 +23,30 @@ fn find_job<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Job, ModelError> {
     named.max_by_key(|job| job.id).ok_or_else(|| scope.missing("job", name))
 }
 
-fn join(folder: &str, path: &str) -> String {
+pub(super) fn join(folder: &str, path: &str) -> String {
     if path.is_empty() {
         folder.to_owned()
     } else {
         format!("{}/{path}", folder.trim_end_matches('/'))
     }
+}
+
+/// Returns the checkpoint with a pin, a name or a step, or else the latest one.
+pub(super) fn find_checkpoint<'a>(
+    scope: Scope<'a>,
+    job: &Job,
+    pin: Option<&str>,
+) -> Result<(&'a Training, &'a Checkpoint), ModelError> {
+    let name = &job.key.name;
+    let none = || ModelError::NoCheckpoint { job: name.to_string(), pin: pin.map(str::to_owned) };
+    let training: &Training = scope.state.tables().trainings.get(&job.id).ok_or_else(none)?;
+    let Some(pin) = pin else { return Ok((training, training.latest().ok_or_else(none)?)) };
+
+    let has_pin = |kept: &&Checkpoint| kept.pins.iter().any(|name| name == pin);
+    let is_named =
+        |kept: &&Checkpoint| kept.id.to_string() == pin || pin.parse() == Ok(kept.id.step.0);
+    let found = training.kept.iter().find(has_pin).or_else(|| training.kept.iter().rfind(is_named));
+    Ok((training, found.ok_or_else(none)?))
 }
 
 pub(super) fn checkpoint(
@@ -38,13 +56,7 @@ pub(super) fn checkpoint(
     path: &str,
 ) -> Result<Place, ModelError> {
     let job = find_job(scope, name)?;
-    let none = || ModelError::NoCheckpoint { job: name.to_owned(), pin: pin.map(str::to_owned) };
-    let training = scope.state.tables().trainings.get(&job.id).ok_or_else(none)?;
-    let found = match pin {
-        Some(pin) => training.kept.iter().find(|kept| kept.pins.iter().any(|name| name == pin)),
-        None => training.latest(),
-    };
-    let found = found.ok_or_else(none)?;
+    let (training, found) = find_checkpoint(scope, job, pin)?;
     let inside = join(&found.id.to_string(), path);
     let upload = training.settings.upload.as_deref();
     match upload {
@@ -78,7 +90,7 @@ pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place
 }
 
 /// Translates a path that rank 0 of a job sees.
-fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
+pub(super) fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
     if let Some((_, inside)) = path.split_once(&format!("/folders/{}/copy/", job.uid)) {
         return in_sent_folder(scope, job, inside.to_owned());
     }
@@ -139,31 +151,42 @@ fn bucket_of_job(job: &Job, uri: String) -> ModelLocation {
     remote(uri, secret.map(|source| source.name.clone()), settings)
 }
 
+/// Returns a run, and the position of the task with an artifact among its tasks, with that
+/// artifact.
+pub(super) fn find_artifact(
+    scope: Scope<'_>,
+    run: &str,
+    task: &str,
+    output: &str,
+) -> Result<(RunProgress, usize, Artifact), ModelError> {
+    let key = scope.key(muster_kinds::pipelines::RUNS, run);
+    let found =
+        run_progress(scope.state, &key)?.ok_or_else(|| scope.missing("PipelineRun", run))?;
+    let mut outputs = BTreeMap::new();
+    for (index, progress) in found.progress.tasks.iter().enumerate() {
+        for (name, artifacts) in &progress.outputs.artifacts {
+            if let Some(artifact) = artifacts.iter().find(|artifact| !artifact.no_file) {
+                let path = progress.path.trim_start_matches('/');
+                outputs.insert(format!("{path}/{name}"), (index, artifact.clone()));
+            }
+        }
+    }
+
+    let wanted = format!("{task}/{output}");
+    let Some((index, artifact)) = outputs.remove(&wanted) else {
+        let found = outputs.into_keys().take(20).collect();
+        return Err(ModelError::NoArtifact { run: run.to_owned(), wanted, found });
+    };
+    Ok((found, index, artifact))
+}
+
 pub(super) fn artifact(
     scope: Scope<'_>,
     run: &str,
     task: &str,
     output: &str,
 ) -> Result<Place, ModelError> {
-    let key = scope.key(muster_kinds::pipelines::RUNS, run);
-    let found =
-        run_progress(scope.state, &key)?.ok_or_else(|| scope.missing("PipelineRun", run))?;
-    let mut uris = BTreeMap::new();
-    for progress in &found.progress.tasks {
-        for (name, artifacts) in &progress.outputs.artifacts {
-            if let Some(artifact) = artifacts.iter().find(|artifact| !artifact.no_file) {
-                let path = progress.path.trim_start_matches('/');
-                uris.insert(format!("{path}/{name}"), artifact.uri.clone());
-            }
-        }
-    }
-
-    let wanted = format!("{task}/{output}");
-    let Some(uri) = uris.remove(&wanted) else {
-        let found = uris.into_keys().take(20).collect();
-        return Err(ModelError::NoArtifact { run: run.to_owned(), wanted, found });
-    };
-
+    let (_, _, Artifact { uri, .. }) = find_artifact(scope, run, task, output)?;
     if in_bucket(&uri) {
         let secret = scope.object("secrets", STORAGE_SECRET).map(|_| STORAGE_SECRET.to_owned());
         return Ok(remote(uri.replacen("minio://", "s3://", 1), secret, BTreeMap::new()).into());

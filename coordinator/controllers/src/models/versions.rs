@@ -19,7 +19,7 @@ const NUMBERS_PER_EPOCH: u32 = 1000;
 const MAX_VERSIONS_SHOWN: usize = 10;
 
 /// The services that use each version of a model, by its number.
-pub type VersionUsers = BTreeMap<u32, BTreeSet<String>>;
+type VersionUsers = BTreeMap<u32, BTreeSet<String>>;
 
 /// Why a version cannot be found, or a model cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -250,7 +250,7 @@ pub(super) fn locate(
 
 /// Replaces the aliases in a template by their present numbers. A revision so keeps its version,
 /// and an alias that moves creates another revision.
-pub(crate) fn resolve_aliases(state: &State, namespace: &str, template: &mut Template) {
+pub(crate) fn resolve_aliases(state: &State, namespace: &str, mut template: Template) -> Template {
     for model in &mut template.replica.models {
         if let Location::Uri(uri) = &mut model.location
             && let Ok(StorageUri::Version { model, version, path }) = StorageUri::parse(uri)
@@ -261,6 +261,7 @@ pub(crate) fn resolve_aliases(state: &State, namespace: &str, template: &mut Tem
             *uri = format!("model://{model}@{number}{separator}{path}");
         }
     }
+    template
 }
 
 #[cfg(test)]

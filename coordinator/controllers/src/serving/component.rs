@@ -18,7 +18,11 @@ use super::rollout::{CanaryGoal, Goal, Rollout, Share, Track};
 use super::routes::{self, component_route};
 use super::verdict::{Verdict, describe_failure};
 use crate::controller::View;
+use crate::models::versions::resolve_aliases;
 use crate::replica_set::SetStatus;
+
+/// Tells a server the number of its model's version.
+const VERSION_VARIABLE: &str = "MUSTER_MODEL_VERSION";
 
 /// A component whose rollout is being advanced.
 pub(super) struct Deployment<'v> {
@@ -80,8 +84,9 @@ impl<'v> Deployment<'v> {
         rollout: Rollout,
     ) -> Self {
         let mut unrendered = BTreeMap::new();
+        let with_numbers = |template| resolve_aliases(view.state, &view.key.namespace, template);
         let template = match spec.template(runtimes) {
-            Ok(template) => Some(template),
+            Ok(template) => Some(with_numbers(template)),
             Err(error) => {
                 unrendered.insert(None, Verdict::from(error));
                 None
@@ -93,7 +98,7 @@ impl<'v> Deployment<'v> {
         let mut canary_goals = Vec::new();
         for canary in &canaries {
             let template = match canary.component(service).template(runtimes) {
-                Ok(template) => Some(template),
+                Ok(template) => Some(with_numbers(template)),
                 Err(error) => {
                     unrendered.insert(Some(canary.name.clone()), Verdict::from(error));
                     None
@@ -198,6 +203,8 @@ impl<'v> Deployment<'v> {
         let predictor = component_route(&self.view.key.name, Component::Predictor);
         let set = |name: &String, replicas: u32| {
             let revision = self.revision(Some(name))?;
+            let mut variables = revision.template.replica.server_variables();
+            variables.extend(revision.model_version().map(|it| (VERSION_VARIABLE, it.to_owned())));
             let upstream = |port| Upstream { port, route: predictor.clone() };
             Some(WantedSet {
                 name: name.clone(),
@@ -213,7 +220,7 @@ impl<'v> Deployment<'v> {
                     .into_iter()
                     .collect(),
                 owner: revision.owner.clone(),
-                variables: revision.template.replica.server_variables(),
+                variables,
                 models: revision.mounts.clone().unwrap_or_default(),
                 model_pins: revision.pins.clone(),
             })

@@ -4,7 +4,7 @@ use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LAB
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
 use muster_model::{
-    ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, UserName, without_query,
+    ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, StorageUri, UserName, without_query,
 };
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
@@ -195,6 +195,14 @@ impl Revision {
             Endpoint { name: HTTP_ENDPOINT.into(), port: ports.http, is_socket: ports.is_socket };
         let grpc = |port| Endpoint { name: GRPC_ENDPOINT.into(), port, is_socket: false };
         std::iter::once(http).chain(ports.grpc.map(grpc)).collect()
+    }
+
+    /// Returns the number of the stored version that the revision serves, if it serves one.
+    pub(super) fn model_version(&self) -> Option<&str> {
+        match StorageUri::parse(&self.mounts.as_ref()?.first()?.source.uri) {
+            Ok(StorageUri::Version { version, .. }) => Some(version),
+            _ => None,
+        }
     }
 
     pub(super) fn storage_uri(&self) -> Option<String> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::ResourceStatus;
+use muster_kinds::models::MODELS;
 use muster_kinds::serving::{
     Address, CLUSTER_RUNTIMES, Component, ComponentStatus, Condition, ConditionStatus,
     ConditionType, Conditions, ROLLOUTS_FIELD, RUNTIMES, RuntimeName, SERVICES, Service,
@@ -29,8 +30,8 @@ type Rollouts = BTreeMap<Component, Rollout>;
 
 /// The part of a service's stored status that only the controller reads.
 #[derive(Default, Deserialize)]
-struct PrivateStatus {
-    rollouts: Option<Rollouts>,
+pub(super) struct PrivateStatus {
+    pub(super) rollouts: Option<Rollouts>,
 }
 
 impl ResourceStatus for PrivateStatus {}
@@ -45,7 +46,7 @@ impl Controller for InferenceServices {
     }
 
     fn dependencies(&self) -> &'static [&'static str] {
-        &[RUNTIMES, CLUSTER_RUNTIMES, "secrets", "serviceaccounts"]
+        &[RUNTIMES, CLUSTER_RUNTIMES, MODELS, "secrets", "serviceaccounts"]
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {

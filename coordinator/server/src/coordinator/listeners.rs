@@ -13,6 +13,7 @@ use muster_proto::v1::folder_parts_server::FolderPartsServer;
 use muster_proto::v1::folders_server::FoldersServer;
 use muster_proto::v1::gateways_server::GatewaysServer;
 use muster_proto::v1::members_server::MembersServer;
+use muster_proto::v1::models_server::ModelsServer;
 use muster_proto::v1::muster_server::MusterServer;
 use muster_proto::v1::notebooks_server::NotebooksServer;
 use muster_proto::v1::peers_server::PeersServer;
@@ -26,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 use super::{Coordinator, Started};
-use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
+use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi, ModelsApi};
 use crate::http::{HttpContext, router, serve_connections};
 use crate::peers::PeerService;
 use crate::routes::HttpApis;
@@ -101,6 +102,7 @@ impl Coordinator {
         };
 
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
+        let models = ModelsServer::new(ModelsApi::new(rest.context.clone(), folders.clone()));
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));
         let native = MusterServer::new(Api::new(native))
             .max_decoding_message_size(limit)
@@ -119,6 +121,7 @@ impl Coordinator {
             .add_service(native)
             .add_service(rest.web.clone())
             .add_service(folders)
+            .add_service(models)
             .add_service(BlobsServer::new(blobs).max_decoding_message_size(limit))
             .add_service(parts)
             .add_service(agents)

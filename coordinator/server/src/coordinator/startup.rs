@@ -353,6 +353,8 @@ impl Coordinator {
             arrivals.clone(),
         );
         tasks.spawn(FOLDERS_TASK, run_with_driver(take_back));
+        let copies = crate::models::keep_copies(driver.clone(), Arc::clone(&calls));
+        tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
 
         Ok(Shared { pending_reasons, preparation, leader, calls, tunnels, feed, folders, arrivals })
     }

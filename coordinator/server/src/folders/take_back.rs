@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_blobs::{BlobRequest, Collection, Peer, Selection, Source};
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
+use muster_kinds::models::MODELS;
 use muster_proto::v1::{StepFolders, answer, question};
 use muster_service::Backoff;
 use muster_sessions::{AgentCalls, PeerDialer};
@@ -37,7 +38,8 @@ pub(crate) async fn take_back(
 ) -> Result<Infallible, DriverError> {
     driver.leads().await?;
     let mut wanted = HashSet::new();
-    if driver.read_applied(State::epoch) > 0 {
+    // The previous leader may have been lost before this member fetched a new version of a model.
+    if driver.read_applied(|state| state.epoch() > 0 || state.objects_of(MODELS).next().is_some()) {
         wanted = find_missing(&driver, &store).await?;
     }
 
@@ -55,12 +57,13 @@ pub(crate) async fn take_back(
         let missing = find_missing(&driver, &store).await?;
         wanted.retain(|folder| missing.contains(folder));
         if !wanted.is_empty() && backoff.failures() == 0 {
-            let FolderUsers { services, experiments, jobs } =
+            let FolderUsers { services, experiments, jobs, versions } =
                 FolderUsers::of(&driver.applied(), &wanted);
             warn!(
                 ?services,
                 ?experiments,
                 ?jobs,
+                ?versions,
                 "no node that is reachable has the models or folders of these; retrying. If their \
                  nodes are lost, serve or submit them again"
             );

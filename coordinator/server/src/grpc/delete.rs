@@ -1,6 +1,7 @@
 //! The `Delete` call: deletes an object by type and name.
 
 use muster_apiserver::{Caller, Deletion, Propagation, Refusal, WriteError, status_of, with_code};
+use muster_kinds::models::{MODELS, READ_ONLY_ADVICE};
 use muster_kinds::{Resource, Source};
 use muster_model::{ErrorCode, Millis, Uid};
 use muster_proto::v1 as wire;
@@ -54,6 +55,14 @@ pub(super) async fn delete(
     }
 
     let info = resource.info();
+    if info.qualified() == MODELS {
+        return Err(with_code(
+            Code::FailedPrecondition,
+            ErrorCode::MODEL_REFUSED,
+            READ_ONLY_ADVICE,
+        ));
+    }
+
     let deletion = Deletion {
         resource,
         namespace: if info.namespaced { target_namespace.to_string() } else { String::new() },

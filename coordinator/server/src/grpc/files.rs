@@ -118,13 +118,18 @@ fn locate_parent(
 }
 
 /// A request for files, and the node that has them if that is known.
-struct FileSource {
-    node: Option<NodeId>,
-    request: wire::FilesCall,
+pub(crate) struct FileSource {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) request: wire::FilesCall,
 }
 
 impl FileSource {
-    fn of(state: &State, id: JobId, rank: Rank, mut files: wire::FilesWanted) -> Option<Self> {
+    pub(crate) fn of(
+        state: &State,
+        id: JobId,
+        rank: Rank,
+        mut files: wire::FilesWanted,
+    ) -> Option<Self> {
         let job = state.job(id)?;
         let gang = state.gang(id)?;
         let trial_folder = job.gang.role(job.gang.place(rank)?.0).pod.trial_folder();

@@ -14,6 +14,7 @@ mod ledger;
 mod logs;
 mod members;
 mod metrics;
+mod models;
 mod narrow_watch;
 mod nodes;
 mod objects;
@@ -29,7 +30,8 @@ mod watch_objects;
 
 pub(crate) use api::{Api, ApiContext};
 pub(crate) use apply::request_id;
-pub(crate) use files::{Chunks, parent_folder};
+pub(crate) use files::{Chunks, FileSource, parent_folder};
 pub(crate) use folders::FoldersApi;
 pub(crate) use members::MembersApi;
+pub(crate) use models::ModelsApi;
 pub(crate) use programs::exec_in_peer;

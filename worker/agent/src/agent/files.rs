@@ -40,9 +40,16 @@ pub(super) async fn send(
         None if wanted.in_trial_folder => runtime.trial_folder(&query)?,
         None => match &call.step_folder {
             Some(step_folder) => steps.for_download(step_folder, &*runtime)?,
-            None => runtime
-                .working_folder(&query, Path::new(&wanted.directory))
-                .map_err(io::Error::other)?,
+            None => {
+                let directory = Path::new(&wanted.directory);
+                let own = runtime.working_folder(&query, directory).map_err(io::Error::other)?;
+                if directory == Path::new("/") {
+                    // The path is absolute, also if the job runs in a copy of its folder.
+                    WorkingFolder { path: directory.to_owned(), sent: None, ..own }
+                } else {
+                    own
+                }
+            }
         },
     };
     let archiving = tokio::task::spawn_blocking(move || {

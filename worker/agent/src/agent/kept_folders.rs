@@ -12,8 +12,8 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::sent_folders::SentFolders;
 
-/// A copy leaves this part of the disk free.
-const RESERVED_FRACTION: u64 = 50;
+/// A copy leaves a twentieth of the disk free, but no more than this.
+const MAX_RESERVED_BYTES: u64 = 2 << 30;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -94,7 +94,7 @@ impl KeptFolders {
         let checking = spawn_blocking(move || {
             let is_missing = !checked.missing(folder)?.is_empty();
             let disk = FileSystem::of(checked.root())?;
-            let spare = disk.available.saturating_sub(disk.capacity / RESERVED_FRACTION);
+            let spare = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
             if is_missing && bytes > spare {
                 return Err(Error::NoRoom { needed: bytes, spare });
             }

@@ -1,0 +1,120 @@
+//! `muster model`
+
+mod add;
+pub(crate) mod args;
+mod show;
+
+use std::process::ExitCode;
+
+use muster_client::api::change_model_request::Change;
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+use serde_json::json;
+
+use self::args::{ModelCommand, RemoveVersions, SetAlias};
+use crate::args::{Format, Global};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{line, print_message, print_value};
+
+pub(super) async fn run(global: &Global, command: ModelCommand) -> Result<ExitCode, Failure> {
+    match command {
+        ModelCommand::Add(args) => add::run(global, &args).await?,
+        ModelCommand::List { name, output } => {
+            show::list(global, name.as_deref(), output.output).await?;
+        }
+        ModelCommand::Show { version, output } => {
+            show::show(global, &version, output.output).await?
+        }
+        ModelCommand::Alias(args) => alias(global, &args).await?,
+        ModelCommand::Rm(args) => remove(global, &args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn change(
+    client: &Client,
+    global: &Global,
+    name: &str,
+    change: Change,
+) -> Result<api::ChangeModelReply, Failure> {
+    let request = api::ChangeModelRequest {
+        namespace: global.namespace.clone(),
+        name: name.to_owned(),
+        change: Some(change),
+        ..api::ChangeModelRequest::default()
+    };
+    match client.change_model(request).await {
+        Err(error) if error.is_unimplemented() => {
+            let message = "versions of models need a coordinator of version 0.4; upgrade it";
+            Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message))
+        }
+        reply => Ok(reply?),
+    }
+}
+
+async fn alias(global: &Global, args: &SetAlias) -> Result<(), Failure> {
+    let SetAlias { name, alias, .. } = args;
+    let version = args.version.clone().unwrap_or_default();
+    let request = Change::Alias(api::SetModelAlias { alias: alias.clone(), version });
+    let client = connect(global)?;
+    change(&client, global, name, request).await?;
+
+    let model = show::fetch(&client, global, name).await?;
+    let number = model.spec.aliases.get(alias);
+    match (args.output.output, number) {
+        (format @ (Format::Json | Format::Yaml), _) => {
+            print_value(&json!({"model": name, "alias": alias, "number": number}), format)?;
+        }
+        (Format::Name, _) => line(format!("{name}@{alias}")),
+        (_, Some(number)) => line(format!("{name}@{alias} is {name}@{number}")),
+        (_, None) => line(format!("{name}@{alias} removed")),
+    }
+    Ok(())
+}
+
+/// Returns the model and the numbers that the arguments of `muster model rm` name.
+fn parse_removal(args: &RemoveVersions) -> Result<(&str, Vec<u32>), Failure> {
+    if args.all {
+        return match &args.versions[..] {
+            [name] if !name.contains('@') => Ok((name, Vec::new())),
+            _ => Err(Failure::usage("--all takes the name of one model, without a version")),
+        };
+    }
+
+    let mut model = None;
+    let mut numbers = Vec::new();
+    for word in &args.versions {
+        let (name, version) = word.split_once('@').unwrap_or((word, ""));
+        let Ok(number) = version.parse() else {
+            return Err(Failure::usage(format!(
+                "{word}: write {name}@NUMBER, or `{name} --all`; `muster model alias --remove` \
+                 removes an alias"
+            )));
+        };
+        if *model.get_or_insert(name) != name {
+            return Err(Failure::usage("remove the versions of one model at a time"));
+        }
+        numbers.push(number);
+    }
+    Ok((model.unwrap_or_default(), numbers))
+}
+
+async fn remove(global: &Global, args: &RemoveVersions) -> Result<(), Failure> {
+    let (name, numbers) = parse_removal(args)?;
+    let request = Change::Remove(api::RemoveModelVersions { numbers, forget: args.forget });
+    let removed = change(&connect(global)?, global, name, request).await?.numbers;
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            print_value(&json!({"model": name, "removed": removed}), format)?;
+        }
+        _ if removed.is_empty() => print_message(format!("{name} has no versions left to remove")),
+        format => {
+            let verb = if format == Format::Name { "" } else { " removed" };
+            for number in removed {
+                line(format!("{name}@{number}{verb}"));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! `muster model add`
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use muster_client::api::change_model_request::Change;
+use muster_client::{Client, api};
+use muster_controllers::model_versions::check_name;
+use muster_disk::human_size;
+use muster_kinds::models::CopyState;
+use muster_model::ErrorCode;
+
+use super::args::AddVersion;
+use super::show::{StoredModel, fetch};
+use crate::args::{Format, Global};
+use crate::cluster::folder;
+use crate::commands::serve::model::{Model as Source, with_companions};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{Spinner, counted, line, print_message, print_value};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long to wait for a node's copy. It is still made afterwards.
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failure> {
+    let name = &args.name;
+    for word in args.aliases.iter().chain([name]) {
+        check_name(word).map_err(|error| Failure::usage(error.to_string()))?;
+    }
+    let source = Source::parse(&args.source)?;
+    let client = connect(global)?;
+
+    let mut request = api::AddModelVersion {
+        description: args.description.clone().unwrap_or_default(),
+        aliases: args.aliases.clone(),
+        ..api::AddModelVersion::default()
+    };
+    match source {
+        Source::Local(path) => {
+            // The contents of a folder are at the top of the version.
+            let file = if path.is_dir() { None } else { path.file_name() };
+            let files = with_companions(&path, Path::new(file.unwrap_or_default()))?;
+            request.folder = folder::send_files(&client, global, &path, files).await?;
+            request.source = path.display().to_string();
+        }
+        Source::Address(uri) => request.source = uri,
+    }
+
+    let message = format!("storing {}", args.source);
+    let adding = super::change(&client, global, name, Change::Add(request));
+    let reply = Spinner::show_during(&message, adding).await?;
+    for warning in &reply.warnings {
+        print_message(format!("warning: {warning}"));
+    }
+    let Some(number) = reply.numbers.first().map(u32::to_string) else {
+        let message = format!("the new version is gone; see `muster model list {name}`");
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    };
+
+    let model = if reply.expects_copy {
+        let message = format!("{name}@{number} is stored; waiting for its copy on a node");
+        Spinner::show_during(&message, wait_for_copy(&client, global, name, &number)).await?
+    } else {
+        fetch(&client, global, name).await?
+    };
+    let version = model.version(&number)?;
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => print_value(&model.to_json(version), format)?,
+        Format::Name => line(format!("{name}@{number}")),
+        Format::Table | Format::Wide => {
+            let files = counted(version.files as usize, "file");
+            let size = human_size(version.bytes);
+            line(format!("{name}@{number} added: {files}, {size}, on {}", model.places(version)));
+        }
+    }
+    Ok(())
+}
+
+async fn wait_for_copy(
+    client: &Client,
+    global: &Global,
+    name: &str,
+    number: &str,
+) -> Result<StoredModel, Failure> {
+    let deadline = Instant::now() + COPY_TIMEOUT;
+    loop {
+        let model = fetch(client, global, name).await?;
+        let state = model.copy(model.version(number)?).map(|copy| copy.state);
+        if state == Some(CopyState::Complete) {
+            return Ok(model);
+        }
+        if state == Some(CopyState::Failed) || Instant::now() >= deadline {
+            print_message(format!(
+                "warning: no node has a copy yet; the coordinator keeps trying, and `muster model \
+                 show {name}@{number}` has the result"
+            ));
+            return Ok(model);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

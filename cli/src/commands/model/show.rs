@@ -1,0 +1,214 @@
+//! `muster model list` and `muster model show`
+
+use muster_client::{Client, api};
+use muster_disk::human_size;
+use muster_kinds::models::{
+    CopyState, MODELS, ModelCopies, ModelSpec, ModelVersion, NodeCopy, VersionMetric, VersionOrigin,
+};
+use muster_model::ErrorCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::args::{Format, Global};
+use crate::cluster::objects;
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::json::decode;
+use crate::output::{TextTable, line, print_field, print_message, print_rows, print_value};
+use crate::target::get_request;
+
+/// How many metrics a row of the table has, unless it is wide.
+const MAX_METRICS_SHOWN: usize = 3;
+
+/// A model as the API shows it.
+#[derive(Deserialize)]
+pub(super) struct StoredModel {
+    metadata: Metadata,
+    pub(super) spec: ModelSpec,
+    #[serde(default)]
+    status: ModelCopies,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    name: String,
+}
+
+impl StoredModel {
+    pub(super) fn version(&self, wanted: &str) -> Result<&ModelVersion, Failure> {
+        let name = &self.metadata.name;
+        self.spec.find(wanted).ok_or_else(|| {
+            let message = format!(
+                "{name}@{wanted} does not exist; `muster model list {name}` shows what does"
+            );
+            Failure::refused(ErrorCode::NOT_FOUND, message)
+        })
+    }
+
+    pub(super) fn copy(&self, version: &ModelVersion) -> Option<&NodeCopy> {
+        self.status.copies.get(&version.digest)
+    }
+
+    /// Says which machines have the files of a version.
+    pub(super) fn places(&self, version: &ModelVersion) -> String {
+        let Some(NodeCopy { node, state, message }) = self.copy(version) else {
+            return "the coordinator only".to_owned();
+        };
+        match state {
+            CopyState::Complete => format!("the coordinator and {node}"),
+            CopyState::Copying => format!("the coordinator; {node} is fetching a copy"),
+            CopyState::Failed => format!("the coordinator; the copy on {node} fails: {message}"),
+        }
+    }
+
+    pub(super) fn to_json(&self, version: &ModelVersion) -> Value {
+        let name = &self.metadata.name;
+        let mut item = json!(ModelVersion { request: String::new(), ..version.clone() });
+        item["model"] = json!(name);
+        item["uri"] = json!(format!("model://{name}@{}", version.number));
+        item["aliases"] = json!(self.spec.aliases_of(version.number));
+        item["copy"] = json!(self.copy(version));
+        item
+    }
+
+    fn row(&self, version: &ModelVersion, is_wide: bool) -> Vec<String> {
+        let origin = &version.origin;
+        let count = if is_wide { usize::MAX } else { MAX_METRICS_SHOWN };
+        let metrics = origin.metrics.iter().take(count);
+        let metrics: Vec<_> = metrics.map(|(name, it)| format!("{name}={}", it.value)).collect();
+        let mut row = vec![
+            format!("{}@{}", self.metadata.name, version.number),
+            self.spec.aliases_of(version.number).join(","),
+            human_size(version.bytes),
+            version.added.clone(),
+            origin.source.clone(),
+            metrics.join(" "),
+        ];
+        if is_wide {
+            let copy = self.copy(version).filter(|copy| copy.state == CopyState::Complete);
+            row.push(origin.commit.clone().unwrap_or_default());
+            row.push(copy.map(|copy| copy.node.clone()).unwrap_or_default());
+            row.push(version.digest.clone());
+        }
+        row
+    }
+}
+
+pub(super) async fn fetch(
+    client: &Client,
+    global: &Global,
+    name: &str,
+) -> Result<StoredModel, Failure> {
+    match client.get(get_request(MODELS, &global.namespace, name)).await {
+        Ok(object) => decode(&object.json),
+        Err(error) if error.is_not_found() => {
+            let message = format!(
+                "namespace {} has no model {name}; `muster model list` shows its models",
+                global.namespace
+            );
+            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn list(
+    global: &Global,
+    name: Option<&str>,
+    format: Format,
+) -> Result<(), Failure> {
+    let client = connect(global)?;
+    let models = match name {
+        Some(name) => vec![fetch(&client, global, name).await?],
+        None => {
+            let objects = objects::list(&client, MODELS, &global.namespace).await?;
+            let parse = |object: &api::Object| decode(&object.json);
+            objects.iter().map(parse).collect::<Result<_, _>>()?
+        }
+    };
+    let mut versions = Vec::new();
+    for model in &models {
+        versions.extend(model.spec.versions.iter().map(|version| (model, version)));
+    }
+
+    match format {
+        Format::Json | Format::Yaml => {
+            let items: Value = versions.iter().map(|(model, it)| model.to_json(it)).collect();
+            print_value(&json!({"kind": "List", "items": items}), format)?;
+        }
+        Format::Name => {
+            for (model, version) in versions {
+                line(format!("{}@{}", model.metadata.name, version.number));
+            }
+        }
+        _ if versions.is_empty() => print_message("no versions; `muster model add` stores one"),
+        Format::Table | Format::Wide => {
+            let is_wide = format == Format::Wide;
+            let mut header = vec!["version", "aliases", "size", "added", "source", "metrics"];
+            if is_wide {
+                header.extend(["commit", "copy", "digest"]);
+            }
+            let rows = versions.iter().map(|(model, it)| model.row(it, is_wide)).collect();
+            print_rows(&TextTable { header, rows });
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn show(global: &Global, word: &str, format: Format) -> Result<(), Failure> {
+    let name = word.split_once('@').map_or(word, |(name, _)| name);
+    let model = fetch(&connect(global)?, global, name).await?;
+    let version = match word.split_once('@') {
+        Some((_, wanted)) => model.version(wanted)?,
+        None => model.spec.versions.last().ok_or_else(|| {
+            let message = format!("{name} has no versions; `muster model add` stores one");
+            Failure::refused(ErrorCode::NOT_FOUND, message)
+        })?,
+    };
+
+    let title = format!("{name}@{}", version.number);
+    match format {
+        Format::Json | Format::Yaml => return print_value(&model.to_json(version), format),
+        Format::Name => line(title),
+        Format::Table | Format::Wide => {
+            let author = version.added_by.as_ref().map(|user| format!(" by {user}"));
+            print_known("Version:", &title);
+            print_known("Aliases:", &model.spec.aliases_of(version.number).join(", "));
+            print_known("Description:", &version.description);
+            print_known("Added:", &format!("{}{}", version.added, author.unwrap_or_default()));
+            print_known("Files:", &format!("{} ({})", version.files, human_size(version.bytes)));
+            print_known("Digest:", &version.digest);
+            print_known("Stored on:", &model.places(version));
+            print_origin(&version.origin);
+        }
+    }
+    Ok(())
+}
+
+fn print_known(label: &str, value: &str) {
+    if !value.is_empty() {
+        print_field(label, value);
+    }
+}
+
+fn print_origin(origin: &VersionOrigin) {
+    print_known("Source:", &origin.source);
+    for (label, maker) in [("Run:", &origin.run), ("Job:", &origin.job)] {
+        if let Some(maker) = maker {
+            print_field(label, &format!("{} ({})", maker.name, maker.uid));
+        }
+    }
+    print_known("Checkpoint:", origin.checkpoint.as_deref().unwrap_or_default());
+    if let Some(commit) = &origin.commit {
+        let changes = if origin.dirty == Some(true) { ", with uncommitted changes" } else { "" };
+        print_field("Commit:", &format!("{commit}{changes}"));
+    }
+
+    for (index, (name, value)) in origin.inputs.iter().enumerate() {
+        print_field(if index == 0 { "Inputs:" } else { "" }, &format!("{name} = {value}"));
+    }
+    for (index, (name, VersionMetric { value, step })) in origin.metrics.iter().enumerate() {
+        let step = step.map(|step| format!(" at step {step}")).unwrap_or_default();
+        print_field(if index == 0 { "Metrics:" } else { "" }, &format!("{name} = {value}{step}"));
+    }
+}

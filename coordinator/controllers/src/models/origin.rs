@@ -1,0 +1,285 @@
+//! Finds the output of a job or run that becomes a version of a model, and reads what made it.
+
+use std::collections::BTreeMap;
+
+use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
+use muster_model::{
+    COMMIT_VARIABLE, DIRTY_VARIABLE, EnvSource, JobId, ModelLocation, Namespace, Shards,
+    StorageUri, TrainingStep, Uid, VolumeSource,
+};
+use muster_pipelines::{Artifact, TaskArtifacts, TaskProgress};
+use muster_state::{Job, State};
+use serde_json::Value;
+
+use super::{ModelError, Scope, outputs};
+
+/// The limit for the inputs of a version, and for its metrics.
+const MAX_ENTRIES: usize = 32;
+const MAX_INPUT_CHARS: usize = 500;
+/// The value of an option or a parameter with one of these words in its name is not recorded.
+const SECRET_WORDS: [&str; 7] =
+    ["apikey", "credentials", "key", "passwd", "password", "secret", "token"];
+
+/// Something that a job or run has written.
+#[derive(Debug, Clone)]
+pub struct ModelOutput {
+    pub origin: VersionOrigin,
+    pub files: OutputFiles,
+}
+
+/// Where the files of a [`ModelOutput`] are.
+#[derive(Debug, Clone)]
+pub enum OutputFiles {
+    /// A file or folder that rank 0 of a job sees.
+    JobFile {
+        job: JobId,
+        location: ModelLocation,
+    },
+    /// `path` in a checkpoint. Each of the job's nodes may have only some shards, in any of the
+    /// `folders`.
+    Checkpoint {
+        job: JobId,
+        folders: Vec<ModelLocation>,
+        shards: Shards,
+        path: String,
+    },
+    Artifact {
+        task: Box<TaskProgress>,
+        uri: String,
+    },
+}
+
+/// Finds what an address names now.
+///
+/// # Errors
+/// If it is not that of a checkpoint, a job's file or an artifact, or that does not exist.
+pub fn find_output(
+    state: &State,
+    namespace: &Namespace,
+    uri: &str,
+) -> Result<ModelOutput, ModelError> {
+    let scope = Scope { state, namespace };
+    let mut output = match StorageUri::parse(uri)? {
+        StorageUri::Checkpoint { job, pin, path } => checkpoint(scope, job, pin, path)?,
+        StorageUri::JobFile { job, path } => job_file(scope, job, path)?,
+        StorageUri::Artifact { run, task, output } => artifact(scope, run, task, output)?,
+        _ => return Err(ModelError::NotAnOutput),
+    };
+
+    let origin = &mut output.origin;
+    uri.clone_into(&mut origin.source);
+    let inputs = std::mem::take(&mut origin.inputs).into_iter().take(MAX_ENTRIES);
+    origin.inputs = inputs.map(|(name, value)| (name, shortened(value))).collect();
+    origin.metrics = std::mem::take(&mut origin.metrics).into_iter().take(MAX_ENTRIES).collect();
+    Ok(output)
+}
+
+fn shortened(text: String) -> String {
+    match text.char_indices().nth(MAX_INPUT_CHARS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    }
+}
+
+fn checkpoint(
+    scope: Scope<'_>,
+    name: &str,
+    pin: Option<&str>,
+    path: &str,
+) -> Result<ModelOutput, ModelError> {
+    let job = outputs::find_job(scope, name)?;
+    let (training, found) = outputs::find_checkpoint(scope, job, pin)?;
+
+    // A rank that ends right after the commit leaves its folder under the staging name.
+    let mut folders = Vec::new();
+    for name in [found.id.to_string(), format!(".staging-{}", found.id)] {
+        let folder = outputs::join(&training.settings.folder, &name);
+        folders.push(outputs::locate(scope, job, &folder)?.location);
+    }
+    let files = OutputFiles::Checkpoint {
+        job: job.id,
+        folders,
+        shards: found.shards,
+        path: path.to_owned(),
+    };
+    let origin = VersionOrigin {
+        checkpoint: Some(found.id.to_string()),
+        inputs: job_inputs(job),
+        metrics: reported_until(scope.state, job, found.id.step),
+        ..made_by(job)
+    };
+    Ok(ModelOutput { origin, files })
+}
+
+fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
+    let job = outputs::find_job(scope, name)?;
+    let location = outputs::job_file(scope, name, path)?.location;
+
+    let mut metrics = reported_until(scope.state, job, TrainingStep(u64::MAX));
+    let collected = scope.state.tables().metrics.get(&scope.state.metrics_owner(job));
+    for metric in collected.into_iter().flatten() {
+        if let Some(value) = metric.latest.as_number() {
+            metrics.insert(metric.name.clone(), VersionMetric { value, step: None });
+        }
+    }
+    let origin = VersionOrigin { inputs: job_inputs(job), metrics, ..made_by(job) };
+    Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location } })
+}
+
+fn artifact(
+    scope: Scope<'_>,
+    name: &str,
+    task: &str,
+    output: &str,
+) -> Result<ModelOutput, ModelError> {
+    let (run, index, artifact) = outputs::find_artifact(scope, name, task, output)?;
+    let task = &run.progress.tasks[index];
+    let job = task.step.as_ref().and_then(|step| scope.state.job_by_uid(&Uid(step.0.clone())));
+    let job = job.and_then(|id| scope.state.job(id));
+    let object = scope.state.tables().objects.get(&scope.key(muster_kinds::pipelines::RUNS, name));
+
+    let origin = VersionOrigin {
+        run: object.map(|run| Maker { name: name.to_owned(), uid: run.uid.to_string() }),
+        inputs: task_inputs(task),
+        metrics: artifact_metrics(&run.progress.tasks, task, &artifact),
+        ..job.map(made_by).unwrap_or_default()
+    };
+    let files = OutputFiles::Artifact { task: Box::new(task.clone()), uri: artifact.uri };
+    Ok(ModelOutput { origin, files })
+}
+
+/// Returns an origin with a job and its commit.
+fn made_by(job: &Job) -> VersionOrigin {
+    let variables = &job.gang.roles[0].pod.main_container().env;
+    let value_of = |name: &str| match &variables.iter().rfind(|it| it.name == name)?.source {
+        EnvSource::Value(value) => Some(value.clone()),
+        _ => None,
+    };
+    VersionOrigin {
+        job: Some(Maker { name: job.key.name.to_string(), uid: job.uid.to_string() }),
+        commit: value_of(COMMIT_VARIABLE).map(shortened),
+        dirty: value_of(DIRTY_VARIABLE).and_then(|value| value.parse().ok()),
+        ..VersionOrigin::default()
+    }
+}
+
+fn job_inputs(job: &Job) -> BTreeMap<String, String> {
+    let pod = &job.gang.roles[0].pod;
+    let container = pod.main_container();
+    let mut inputs = BTreeMap::new();
+    inputs
+        .insert("command".into(), without_secrets(container.command.iter().chain(&container.args)));
+    inputs.insert("image".into(), container.image.clone());
+    inputs.extend(pod.options().folder().map(|folder| ("code".into(), folder.to_owned())));
+    inputs.extend(pod.options().packages().map(|list| ("packages".into(), list.to_owned())));
+
+    for mount in &container.mounts {
+        let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
+        let source = match volume.map(|volume| &volume.source) {
+            Some(VolumeSource::Claim { name, .. }) => format!("pvc://{name}"),
+            Some(VolumeSource::HostPath { path, .. }) => format!("file://{path}"),
+            _ => continue,
+        };
+        inputs.insert(format!("volume:{}", mount.path), outputs::join(&source, &mount.sub_path));
+    }
+    inputs.retain(|_, value| !value.is_empty());
+    inputs
+}
+
+fn names_a_secret(name: &str) -> bool {
+    let last = name.rsplit(['-', '_', '.']).next().unwrap_or(name);
+    SECRET_WORDS.contains(&last.to_ascii_lowercase().as_str())
+}
+
+/// Joins the words of a command, with `***` for the values of options such as `--token`.
+fn without_secrets<'a>(arguments: impl Iterator<Item = &'a String>) -> String {
+    let mut shown = Vec::new();
+    let mut is_secret = false;
+    for word in arguments.flat_map(|argument| argument.split_whitespace()) {
+        match word.split_once('=') {
+            _ if is_secret => shown.push("***".to_owned()),
+            Some((name, _)) if names_a_secret(name) => shown.push(format!("{name}=***")),
+            _ => shown.push(word.to_owned()),
+        }
+        is_secret = word.starts_with('-') && !word.contains('=') && names_a_secret(word);
+    }
+    shown.join(" ")
+}
+
+/// Returns the last value of each of a job's curves that is not after a step.
+fn reported_until(state: &State, job: &Job, last: TrainingStep) -> BTreeMap<String, VersionMetric> {
+    let mut metrics = BTreeMap::new();
+    let Some(timeline) = state.tables().timelines.get(&job.id) else { return metrics };
+    for (name, points) in timeline.curves.iter() {
+        // Going through the text keeps 0.1 from becoming 0.10000000149.
+        if let Some((step, value)) = points.take_while(|(step, _)| *step <= last).last()
+            && let Ok(value) = value.to_string().parse()
+        {
+            metrics.insert(name.to_owned(), VersionMetric { value, step: Some(step.0) });
+        }
+    }
+    metrics
+}
+
+fn task_inputs(task: &TaskProgress) -> BTreeMap<String, String> {
+    let mut inputs = BTreeMap::new();
+    for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
+        let text = match value {
+            _ if names_a_secret(name) => "***".to_owned(),
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        inputs.insert(format!("parameter:{name}"), text);
+    }
+    for (name, artifacts) in TaskArtifacts::from(task).inputs {
+        let uris: Vec<String> = artifacts.into_iter().map(|artifact| artifact.uri).collect();
+        inputs.insert(format!("artifact:{name}"), uris.join(" "));
+    }
+    inputs
+}
+
+/// Returns the numbers on the outputs of the task that wrote an artifact, and as `TASK/NAME` on
+/// those of the steps that read it, such as an evaluation.
+fn artifact_metrics(
+    tasks: &[TaskProgress],
+    producer: &TaskProgress,
+    artifact: &Artifact,
+) -> BTreeMap<String, VersionMetric> {
+    let mut metrics = BTreeMap::new();
+    for task in tasks {
+        let TaskArtifacts { path, inputs, outputs } = TaskArtifacts::from(task);
+        let prefix = if path == producer.path {
+            String::new()
+        } else if task.step.is_some() && inputs.values().flatten().any(|it| it.id == artifact.id) {
+            format!("{}/", path.trim_start_matches('/'))
+        } else {
+            continue;
+        };
+
+        for (output, artifacts) in &outputs {
+            for (name, value) in artifacts.iter().flat_map(|it| &it.metadata) {
+                let Some(value) = value.as_f64() else { continue };
+                let mut key = format!("{prefix}{name}");
+                if metrics.contains_key(&key) {
+                    key = format!("{prefix}{output}/{name}");
+                }
+                metrics.insert(key, VersionMetric { value, step: None });
+            }
+        }
+    }
+    metrics
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recorded_command_has_no_credentials() {
+        let command = ["sh", "-c", "HF_TOKEN=a train --api-key b --password=c --max-tokens 5"];
+        assert_eq!(
+            without_secrets(command.map(str::to_owned).iter()),
+            "sh -c HF_TOKEN=*** train --api-key *** --password=*** --max-tokens 5"
+        );
+    }
+}

@@ -1,0 +1,63 @@
+//! Which versions of models the services of a namespace use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_kinds::serving::{Location, SERVICES};
+use muster_kinds::{ResourceStatus as _, UnreadableStatus};
+use muster_model::StorageUri;
+use muster_state::State;
+use serde_json::Value;
+
+use super::service::PrivateStatus;
+use crate::models::versions::ModelUse;
+
+/// Returns the versions and aliases that the manifests of services name, and the versions of their
+/// revisions, except one that was only kept for going back.
+///
+/// # Errors
+/// If the status of a service cannot be read.
+pub fn model_uses(state: &State, namespace: &str) -> Result<Vec<ModelUse>, UnreadableStatus> {
+    let mut uses = BTreeSet::new();
+    for (key, service) in state.objects_in(SERVICES, namespace) {
+        let manifest: Value = serde_json::from_str(&service.json).unwrap_or_default();
+        let mut texts = Vec::new();
+        collect_texts(&manifest["spec"], &mut texts);
+
+        let status = PrivateStatus::read(key, service.status.as_deref())?;
+        for rollout in status.rollouts.iter().flat_map(BTreeMap::values) {
+            let active = rollout.active().into_iter();
+            let revisions = active.filter_map(|name| rollout.revisions.get(&name));
+            for model in revisions.flat_map(|revision| &revision.template.replica.models) {
+                if let Location::Uri(uri) = &model.location {
+                    texts.push(uri);
+                }
+            }
+        }
+
+        for text in texts {
+            if let Ok(StorageUri::Version { model, version, .. }) = StorageUri::parse(text) {
+                let service = key.name.clone();
+                uses.insert(ModelUse { service, model: model.into(), version: version.into() });
+            }
+        }
+    }
+    Ok(uses.into_iter().collect())
+}
+
+/// An address may be in any component, canary or variable, also in one that cannot be rendered.
+fn collect_texts<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
+    match value {
+        Value::String(text) => texts.push(text),
+        Value::Array(items) => {
+            for item in items {
+                collect_texts(item, texts);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values() {
+                collect_texts(field, texts);
+            }
+        }
+        _ => {}
+    }
+}

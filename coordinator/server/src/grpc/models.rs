@@ -1,0 +1,315 @@
+//! The `Models` gRPC service: adds and removes the versions of models, and moves their aliases.
+
+use std::sync::Arc;
+
+use muster_apimachinery::StatusReason;
+use muster_apiserver::{
+    Caller, RestContext, audit, caller, require_own_account, status_of, with_code,
+};
+use muster_controllers::model_versions::{Model, VersionError, check_name};
+use muster_controllers::{ModelError, OutputFiles, find_output, model_uses};
+use muster_driver::{Clock, DriverError};
+use muster_folders::{Digest, Store};
+use muster_kinds::models::{MODELS, ModelVersion, VersionOrigin};
+use muster_kinds::rfc3339;
+use muster_model::{AccessRole, ErrorCode, Namespace, Reason, RequestId, Uid};
+use muster_proto::v1 as wire;
+use muster_proto::v1::change_model_request::Change;
+use muster_proto::v1::models_server::Models;
+use muster_state::{Body, DeleteObject, PutObject, State};
+use tokio::sync::Mutex;
+use tonic::{Code, Request, Response, Status};
+
+use super::apply::{namespace, request_id};
+use crate::models::{ImportError, Imported, Importer, keepers};
+
+/// The limit for the models of a namespace, including those whose versions were all removed.
+const MAX_MODELS: usize = 1000;
+/// The limit for the record of a model, which every change writes again.
+const MAX_RECORD_BYTES: usize = 1 << 20;
+const MAX_TEXT_CHARS: usize = 1000;
+/// How often a change is tried while the model's status changes too.
+const MAX_ATTEMPTS: usize = 10;
+
+/// The implementation of the `Models` gRPC service.
+#[derive(Clone)]
+pub(crate) struct ModelsApi {
+    context: RestContext,
+    store: Store,
+    /// Lets one change at a time read and write a model, so that they do not conflict.
+    turn: Arc<Mutex<()>>,
+}
+
+/// One request about one model.
+struct Call<'a> {
+    api: &'a ModelsApi,
+    caller: Caller,
+    namespace: Namespace,
+    name: String,
+    id: Option<RequestId>,
+    /// The id as versions record it.
+    id_text: String,
+}
+
+/// What becomes of a changed model.
+enum Edited {
+    Keep(Model),
+    Forget(Model),
+}
+
+impl ModelsApi {
+    pub(crate) fn new(context: RestContext, store: Store) -> Self {
+        Self { context, store, turn: Arc::default() }
+    }
+}
+
+#[tonic::async_trait]
+impl Models for ModelsApi {
+    async fn change_model(
+        &self,
+        request: Request<wire::ChangeModelRequest>,
+    ) -> Result<Response<wire::ChangeModelReply>, Status> {
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        let namespace = namespace(&request.namespace)?;
+        audit::object(MODELS, namespace.as_str(), &request.name);
+        caller.require(AccessRole::Editor, Some(&namespace), "change models")?;
+        check_name(&request.name).map_err(version_status)?;
+
+        let id = request_id(&request.request_id)?;
+        let id_text = request.request_id.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let id_text = id_text.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
+        let call = Call { api: self, caller, namespace, name: request.name, id, id_text };
+        let reply = match request.change {
+            Some(Change::Add(add)) => call.add(add).await?,
+            Some(Change::Alias(alias)) => call.alias(&alias).await?,
+            Some(Change::Remove(remove)) => call.remove(&remove).await?,
+            None => return Err(Status::invalid_argument("the request names no change")),
+        };
+        Ok(Response::new(reply))
+    }
+}
+
+impl Call<'_> {
+    async fn state(&self) -> Result<Arc<State>, Status> {
+        self.api.context.driver.snapshot().await.map_err(|error| status_of(&error))
+    }
+
+    fn read(&self, state: &State) -> Result<Model, Status> {
+        Model::read(state, self.namespace.as_str(), &self.name).map_err(version_status)
+    }
+
+    /// Returns the model with one more version, and that version's number.
+    fn with_version(
+        &self,
+        state: &State,
+        version: &ModelVersion,
+        aliases: &[String],
+    ) -> Result<(Model, u32), Status> {
+        let namespace = self.namespace.as_str();
+        let mut model = match Model::read(state, namespace, &self.name) {
+            Err(VersionError::NoModel { .. }) => {
+                if state.objects_in(MODELS, namespace).count() >= MAX_MODELS {
+                    return Err(refused(format!(
+                        "namespace {namespace} has {MAX_MODELS} models; remove one with `muster \
+                         model rm NAME --all --forget`"
+                    )));
+                }
+                Model::new(namespace, &self.name)
+            }
+            read => read.map_err(version_status)?,
+        };
+
+        let number = model.add(version.clone(), state.epoch()).map_err(version_status)?;
+        for alias in aliases {
+            model.set_alias(alias, &number.to_string()).map_err(version_status)?;
+        }
+        if model.to_json().len() > MAX_RECORD_BYTES {
+            return Err(version_status(VersionError::TooManyVersions(self.name.clone())));
+        }
+        Ok((model, number))
+    }
+
+    /// Returns the version that an earlier attempt of this request has added.
+    fn added_before(&self, state: &State) -> Option<u32> {
+        self.id?;
+        let versions = self.read(state).ok()?.spec.versions;
+        Some(versions.iter().find(|version| version.request == self.id_text)?.number)
+    }
+
+    async fn add(&self, add: wire::AddModelVersion) -> Result<wire::ChangeModelReply, Status> {
+        if [&add.description, &add.source].iter().any(|it| it.chars().count() > MAX_TEXT_CHARS) {
+            let limit =
+                format!("a description or a source has at most {MAX_TEXT_CHARS} characters");
+            return Err(refused(limit));
+        }
+
+        let state = self.state().await?;
+        let expects_copy = !keepers(&state).is_empty();
+        let mut reply = wire::ChangeModelReply { expects_copy, ..Default::default() };
+        if let Some(number) = self.added_before(&state) {
+            return Ok(wire::ChangeModelReply { numbers: vec![number], ..reply });
+        }
+        // Refuse what can be refused before the files are read.
+        self.with_version(&state, &ModelVersion::default(), &add.aliases)?;
+
+        let (imported, origin) = self.import(&state, &add, &mut reply.warnings).await?;
+        let version = ModelVersion {
+            number: 0,
+            digest: imported.digest.to_string(),
+            bytes: imported.bytes,
+            files: imported.files,
+            file: imported.file.clone(),
+            added: rfc3339(Clock.now()),
+            added_by: self.caller.user_name().map(|user| user.to_string()),
+            description: add.description,
+            request: self.id_text.clone(),
+            origin,
+        };
+        reply.numbers = self
+            .commit(|state| {
+                let (model, number) = self.with_version(state, &version, &add.aliases)?;
+                Ok((Edited::Keep(model), vec![number]))
+            })
+            .await?;
+        if reply.numbers.is_empty() {
+            reply.numbers.extend(self.added_before(&*self.state().await?));
+        }
+        Ok(reply)
+    }
+
+    async fn import(
+        &self,
+        state: &State,
+        add: &wire::AddModelVersion,
+        warnings: &mut Vec<String>,
+    ) -> Result<(Imported, VersionOrigin), Status> {
+        let failed = |error: ImportError| match error {
+            ImportError::Artifact(status) if status.reason == StatusReason::Forbidden => {
+                with_code(Code::PermissionDenied, ErrorCode::PERMISSION_DENIED, status.message)
+            }
+            error => refused(format!("{} is not added: {error}", add.source)),
+        };
+        let importer = Importer::new(&self.api.context, state, &self.api.store).map_err(failed)?;
+        if !add.folder.is_empty() {
+            let Ok(folder @ Digest::Sha256(_)) = add.folder.parse() else {
+                return Err(Status::invalid_argument("a folder is named by sha256:DIGEST"));
+            };
+            let origin = VersionOrigin { source: add.source.clone(), ..VersionOrigin::default() };
+            return Ok((importer.sent_folder(folder).await.map_err(failed)?, origin));
+        }
+
+        let output = find_output(state, &self.namespace, &add.source).map_err(source_status)?;
+        if let OutputFiles::JobFile { job, .. } | OutputFiles::Checkpoint { job, .. } = output.files
+            && let Some(job) = state.job(job)
+        {
+            require_own_account(&self.caller, job)?;
+        }
+        if let OutputFiles::JobFile { job, .. } = output.files
+            && state.status(job).is_some_and(|status| !status.phase.is_final())
+        {
+            warnings.push("the job has not ended, so it may have been writing these files".into());
+        }
+        let imported = importer.output(&self.caller, &self.namespace, &output.files).await;
+        Ok((imported.map_err(failed)?, output.origin))
+    }
+
+    async fn alias(&self, change: &wire::SetModelAlias) -> Result<wire::ChangeModelReply, Status> {
+        let numbers = self.commit(|state| {
+            let mut model = self.read(state)?;
+            let number = if change.version.is_empty() {
+                let uses = model_uses(state, self.namespace.as_str()).map_err(refused)?;
+                model.remove_alias(&change.alias, &uses)
+            } else {
+                model.set_alias(&change.alias, &change.version)
+            };
+            Ok((Edited::Keep(model), vec![number.map_err(version_status)?]))
+        });
+        Ok(wire::ChangeModelReply { numbers: numbers.await?, ..Default::default() })
+    }
+
+    async fn remove(
+        &self,
+        change: &wire::RemoveModelVersions,
+    ) -> Result<wire::ChangeModelReply, Status> {
+        let numbers = self.commit(|state| {
+            let mut model = self.read(state)?;
+            let uses = model_uses(state, self.namespace.as_str()).map_err(refused)?;
+            let numbers = model.remove(&change.numbers, &uses).map_err(version_status)?;
+            if change.forget && model.spec.versions.is_empty() {
+                return Ok((Edited::Forget(model), numbers));
+            }
+            Ok((Edited::Keep(model), numbers))
+        });
+        Ok(wire::ChangeModelReply { numbers: numbers.await?, ..Default::default() })
+    }
+
+    /// Commits an edit of the current state, and returns its numbers. There are none if an earlier
+    /// attempt of the request has been applied.
+    async fn commit(
+        &self,
+        edit: impl Fn(&State) -> Result<(Edited, Vec<u32>), Status>,
+    ) -> Result<Vec<u32>, Status> {
+        let _turn = self.api.turn.lock().await;
+        let mut attempts = 1;
+        loop {
+            let state = self.state().await?;
+            if self.id.is_some_and(|id| state.tables().requests.get(&id).is_some()) {
+                return Ok(Vec::new());
+            }
+
+            let (edited, numbers) = edit(&state)?;
+            let objects = &state.tables().objects;
+            let body = match edited {
+                Edited::Keep(model) => Body::PutObject(PutObject {
+                    based_on: objects.version(&model.key),
+                    uid: Uid(uuid::Uuid::new_v4().to_string()),
+                    json: model.to_json(),
+                    held: false,
+                    quota: None,
+                    owner: None,
+                    key: model.key,
+                }),
+                Edited::Forget(model) => Body::DeleteObject(DeleteObject {
+                    uid: None,
+                    unchanged_since: objects.version(&model.key),
+                    released: false,
+                    key: model.key,
+                }),
+            };
+            match self.api.context.driver.submit(self.id, body).await {
+                Ok(_) => return Ok(numbers),
+                Err(DriverError::Rejected(Reason::StalePlan { .. })) if attempts < MAX_ATTEMPTS => {
+                    attempts += 1;
+                }
+                Err(error) => return Err(status_of(&error)),
+            }
+        }
+    }
+}
+
+fn refused(reason: impl ToString) -> Status {
+    with_code(Code::FailedPrecondition, ErrorCode::MODEL_REFUSED, reason.to_string())
+}
+
+fn version_status(error: VersionError) -> Status {
+    match error {
+        VersionError::NoModel { .. } | VersionError::NoVersion { .. } => {
+            with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())
+        }
+        error => refused(error),
+    }
+}
+
+fn source_status(error: ModelError) -> Status {
+    match error {
+        ModelError::Missing { .. } => {
+            let message = format!("{error}; see `muster get` or `muster pipeline runs`");
+            with_code(Code::NotFound, ErrorCode::NOT_FOUND, message)
+        }
+        ModelError::NoCheckpoint { .. } | ModelError::NoArtifact { .. } => {
+            with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())
+        }
+        error => refused(error),
+    }
+}

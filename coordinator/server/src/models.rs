@@ -1,0 +1,17 @@
+//! The files of the versions of models. Each version is a folder in the members' store.
+
+mod copies;
+mod import;
+mod receive;
+
+use muster_controllers::model_versions::Model;
+use muster_kinds::models::MODELS;
+use muster_state::State;
+
+pub(crate) use self::copies::{keep_copies, keepers};
+pub(crate) use self::import::{ImportError, Imported, Importer};
+
+/// Returns the models of all namespaces, except any that only a newer version can read.
+pub(crate) fn all(state: &State) -> impl Iterator<Item = Model> {
+    state.objects_of(MODELS).filter_map(|(key, object)| Model::parse(key, object).ok())
+}

@@ -1,0 +1,365 @@
+//! Brings the files of a new version into the folder store.
+//!
+//! The coordinator opens no file of a job itself. The job's nodes read them with its rights, and
+//! send them as tar archives, which are split into parts as they arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use muster_apimachinery::ApiStatus;
+use muster_apiserver::{Caller, RestContext};
+use muster_controllers::OutputFiles;
+use muster_disk::{FileSystem, human_size};
+use muster_folders::{Digest, EntryKind, FolderWriter, Store};
+use muster_model::{JobId, ModelLocation, Namespace, Shards};
+use muster_proto::v1 as wire;
+use muster_state::State;
+use muster_web::{ArtifactContent, read_artifact};
+use serde::Deserialize;
+use tokio::task::{JoinError, spawn_blocking};
+
+use super::receive::{self, Files, Receiver};
+use crate::grpc::FileSource;
+
+/// The part of the store's file system that the versions of all models may take.
+const MODELS_PERCENT: u64 = 25;
+/// A version leaves a twentieth of the disk free, but no more than this.
+const MAX_RESERVED_BYTES: u64 = 2 << 30;
+/// The folder of a checkpoint that has the manifest of each shard.
+const MANIFESTS_FOLDER: &str = ".muster";
+
+/// Why the files of a version cannot be stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImportError {
+    #[error("its files cannot be read: {0}; check the path, and that the job's nodes are ready")]
+    Read(#[from] io::Error),
+    #[error("{}", .0.message)]
+    Artifact(ApiStatus),
+    #[error("the coordinator cannot store its files: {0}")]
+    Store(#[from] muster_folders::Error),
+    #[error("storing its files has failed: {0}")]
+    Task(#[from] JoinError),
+    #[error("it has no files; name the model's own file or folder")]
+    Empty,
+    #[error("it has more than {} files; name the model's own file or folder", receive::MAX_FILES)]
+    TooManyFiles,
+    #[error(
+        "{} is a link, whose target could change; name the target, or let the job write a copy",
+        .0.display()
+    )]
+    Link(PathBuf),
+    #[error(
+        "the coordinator has room for only {} more of models; remove versions with `muster model \
+         rm`, or give it a larger disk",
+        human_size(*.0)
+    )]
+    NoRoom(u64),
+    #[error("the coordinator does not have all of the sent folder; repeat the command")]
+    NotSent,
+    #[error(
+        "it is outside the folder that the job runs in; copy it to this machine, and add it from \
+         there"
+    )]
+    OutOfReach,
+    #[error(
+        "no node has {what} as it was committed{}; start the job's nodes, or add a copy of the \
+         checkpoint from this machine",
+        .cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default()
+    )]
+    Incomplete { what: String, cause: Option<String> },
+}
+
+/// The stored files of a version.
+#[derive(Debug)]
+pub(crate) struct Imported {
+    pub(crate) digest: Digest,
+    pub(crate) bytes: u64,
+    pub(crate) files: u64,
+    /// The name of its file, if it has only one.
+    pub(crate) file: Option<String>,
+    /// Prevents its eviction until the version is committed.
+    _writer: Arc<FolderWriter>,
+}
+
+/// Stores the files of one version.
+pub(crate) struct Importer<'a> {
+    context: &'a RestContext,
+    state: &'a State,
+    store: &'a Store,
+    /// The bytes that the limit for all models leaves.
+    allowance: u64,
+    receiver: Receiver,
+}
+
+/// An entry of a shard's manifest.
+#[derive(Deserialize)]
+struct CommittedFile {
+    name: PathBuf,
+    sha256: String,
+}
+
+impl<'a> Importer<'a> {
+    pub(crate) fn new(
+        context: &'a RestContext,
+        state: &'a State,
+        store: &'a Store,
+    ) -> Result<Self, ImportError> {
+        let versions = super::all(state).flat_map(|model| model.spec.versions);
+        let sizes: BTreeMap<_, _> = versions.map(|it| (it.digest, it.bytes)).collect();
+        let disk = FileSystem::of(store.root())?;
+        let allowance = (disk.capacity / 100 * MODELS_PERCENT).saturating_sub(sizes.values().sum());
+        let spare = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
+        let writer = Arc::new(FolderWriter::new(store)?);
+        let receiver = Receiver { writer, max_bytes: allowance.min(spare) };
+        Ok(Self { context, state, store, allowance, receiver })
+    }
+
+    /// Takes the files of a folder that a client has sent.
+    pub(crate) async fn sent_folder(self, folder: Digest) -> Result<Imported, ImportError> {
+        let store = self.store.clone();
+        let list = spawn_blocking(move || {
+            if store.missing(folder)?.is_empty() { store.list(folder) } else { Ok(None) }
+        });
+        let list = list.await??.ok_or(ImportError::NotSent)?;
+
+        let mut files = BTreeMap::new();
+        for entry in list.entries() {
+            match &entry.kind {
+                EntryKind::File { content, mode } => {
+                    files.insert(entry.path.clone(), (content.clone(), *mode));
+                }
+                EntryKind::Link(_) => return Err(ImportError::Link(entry.path.clone())),
+                EntryKind::Directory => {}
+            }
+        }
+        self.finish(files).await
+    }
+
+    /// Reads what a job or run has written.
+    pub(crate) async fn output(
+        self,
+        caller: &Caller,
+        namespace: &Namespace,
+        output: &OutputFiles,
+    ) -> Result<Imported, ImportError> {
+        let files = match output {
+            OutputFiles::JobFile { job, location } => {
+                let source = self.sources(*job, location, "")?.into_iter().next();
+                self.read(source.ok_or(ImportError::OutOfReach)?).await?
+            }
+            OutputFiles::Checkpoint { job, folders, shards, path } => {
+                self.checkpoint(*job, folders, *shards, path).await?
+            }
+            OutputFiles::Artifact { task, uri } => {
+                let content = read_artifact(self.context, caller, namespace, task, uri).await;
+                let name = file_name(uri);
+                match content.map_err(ImportError::Artifact)? {
+                    ArtifactContent::File { size, chunks } => {
+                        self.receiver.file(name, size, chunks).await?
+                    }
+                    ArtifactContent::Archive(chunks) => self.receiver.archive(name, chunks).await?,
+                }
+            }
+        };
+        let files = files.into_iter().map(|(path, file)| (path, (file.content, file.mode)));
+        self.finish(files.collect()).await
+    }
+
+    /// Collects the files of a checkpoint from the nodes that have them as they were committed.
+    async fn checkpoint(
+        &self,
+        job: JobId,
+        folders: &[ModelLocation],
+        shards: Shards,
+        path: &str,
+    ) -> Result<Files, ImportError> {
+        let mut missing = BTreeMap::new();
+        for CommittedFile { name, sha256 } in self.manifests(job, folders, shards).await? {
+            match name.strip_prefix(path) {
+                Ok(inside) if inside == Path::new("") => missing.insert(file_name(path), sha256),
+                Ok(inside) => missing.insert(inside.to_owned(), sha256),
+                Err(_) => continue,
+            };
+        }
+
+        let mut files = Files::new();
+        let mut cause = None;
+        let mut is_changed = false;
+        for source in self.checkpoint_sources(job, folders, path)? {
+            if missing.is_empty() {
+                break;
+            }
+            for (path, file) in tolerate_read_error(self.read(source).await, &mut cause)? {
+                if missing.get(&path) == Some(&file.sha256.digits()) {
+                    missing.remove(&path);
+                    files.insert(path, file);
+                } else if missing.contains_key(&path) {
+                    is_changed = true;
+                }
+            }
+        }
+        if is_changed {
+            cause = Some("a file has changed since".into());
+        }
+        match missing.into_keys().next() {
+            Some(path) => Err(ImportError::Incomplete { what: path.display().to_string(), cause }),
+            None => Ok(files),
+        }
+    }
+
+    /// Returns the files that the shards of a checkpoint have committed.
+    async fn manifests(
+        &self,
+        job: JobId,
+        folders: &[ModelLocation],
+        shards: Shards,
+    ) -> Result<Vec<CommittedFile>, ImportError> {
+        let names: Vec<PathBuf> =
+            (0..shards.count).map(|shard| format!("{shard}.json").into()).collect();
+        let mut found = Files::new();
+        let mut cause = None;
+        for source in self.checkpoint_sources(job, folders, MANIFESTS_FOLDER)? {
+            found.extend(tolerate_read_error(self.read(source).await, &mut cause)?);
+            if names.iter().all(|name| found.contains_key(name)) {
+                break;
+            }
+        }
+
+        let mut files = Vec::new();
+        let mut sum = 0_u64;
+        for (shard, name) in names.iter().enumerate() {
+            let Some(manifest) = found.get(name) else {
+                return Err(ImportError::Incomplete { what: format!("shard {shard}"), cause });
+            };
+            let prefix = manifest.sha256.to_bytes().first_chunk().copied().unwrap_or_default();
+            sum = sum.wrapping_add(u64::from_be_bytes(prefix));
+            let store = self.store.clone();
+            let content = manifest.content.clone();
+            let text = spawn_blocking(move || store.read(&content)).await??;
+            files.extend(serde_json::from_slice::<Vec<_>>(&text).map_err(io::Error::other)?);
+        }
+        if sum != shards.digest {
+            return Err(ImportError::Incomplete { what: "its list of files".into(), cause: None });
+        }
+        Ok(files)
+    }
+
+    fn checkpoint_sources(
+        &self,
+        job: JobId,
+        folders: &[ModelLocation],
+        path: &str,
+    ) -> Result<Vec<FileSource>, ImportError> {
+        let mut sources = Vec::new();
+        for folder in folders {
+            sources.extend(self.sources(job, folder, path)?);
+        }
+        Ok(sources)
+    }
+
+    /// Returns a request for `path` below a location to each of a job's nodes, by rank.
+    fn sources(
+        &self,
+        id: JobId,
+        location: &ModelLocation,
+        path: &str,
+    ) -> Result<Vec<FileSource>, ImportError> {
+        let job = self.state.job(id).ok_or(ImportError::OutOfReach)?;
+        let mut directory = job.submit_dir.clone().unwrap_or_default();
+        let mut claims_of = None;
+        let start = match location {
+            ModelLocation::JobFolder { path, .. } => {
+                // The first component is the name of the job's copy.
+                let (copy, inside) = path.split_once('/').unwrap_or((path, ""));
+                if Path::new(&directory).file_name().is_some_and(|name| name != copy) {
+                    return Err(ImportError::OutOfReach);
+                }
+                Path::new(".").join(inside)
+            }
+            ModelLocation::Claim { name, path, .. } => {
+                claims_of = Some(job.key.namespace.to_string());
+                Path::new(name).join(path)
+            }
+            ModelLocation::Path(path) if path.starts_with('/') => {
+                directory = "/".into();
+                PathBuf::from(path.trim_start_matches('/'))
+            }
+            _ => return Err(ImportError::OutOfReach),
+        };
+        let path: PathBuf = start.join(path).components().collect();
+        let wanted = wire::FilesWanted {
+            path: path.display().to_string(),
+            name: "model".into(),
+            directory,
+            ..wire::FilesWanted::default()
+        };
+
+        let mut sources = Vec::new();
+        let mut nodes = BTreeSet::new();
+        for (rank, ..) in job.gang.ranks() {
+            // Without the record of a replica, its node is found by asking all.
+            if let Some(mut source) = FileSource::of(self.state, id, rank, wanted.clone())
+                && source.node.is_none_or(|node| nodes.insert(node))
+            {
+                source.request.files = Some(wanted.clone());
+                source.request.claims_of.clone_from(&claims_of);
+                sources.push(source);
+            }
+        }
+        Ok(sources)
+    }
+
+    async fn read(&self, FileSource { node, request }: FileSource) -> Result<Files, ImportError> {
+        let name = file_name(request.files.as_ref().map_or("", |files| &files.path));
+        let chunks = self.context.calls.read_files(node, request).map_err(io::Error::other);
+        self.receiver.archive(name, chunks.boxed()).await
+    }
+
+    async fn finish(
+        self,
+        files: BTreeMap<PathBuf, (muster_folders::Content, u32)>,
+    ) -> Result<Imported, ImportError> {
+        let bytes = files.values().map(|(content, _)| content.size()).sum();
+        let count = files.len();
+        if count == 0 {
+            return Err(ImportError::Empty);
+        } else if count > receive::MAX_FILES {
+            return Err(ImportError::TooManyFiles);
+        } else if bytes > self.allowance {
+            return Err(ImportError::NoRoom(self.allowance));
+        }
+
+        let first = files.keys().next().and_then(|path| path.to_str());
+        let file = first.filter(|name| count == 1 && !name.contains('/')).map(str::to_owned);
+        let mut writer = FolderWriter::new(self.store)?;
+        let finishing = spawn_blocking(move || {
+            for (path, (content, mode)) in files {
+                writer.insert(path, content, mode);
+            }
+            writer.finish()
+        });
+        let digest = finishing.await??;
+        Ok(Imported { digest, bytes, files: count as u64, file, _writer: self.receiver.writer })
+    }
+}
+
+fn file_name(path: &str) -> PathBuf {
+    Path::new(path).file_name().unwrap_or_default().into()
+}
+
+/// Treats a node that cannot send its files like one without any, since others may have copies.
+fn tolerate_read_error(
+    result: Result<Files, ImportError>,
+    cause: &mut Option<String>,
+) -> Result<Files, ImportError> {
+    match result {
+        Err(ImportError::Read(error)) => {
+            cause.get_or_insert_with(|| error.to_string());
+            Ok(Files::new())
+        }
+        other => other,
+    }
+}
