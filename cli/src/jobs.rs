@@ -2,6 +2,7 @@
 
 pub(crate) mod follow;
 pub(crate) mod log_stream;
+pub(crate) mod next_restart;
 mod printed;
 pub(crate) mod reopen;
 pub(crate) mod suspension;

@@ -5,6 +5,7 @@ mod clocks;
 mod closed_network;
 mod examples;
 mod gpu_sites;
+mod gpu_test;
 mod launchers;
 mod model_pins;
 mod model_versions;

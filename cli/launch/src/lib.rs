@@ -28,3 +28,5 @@ mod size;
 pub mod training;
 mod uv;
 mod variables;
+
+pub use shell_variables::may_be_secret;

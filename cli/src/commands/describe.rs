@@ -1,6 +1,5 @@
 //! `muster describe`
 
-mod next_restart;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +17,13 @@ use crate::cluster::objects::{parse, parse_all};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
+use crate::jobs::next_restart::NextRestart;
 use crate::jobs::training;
 use crate::output::age;
 use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
 };
 use crate::target::get_request;
-use next_restart::NextRestart;
 
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;

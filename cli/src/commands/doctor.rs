@@ -1,17 +1,27 @@
 //! `muster doctor`: checks this machine and says what to fix.
 
+pub(crate) mod args;
+mod gpu_test;
+
 use std::process::ExitCode;
 
 use muster_agent::machine::doctor::{Finding, Status, diagnose};
 use serde_json::json;
 
+use self::args::Doctor;
 use crate::args::{Format, Global};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
+use crate::runtime::client;
 use crate::startup::node_options::environments_root;
 
-pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
+pub(super) fn run(global: &Global, args: &Doctor) -> Result<ExitCode, Failure> {
+    let format = args.output.output;
+    if args.gpu_test {
+        return client(Box::pin(gpu_test::run(global, &args.test, format)));
+    }
+
     let findings = diagnose(&environments_root(&data_dir(global)?));
     match format {
         Format::Json | Format::Yaml => print_value(&json!(findings), format)?,

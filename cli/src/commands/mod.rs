@@ -256,7 +256,7 @@ pub(crate) enum Command {
     /// a coordinator, show its caches, their sizes and their budgets.
     Disk(disk::args::Disk),
     /// Check this machine's GPUs, networks and limits, and say what to fix.
-    Doctor(Output),
+    Doctor(doctor::args::Doctor),
     /// Show the coordinator's status.
     Status(Output),
     /// Collect logs and state for a bug report, without secrets.
@@ -284,7 +284,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Agent(args) => agent::run(&global, args),
         Command::Env(args) => env::run(&global, args.command),
         Command::Disk(args) => client(disk::run(&global, &args)),
-        Command::Doctor(output) => doctor::run(&global, output.output),
+        Command::Doctor(args) => doctor::run(&global, &args),
         Command::Examples(args) => examples::run(&args),
         Command::Version(output) => version::run(output.output),
         Command::Completions { shell } => {

@@ -13,7 +13,7 @@ const MAX_NAMED_REPLICAS: usize = 3;
 const NO_ANSWER: &str = "unknown: the node has not answered, or is older than version 0.4";
 
 #[derive(Debug, Default)]
-pub(super) struct NextRestart {
+pub(crate) struct NextRestart {
     /// The replicas that would start cold, by the reason.
     cold: BTreeMap<String, Vec<String>>,
     /// How many running replicas have not been reported on.
@@ -23,7 +23,7 @@ pub(super) struct NextRestart {
 
 impl NextRestart {
     /// Asks the nodes. Returns `None` unless the object is a job with running replicas.
-    pub(super) async fn of(client: &Client, job: &api::Object) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn of(client: &Client, job: &api::Object) -> Result<Option<Self>, Failure> {
         let (Some(summary), Some(reference)) = (&job.summary, &job.r#ref) else { return Ok(None) };
         let running: usize = summary.roles.iter().map(|role| role.running as usize).sum();
         if running == 0 {
@@ -48,7 +48,13 @@ impl NextRestart {
         self.cold.is_empty() && self.unknown == 0
     }
 
-    pub(super) fn to_json(&self) -> Value {
+    /// Returns one reason why the restart would not be warm.
+    pub(crate) fn cold_reason(&self) -> Option<String> {
+        let unknown = (self.unknown > 0).then(|| NO_ANSWER.to_owned());
+        self.cold.keys().next().cloned().or(unknown)
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
         let cold = self.cold.iter();
         let cold = cold.map(|(reason, replicas)| json!({"reason": reason, "replicas": replicas}));
         json!({
@@ -59,7 +65,7 @@ impl NextRestart {
         })
     }
 
-    pub(super) fn print(&self) {
+    pub(crate) fn print(&self) {
         line("\nNext restart:");
         if self.is_warm() && self.standby_memory == 0 {
             line("  warm (from a fork server)");
