@@ -24,7 +24,7 @@ _FORMATS = {
     "tensorflow": ("tensorflow_model", "tensorflow"),
     "pytorch": ("torch_model", "torch"),
     "mlflow": ("mlflow_model", "mlflow"),
-    "huggingface": ("text_model", "transformers"),
+    "huggingface": ("transformers_model", "transformers"),
     "alibi": ("explainer", "alibi"),
 }
 _LANGUAGE_SERVERS = ("transformers", "vllm")
@@ -55,7 +55,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
         help="whose result to give where KServe's server and the model's library differ",
     )
     parser.add_argument("--predictor_host")
-    parser.add_argument("--return_probabilities", action="store_true")
+    parser.add_argument("--base_model_dir", type=Path, help="the model that an adapter needs")
     # The agent and the controller have acted on these.
     parser.add_argument("--backend")
     parser.add_argument("--model_id")

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from . import json_body, v1, v2
-from .model import Model, Options, RequestError, Tensors, Values, summary
+from .model import Model, Options, RequestError, Spec, Tensors, Values, summary
 
 _T = TypeVar("_T")
 
@@ -154,7 +154,7 @@ class Api:
             message = error.message.encode(errors="replace").decode()
             body = {"error": {"message": message, "type": kind}}
             return Response(error.status, json_body.dump(body))
-        return Response(200, json_body.dump(answer))
+        return answer if isinstance(answer, Response) else Response(200, json_body.dump(answer))
 
     def _body(self, request: Request) -> bytes:
         if request.method != b"POST":
@@ -170,7 +170,16 @@ class Api:
         parsed, values = self._read_v1(request)
         outputs = self.predict(values, v1.read_options(parsed))
         is_columnar = "inputs" in parsed and self.model.platform == "tensorflow"
-        return Response(200, json_body.dump(v1.answer(outputs, is_columnar)))
+
+        tensors = []
+        for name in self.model.side_outputs:
+            array = outputs.pop(name)
+            spec = Spec(name, array.dtype, array.shape)
+            tensors.append({**v2.describe(spec), "data": array.ravel()})
+        answer = v1.answer(outputs, is_columnar)
+        if tensors:
+            answer["outputs"] = tensors
+        return Response(200, json_body.dump(answer))
 
     def _explain(self, request: Request) -> Response:
         return Response(200, json_body.dump(self.model.explain(self._read_v1(request)[1])))
@@ -201,6 +210,8 @@ class Api:
             return {"instances": self.model.example()}
         if path in ("/v2/models/M", "/v1/models/M/metadata"):
             return self.metadata()
+        if self.model.routes and path in ("/v1/models", "/openai/v1/models"):
+            return list_models([self.name])
         return health(self.name, path)
 
     def _metrics(self) -> Response:
@@ -212,10 +223,17 @@ class Api:
         return Response(200, text.encode(), ((b"content-type", b"text/plain; version=0.0.4"),))
 
 
+def list_models(names: list[str]) -> dict[str, Any]:
+    """Returns the answer to /v1/models that both OpenAI's and KServe's clients read."""
+    models = [{"id": name, "object": "model", "created": 0, "owned_by": ""} for name in names]
+    return {"object": "list", "data": models, "models": names}
+
+
 def health(name: str, path: str) -> Any:
     """Answers the paths that say that the model is there. In `path`, the model is called M."""
     answers = {
         "/": {"status": "alive"},
+        "/health": {"status": "ok"},
         "/v1/models": {"models": [name]},
         "/v1/models/M": {"name": name, "ready": True},
         "/v2": SERVER,

@@ -8,184 +8,187 @@ import json
 import os
 import sys
 import traceback
-from collections.abc import Awaitable, Callable
+import warnings
 from pathlib import Path
 from typing import Any
 
-from . import json_body
-from .api import health
+from . import vllm_command
+from .arguments import Argument, split, values_of
+from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, VllmAdapter
 from .listener import socket_path
-from .model import RequestError, summary
+from .model import summary
+from .transformers_folder import Folder
 
-_Message = dict[str, Any]
-_Receive = Callable[[], Awaitable[_Message]]
-_Send = Callable[[_Message], Awaitable[None]]
+DTYPES = {"half": "float16", "float": "float32"}
+"""The names that KServe and vLLM have besides those of torch."""
 
-_SETTINGS_VARIABLE = "MODEL_SERVER_SETTINGS"
-"""vLLM creates the adapter itself, without arguments."""
-# The servers have other paths, through which a client could unload the model.
-_CALLS = ("chat/completions", "completions", "responses", "embeddings")
-_KSERVE_OPTIONS = ("task", "grpc-port", "enable-grpc", "workers", "disable-log-requests")
-_INPUT_ERRORS = (AttributeError, LookupError, TypeError, ValueError)
+# The options of vLLM that change results. Admission has the same list, but does not know whether
+# a model with a GPU is one for vLLM.
+_VLLM_ONLY = (
+    "chat-template",
+    "config",
+    "convert",
+    "default-chat-template-kwargs",
+    "generation-config",
+    "hf-overrides",
+    "logits-processors",
+    "lora-modules",
+    "override-generation-config",
+    "override-pooler-config",
+    "pooler-config",
+    "reasoning-parser",
+    "rope-scaling",
+    "rope-theta",
+    "tokenizer",
+)
+_TRANSFORMERS_NAMES = {"max-length": "max-model-len", "seed": "default-seed"}
 _IDLE_SECONDS = 600
 
 
 def serve(options: argparse.Namespace, rest: list[str]) -> None:
-    name, folder, path = options.model_name, str(options.model_dir), socket_path()
-    settings = {"name": name, "folder": folder, "max_body_bytes": options.max_body_bytes}
-    os.environ[_SETTINGS_VARIABLE] = json.dumps(settings)
-    address = ["--host", "127.0.0.1", "--port", str(options.http_port)]
-    if options.format == "vllm":
-        os.environ.setdefault("VLLM_HTTP_TIMEOUT_KEEP_ALIVE", str(_IDLE_SECONDS))
-        import torch
-        from vllm.entrypoints.cli.main import main
-
-        sys.argv = ["vllm", "serve", folder, *(["--uds", path] if path else address)]
-        sys.argv += ["--tensor-parallel-size", str(max(torch.cuda.device_count(), 1))]
-        sys.argv += ["--middleware", f"{__name__}.Adapter"]
-        sys.argv += _translate(rest, lambda option: option not in _KSERVE_OPTIONS)
-        main()
-    else:
-        _serve_transformers([folder, *address], rest, path)
+    given = split(rest)
+    trusts_code = any(argument.name == "trust-remote-code" for argument in given)
+    try:
+        folder = Folder(options.model_dir, options.base_model_dir, trusts_code)
+        if options.format == "vllm":
+            main = _prepare_vllm(options, folder, given)
+        else:
+            refuse_vllm_options(rest)
+            main = _prepare_transformers(options, folder, given)
+    except Exception as error:
+        traceback.print_exc()
+        sys.exit(f"cannot load {options.model_dir.name} with {options.format}: {summary(error)}")
+    main()
 
 
-def _translate(words: list[str], is_known: Callable[[str], bool]) -> list[str]:
-    """Respells the options of KServe's server, and drops those that this server lacks."""
-    kept, keeps = [], True
-    for word in words:
-        if word.startswith("--"):
-            option, equals, value = word[2:].partition("=")
-            option = option.replace("_", "-").replace("max-length", "max-model-len")
-            word, keeps = f"--{option}{equals}{value}", is_known(option)
-            if not keeps:
-                print(f"warning: --{option} has no effect on this server", file=sys.stderr)
-        if keeps:
-            kept.append(word)
-    return kept
+def refuse_vllm_options(words: list[str]) -> None:
+    for argument in split(words):
+        if argument.name.partition(".")[0] in _VLLM_ONLY:
+            raise ValueError(
+                f"--{argument.name} needs vLLM, which runs a decoder whose replica has a GPU; "
+                "remove the argument"
+            )
 
 
-def _serve_transformers(arguments: list[str], rest: list[str], path: str | None) -> None:
+def _prepare_vllm(options: argparse.Namespace, folder: Folder, given: list[Argument]) -> Any:
+    os.environ.setdefault("VLLM_HTTP_TIMEOUT_KEEP_ALIVE", str(_IDLE_SECONDS))
+    # Only vLLM's Python frontend runs the middleware.
+    os.environ.setdefault("VLLM_USE_RUST_FRONTEND", "0")
+    import torch
+    import vllm
+    from vllm.entrypoints.cli.main import main
+
+    if not values_of(given, "tokenizer") and not values_of(given, "tokenizer-mode", "config"):
+        folder.check_tokenizer_files()
+    command = vllm_command.build(options.model_name, folder, given, torch.cuda.device_count())
+    _warn(command.ignored)
+    if values_of(given, "api-key") or os.environ.get("VLLM_API_KEY"):
+        print(
+            "warning: the gateway does not pass on the header Authorization, so vLLM will refuse "
+            "its requests; remove vLLM's API key, and use tokens of the cluster",
+            file=sys.stderr,
+        )
+
+    task = "embed" if command.is_pooling else "text_generation"
+    chosen = {"library": f"vllm {vllm.__version__}", "task": task}
+    _publish(options, folder, command.names, chosen, folder.base)
+
+    path = socket_path()
+    address = ["--uds", path] if path else _address(options)
+    middleware = f"{VllmAdapter.__module__}.{VllmAdapter.__name__}"
+    sys.argv = ["vllm", "serve", *command.words, *address, "--middleware", middleware]
+    return main
+
+
+def _prepare_transformers(
+    options: argparse.Namespace, folder: Folder, given: list[Argument]
+) -> Any:
+    import transformers
     import uvicorn
     from transformers.cli.serve import Serve
     from transformers.cli.transformers import main
 
+    folder.check_code()
+    folder.load_tokenizer()
+    kind = getattr(transformers, (folder.config.get("architectures") or [""])[0], None)
+    if kind and "quantization_config" not in folder.config:
+        # The server loads the model in another process. On this device it takes no memory.
+        with folder.loading(), warnings.catch_warnings():
+            # torch warns that it does not copy each of an adapter's weights.
+            warnings.simplefilter("ignore")
+            kind.from_pretrained(folder.path, device_map="meta", use_kernels=False)
+
+    known = [name.replace("_", "-") for name in inspect.signature(Serve).parameters]
+    words, ignored = [], []
+    for argument in given:
+        name = _TRANSFORMERS_NAMES.get(argument.name, argument.name)
+        if name == "dtype":
+            words += ["--dtype", *(DTYPES.get(value, value) for value in argument.values)]
+        elif name.removeprefix("no-") in known:
+            words += [f"--{name}", *argument.values]
+        elif name not in ("task", "served-model-name"):
+            ignored.append(f"--{name}")
+    _warn(ignored)
+
+    loaded = folder.with_adapter()
+    names = [options.model_name, *values_of(given, "served-model-name")]
+    chosen = {"library": f"transformers {transformers.__version__}", "task": "text_generation"}
+    _publish(options, folder, list(dict.fromkeys(names)), chosen, loaded)
+
     configure = uvicorn.Config.__init__
+    path = socket_path()
 
     # The command has options neither for a Unix socket nor for a middleware.
     def configure_adapted(config: Any, app: Any, **settings: Any) -> None:
         settings.update(uds=path, access_log=False, timeout_keep_alive=_IDLE_SECONDS)
-        configure(config, Adapter(app), **settings)
+        configure(config, TransformersAdapter(app), **settings)
 
     uvicorn.Config.__init__ = configure_adapted
-    known = [name.replace("_", "-") for name in inspect.signature(Serve).parameters]
-    rest = _translate(rest, lambda option: option.removeprefix("no-") in known)
-    sys.argv = ["transformers", "serve", *arguments, *rest]
-    main()
+    sys.argv = ["transformers", "serve", str(loaded), *words, *_address(options)]
+    return main
 
 
-class Adapter:
-    """ASGI middleware that gives the model its service's name, and checks requests."""
+def _address(options: argparse.Namespace) -> list[str]:
+    return ["--host", "127.0.0.1", "--port", str(options.http_port)]
 
-    def __init__(self, app: Callable[[_Message, _Receive, _Send], Awaitable[None]]) -> None:
-        settings = json.loads(os.environ[_SETTINGS_VARIABLE])
-        self._app = app
-        self._name: str = settings["name"]
-        self._folder: str = settings["folder"]
-        self._max_body_bytes: int = settings["max_body_bytes"]
 
-    async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
-        if scope["type"] == "lifespan":
-            return await self._app(scope, receive, send)
-        if scope["type"] != "http":
-            return None
-        path = scope["path"].removeprefix("/openai")
-        try:
-            if path.removeprefix("/v1/") in _CALLS and scope["method"] == "POST":
-                body = await self._read(receive)
-                await self._forward({**scope, "path": path}, body, receive, send)
-            elif path == "/metrics":
-                await self._app(scope, receive, send)
-            else:
-                await _answer(send, 200, self._describe(path))
-        except RequestError as error:
-            details = {"message": error.message, "type": "invalid_request_error"}
-            await _answer(send, error.status, {"error": details})
+def _warn(ignored: list[str]) -> None:
+    if ignored:
+        print(f"warning: these arguments have no effect: {' '.join(ignored)}", file=sys.stderr)
 
-    def _describe(self, path: str) -> Any:
-        name = self._name
-        if path == "/v1/models":
-            model = {"id": name, "object": "model", "created": 0, "owned_by": ""}
-            return {"object": "list", "data": [model], "models": [name]}
-        if path == f"/v1/models/{name}/example":
-            body: _Message = {"model": name, "max_tokens": 32}
-            if not _has_chat_template(Path(self._folder)):
-                return {"path": "/openai/v1/completions", "body": {**body, "prompt": "Hello"}}
-            body["messages"] = [{"role": "user", "content": "Hello"}]
-            return {"path": "/openai/v1/chat/completions", "body": body}
-        if (answer := health(name, path.replace(f"/models/{name}", "/models/M"))) is None:
-            raise RequestError("there is no such path; POST to /openai/v1/chat/completions", 404)
-        return answer
 
-    async def _read(self, receive: _Receive) -> bytes:
-        body, has_more = bytearray(), True
-        while has_more:
-            message = await receive()
-            body += message.get("body", b"")
-            has_more = message.get("more_body", False)
-            if len(body) > self._max_body_bytes:
-                raise RequestError(f"the body has more than {self._max_body_bytes} bytes", 413)
-        request = json_body.parse(bytes(body))
-        if request.get("model", self._name) != self._name:
-            raise RequestError(f"the model does not exist; this service has {self._name}", 404)
-        return json.dumps({**request, "model": self._folder}).encode()
+def _publish(
+    options: argparse.Namespace,
+    folder: Folder,
+    names: list[str],
+    chosen: dict[str, str],
+    loaded: Path,
+) -> None:
+    """Leaves the settings for the adapter, which vLLM creates in other processes."""
+    body: dict[str, Any] = {"model": names[0]}
+    if chosen["task"] == "embed":
+        path = "embeddings"
+        body.update(input="Hello")
+    elif _has_chat_template(folder.path):
+        path = "chat/completions"
+        body.update(max_tokens=32, messages=[{"role": "user", "content": "Hello"}])
+    else:
+        path = "completions"
+        body.update(max_tokens=32, prompt="Hello")
 
-    async def _forward(self, scope: _Message, body: bytes, receive: _Receive, send: _Send) -> None:
-        unread = [{"type": "http.request", "body": body}]
-        status = 0
-
-        async def receive_changed() -> _Message:
-            return unread.pop() if unread else await receive()
-
-        async def send_changed(message: _Message) -> None:
-            nonlocal status
-            if message["type"] == "http.response.start":
-                status = message["status"]
-                headers = [pair for pair in message["headers"] if pair[0] != b"content-length"]
-                message = {
-                    **message,
-                    "status": 400 if status == 422 else status,
-                    "headers": headers,
-                }
-            elif data := message.get("body"):
-                for folder in (f"{self._folder}@main", self._folder):
-                    data = data.replace(folder.encode(), self._name.encode())
-                message = {**message, "body": data}
-            # The exception that follows says whose fault it is.
-            if status != 500:
-                await send(message)
-
-        # curl's default type would be refused.
-        scope["headers"] = [(b"content-type", b"application/json")]
-        try:
-            await self._app(scope, receive_changed, send_changed)
-        except Exception as error:
-            if status not in (0, 500):
-                raise
-            if isinstance(error, _INPUT_ERRORS) or type(error).__module__.startswith("jinja2"):
-                raise RequestError(f"the model cannot use this input: {summary(error)}") from None
-            traceback.print_exc()
-            status = 500
-        if status == 500:
-            raise RequestError("the model has failed; the replica's log says why", 500)
+    chosen = {**options.chosen, **chosen, **folder.chosen()}
+    settings = Settings(
+        service=options.model_name,
+        names=names,
+        folder=str(loaded),
+        has_adapter=bool(folder.adapter),
+        max_body_bytes=options.max_body_bytes,
+        example={"path": f"/openai/v1/{path}", "body": body, "chosen": chosen},
+    )
+    os.environ[SETTINGS_VARIABLE] = json.dumps(settings._asdict())
 
 
 def _has_chat_template(folder: Path) -> bool:
     settings = folder / "tokenizer_config.json"
     is_in_settings = settings.exists() and b'"chat_template"' in settings.read_bytes()
     return is_in_settings or any(folder.glob("chat_template.*"))
-
-
-async def _answer(send: _Send, status: int, value: Any) -> None:
-    headers = [(b"content-type", b"application/json")]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": json_body.dump(value)})

@@ -49,6 +49,8 @@ class Options(NamedTuple):
     outputs: Sequence[str] = ()
     signature: str | None = None
     parameters: Mapping[str, Any] = {}
+    is_v1: bool = False
+    """Whether an output may hold any JSON, and not only a tensor."""
     has_instances: bool = False
     """Whether the rows are V1's `instances`, which a batcher may have joined."""
 
@@ -62,6 +64,8 @@ class Model:
     """What the server has decided about the model. `muster serve` prints it."""
     routes: Mapping[str, Callable[[dict[str, Any]], Any]] = {}
     """Further paths, which take and return JSON. They are also served below /openai."""
+    side_outputs: Sequence[str] = ()
+    """The outputs that V1 returns beside the predictions, as tensors."""
     takes_partial_rows = False
     """Whether the instances of one request may have different keys."""
 

@@ -26,6 +26,7 @@ mod kills;
 mod kinds;
 mod kserve;
 mod kubernetes;
+mod language_models;
 mod large_state;
 mod launchers;
 mod lifecycle;

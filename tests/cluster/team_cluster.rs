@@ -1,5 +1,6 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
+mod adapters;
 mod artifacts;
 mod clocks;
 mod closed_network;

@@ -6,6 +6,7 @@
 mod annotations;
 mod container;
 mod graph;
+mod language;
 mod runtime;
 mod runtimes;
 mod schema;

@@ -4,6 +4,7 @@ mod choice;
 mod companions;
 mod libraries;
 mod pickle;
+mod transformers;
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -17,6 +18,7 @@ use choice::{Candidate, choose};
 pub use companions::companions;
 pub(crate) use libraries::Libraries;
 use libraries::find;
+pub(crate) use transformers::Transformers;
 
 const MAX_DEPTH: usize = 4;
 const MAX_ENTRIES: usize = 10_000;
@@ -124,7 +126,9 @@ fn classify(file: &Path) -> Option<Format> {
         "MLmodel" => return Some(Format::Mlflow),
         "saved_model.pb" => return Some(Format::TensorFlow),
         "explainer.dill" => return Some(Format::Alibi),
-        "config.json" => return find(&head()?, b"\"model_type\"").map(|_| Format::HuggingFace),
+        "config.json" | "adapter_config.json" | "modules.json" => {
+            return transformers::is_marker(file).then_some(Format::HuggingFace);
+        }
         _ => {}
     }
 

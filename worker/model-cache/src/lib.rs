@@ -16,6 +16,7 @@ mod content;
 mod fetcher;
 mod format;
 mod inspect;
+mod language;
 mod peers;
 mod predictor;
 mod provide;

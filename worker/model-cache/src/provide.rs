@@ -4,6 +4,7 @@ mod cached;
 mod local;
 mod remote;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ use muster_privileges::{Account, Confinement, ownership};
 pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
 use crate::content::Content;
+use crate::format::Format;
+use crate::inspect::Inspection;
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
 use crate::task::{Destination, Task};
@@ -171,7 +174,11 @@ impl<'a> Provider<'a> {
                 format: request.format,
             };
             let child = self.child(located.rights.clone(), format!("reading the model {uri}"));
-            let inspection = child.run(&task).map_err(unusable)?;
+            let mut inspection: Inspection = child.run(&task).map_err(unusable)?;
+            if let Some(address) = inspection.libraries.base_model.clone() {
+                inspection.set_base(self.obtain_base(spec, model, address)?);
+            }
+
             let package =
                 server::install(self.node.store).map_err(|error| unusable(error.into()))?;
             self.provided.notices.extend(request.configure(
@@ -219,6 +226,32 @@ impl<'a> Provider<'a> {
             ModelLocation::Remote { .. } => self.fetch(spec, model, is_for_transformers),
             _ => self.locate(spec, model),
         }
+    }
+
+    /// Obtains the base model of an adapter, with the adapter's Secret.
+    fn obtain_base(
+        &mut self,
+        spec: &LaunchSpec,
+        adapter: &ModelSource,
+        uri: String,
+    ) -> Result<Inspection, Error> {
+        let location = if let Some(path) = uri.strip_prefix("file://") {
+            ModelLocation::Path(path.to_owned())
+        } else {
+            let secret = match &adapter.location {
+                ModelLocation::Remote { secret, secret_key: None, .. } => secret.clone(),
+                _ => None,
+            };
+            let settings = BTreeMap::new();
+            ModelLocation::Remote { uri: uri.clone(), secret, secret_key: None, settings }
+        };
+        let base =
+            ModelSource { uri, location, revision: adapter.revision.clone(), is_copied: false };
+        let Located { path, rights, .. } = self.obtain(spec, &base, true)?;
+
+        let child = self.child(rights, format!("reading the model {}", base.uri));
+        let inspection = child.run(&Task::Inspect { path, format: Some(Format::HuggingFace) });
+        inspection.map_err(|source| Error::Unusable { uri: base.uri, source })
     }
 
     /// The pin of the model that is being obtained.

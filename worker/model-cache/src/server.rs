@@ -12,6 +12,7 @@ use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec
 
 use crate::format::Format;
 use crate::inspect::Inspection;
+use crate::language::{Engine, names_file_in};
 use crate::predictor;
 use crate::provide::Error;
 use crate::store::{Store, create_private};
@@ -32,6 +33,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "__init__.py",
     "__main__.py",
     "api.py",
+    "arguments.py",
     "categories.py",
     "column_transformer.py",
     "column_types.py",
@@ -44,24 +46,31 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "json_body.py",
     "kserve_predictor.py",
     "language.py",
+    "language_adapter.py",
     "listener.py",
     "mlflow_model.py",
     "model.py",
     "model_version.py",
     "onnx_model.py",
+    "openai_api.py",
+    "pipeline_model.py",
     "plain_predictor.py",
     "predictor.py",
     "protobuf.py",
     "runner.py",
+    "sentence_model.py",
     "table.py",
     "tabular.py",
     "tensorflow_model.py",
     "tensors.py",
     "text_model.py",
     "torch_model.py",
+    "transformers_folder.py",
+    "transformers_model.py",
     "user_code.py",
     "v1.py",
-    "v2.py"
+    "v2.py",
+    "vllm_command.py"
 ];
 
 static SERVER_VERSION: LazyLock<Digest> = LazyLock::new(|| {
@@ -120,7 +129,7 @@ pub(crate) struct Request {
     pub(crate) inside: PathBuf,
     /// `None` lets the files decide.
     pub(crate) format: Option<Format>,
-    wants_vllm: bool,
+    has_gpu: bool,
 }
 
 impl Request {
@@ -151,8 +160,7 @@ impl Request {
         };
         let has_gpu = pod.gpu_share.is_some()
             || container.limits.iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0);
-        let wants_vllm = has_gpu && option(container, "--backend") != Some("huggingface");
-        Ok(Some(Self { container: index, volume: volume.to_owned(), inside, format, wants_vllm }))
+        Ok(Some(Self { container: index, volume: volume.to_owned(), inside, format, has_gpu }))
     }
 
     pub(crate) fn may_use_transformers(&self) -> bool {
@@ -184,19 +192,25 @@ impl Request {
             )
         });
 
-        let (environment, server) = match (model.libraries.generates_text, self.wants_vllm) {
-            (true, true) => ("vllm", "vllm"),
-            (true, false) => (model.format.name(), "transformers"),
-            (false, _) => (model.format.name(), model.format.name()),
+        let transformers = &model.libraries.transformers;
+        let (environment, server) = match Engine::choose(transformers, container, self.has_gpu) {
+            Engine::Vllm => ("vllm", "vllm"),
+            Engine::Transformers => (model.format.name(), "transformers"),
+            Engine::BuiltIn => (model.format.name(), model.format.name()),
         };
         container.image =
             format!("{ENVIRONMENT_PREFIX}/{environment}:{}", version.unwrap_or("latest"));
 
         // With the node's own path, the server also runs where mounts are not permitted.
-        container.mounts.retain(|mount| mount.volume != self.volume);
+        let mut mounts = std::mem::take(&mut container.mounts);
+        mounts.retain(|mount| mount.volume != self.volume || names_file_in(container, &mount.path));
+        container.mounts = mounts;
         let literal = |path: &Path| path.display().to_string().replace('$', "$$");
         container.args.push(format!("--format={server}"));
         container.args.push(format!("--model_dir={}", literal(&model.path)));
+        if let Some(base) = &transformers.base {
+            container.args.push(format!("--base_model_dir={}", literal(base)));
+        }
 
         // For MLflow it is the version of Python.
         let saved_with =
@@ -260,7 +274,7 @@ mod tests {
         let mut pod = PodSpec { containers: vec![container], ..PodSpec::default() };
         pod.annotations.insert(PACKAGES.into(), own_packages.into());
         let packages = vec!["xgboost==2.0.0".into(), "lz4".into()];
-        let libraries = Libraries { version: Some("1.5".into()), packages, generates_text: false };
+        let libraries = Libraries { version: Some("1.5".into()), packages, ..Libraries::default() };
         let model = Inspection { format, path: "/cache/model".into(), libraries };
         let request = Request::of(&pod, "v").unwrap().unwrap();
         let warning = request.configure(&mut pod, &model, Path::new("/server"));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use muster_model::{FieldPath, MODEL_DIR, StorageUri};
 use serde_json::{Map, Value, json};
 
+use super::container::option;
 use super::runtimes::{PROTOCOLS, RuntimeName, ServingRuntimes, Wanted};
 use super::schema::is_pod_field;
 use super::spec::{ComponentSpec, FIELDS_EXCLUDED_FROM_CANARIES, FRAMEWORKS, Service};
@@ -12,7 +13,7 @@ use super::status::Component;
 use super::stock::TENSORFLOW_SERVING;
 use super::template::{COLLOCATED_TRANSFORMER, Location, STORAGE_VARIABLE, is_built_in};
 use super::values::{keyword, number};
-use super::{SERVER_CONTAINER, annotations, settings};
+use super::{SERVER_CONTAINER, annotations, language, settings};
 use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{DNS_LABEL, is_dns_label};
@@ -231,6 +232,11 @@ fn check_built_in(
             "has no effect; the environment follows the library that saved the model, and the \
              annotation muster.dev/packages changes it",
         );
+    }
+
+    let format = option(server, "--format").unwrap_or_default().to_lowercase();
+    if is_built_in(server) && ["huggingface", "vllm"].contains(&format.as_str()) {
+        language::check_arguments(&model.field("args"), &template.replica.pod, findings);
     }
 
     match template.replica.models.first().map(|first| &first.location) {

@@ -272,11 +272,15 @@ rules:
   - name: serve-huggingface
     image: "muster.dev/servers/huggingface"
     python: ">=3.10"
-    packages: ["transformers[serving]>=5.27,<6", torch, numpy, orjson, httptools, uvloop, h2]
+    packages: [
+      "transformers[serving]>=5.27,<6", "sentence-transformers>=6.3,<7", peft, timm, torch, torchvision,
+      pillow, soundfile, sentencepiece, protobuf, numpy, orjson, httptools, uvloop, h2,
+    ]
+  # The command line that the server builds is tested with this version.
   - name: serve-vllm
     image: "muster.dev/servers/vllm"
-    python: ">=3.10,<3.14"
-    packages: [vllm, orjson, httptools, uvloop, h2]
+    python: ">=3.11,<3.14"
+    packages: ["vllm==0.36.0", orjson, httptools, uvloop, h2]
   # Here the tag is the version of Python. The packages that the model lists are added.
   - name: serve-mlflow-old
     image: "muster.dev/servers/mlflow:{version<3.9}"

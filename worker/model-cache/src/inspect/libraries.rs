@@ -6,9 +6,9 @@ use std::path::Path;
 
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::pickle::Modules;
+use super::transformers::{self, Transformers};
 use crate::format::Format;
 use crate::predictor::SERVER_PACKAGES;
 use crate::server::package_name;
@@ -31,8 +31,9 @@ pub(crate) struct Libraries {
     pub(crate) version: Option<String>,
     /// Further requirements.
     pub(crate) packages: Vec<String>,
-    /// Whether it is a language model that generates text.
-    pub(crate) generates_text: bool,
+    /// The address of the model that an adapter needs.
+    pub(crate) base_model: Option<String>,
+    pub(crate) transformers: Transformers,
 }
 
 impl Libraries {
@@ -54,14 +55,7 @@ impl Libraries {
             }
             Format::TensorFlow => found.version = tensorflow_version(&ends(file)?),
             Format::PyTorch => found.version = torch_version(file),
-            Format::HuggingFace => {
-                let config: Value = serde_json::from_slice(&ends(file)?).unwrap_or_default();
-                let name = config["architectures"][0].as_str().unwrap_or_default();
-                found.generates_text = config["is_encoder_decoder"] != true
-                    && ["CausalLM", "LMHeadModel", "ConditionalGeneration"]
-                        .iter()
-                        .any(|ending| name.ends_with(ending));
-            }
+            Format::HuggingFace => found = transformers::libraries(file)?,
             Format::Mlflow => {
                 found.version = version_after(&ends(file)?, b"python_version:")
                     .map(|version| version.split('.').take(2).collect::<Vec<_>>().join("."));

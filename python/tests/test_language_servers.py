@@ -1,0 +1,113 @@
+"""The command line of vLLM, and the middleware in front of it."""
+
+import asyncio
+import json
+import shlex
+
+import pytest
+
+from muster_serving import language_adapter, openai_api, vllm_command
+from muster_serving.arguments import split
+from muster_serving.model import RequestError
+from muster_serving.transformers_folder import Folder
+
+
+def command(folder, arguments, gpus=1, base=None):
+    given = split(shlex.split(arguments))
+    return vllm_command.build("chat", Folder(folder, base, False), given, gpus)
+
+
+def test_vllm_gets_the_name_of_the_service_and_all_gpus(tmp_path):
+    built = command(tmp_path, "", gpus=4)
+    assert built.words == [str(tmp_path), "--tensor-parallel-size=4", "--served-model-name", "chat"]
+    assert built.names == ["chat"]
+
+
+def test_the_users_arguments_reach_vllm_unchanged(tmp_path):
+    arguments = (
+        "--served-model-name a b -tp 2 --hf_overrides.rope_theta=1 --max-model-len -1 "
+        """--lora-modules sql=/mnt/models/sql '{"name": "poems", "path": "/p"}'"""
+    )
+    built = command(tmp_path, arguments, gpus=4)
+    assert built.words[1:] == shlex.split(arguments)
+    assert built.names == ["a", "b", "sql", "poems"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "size"),
+    [("--pipeline-parallel-size=2", 4), ("-dp 2 --pipeline_parallel_size 2", 2), ("-dp 16", 1)],
+)
+def test_tensor_parallelism_takes_the_gpus_that_other_parallelism_leaves(tmp_path, arguments, size):
+    assert f"--tensor-parallel-size={size}" in command(tmp_path, arguments, gpus=8).words
+
+
+def test_the_options_of_kserve_are_translated_or_dropped(tmp_path):
+    built = command(tmp_path, "--workers 2 -tp 1 --max_length=64 --task text_embedding")
+    translated = ["-tp", "1", "--max-model-len", "64", "--runner=pooling", "--convert=embed"]
+    assert built.words[1:7] == translated
+    assert built.ignored == ["--workers"]
+    assert built.is_pooling
+
+
+def test_an_adapter_gets_the_name_of_the_service(tmp_path):
+    own, base = tmp_path / "adapter", tmp_path / "base"
+    own.mkdir()
+    base.mkdir()
+    (own / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 24}')
+
+    built = command(own, "--lora-modules sql=/sql", base=base)
+    module = json.dumps({"name": "chat", "path": str(own)})
+    assert built.words[0] == str(base)
+    assert built.words[-5:] == [
+        "--lora-modules",
+        module,
+        "sql=/sql",
+        "--enable-lora",
+        "--max-lora-rank=32",
+    ]
+    assert built.names == ["chat", "chat-base", "sql"]
+
+
+def call_vllm(monkeypatch, path, body, has_adapter=False):
+    """Returns the status, and what has reached the server."""
+    example = {"path": "/openai/v1/completions"}
+    settings = language_adapter.Settings("chat", ["chat"], "/m", has_adapter, 100, example)
+    monkeypatch.setenv(language_adapter.SETTINGS_VARIABLE, json.dumps(settings._asdict()))
+    seen, sent = [], []
+
+    async def server(scope, receive, send):
+        seen.append((scope["path"], dict(scope["headers"])[b"x-id"], (await receive())["body"]))
+        await send({"type": "http.response.start", "status": 200})
+
+    async def receive():
+        return {"body": body}
+
+    async def send(message):
+        sent.append(message)
+
+    scope = {"type": "http", "method": "POST", "path": path, "headers": [(b"x-id", b"7")]}
+    asyncio.run(language_adapter.VllmAdapter(server)(scope, receive, send))
+    return sent[0]["status"], seen
+
+
+def test_bodies_and_headers_reach_vllm_unchanged(monkeypatch):
+    body = b'{"model":  "sql", "n": 2}'
+    assert call_vllm(monkeypatch, "/openai/v1/rerank", body) == (200, [("/v1/rerank", b"7", body)])
+
+
+def test_requests_that_would_harm_or_bypass_the_model_do_not_reach_vllm(monkeypatch):
+    assert call_vllm(monkeypatch, "/v1/unload_lora_adapter", b"{}") == (404, [])
+    assert call_vllm(monkeypatch, "/v1/completions", b" " * 101) == (413, [])
+    assert call_vllm(monkeypatch, "/v1/completions", b"{}", has_adapter=True) == (400, [])
+
+
+def test_fields_that_transformers_would_ignore_are_refused_unless_they_ask_for_nothing():
+    openai_api.refuse_unsupported({"n": 1, "tool_choice": "none", "presence_penalty": 0.0})
+    for body in (
+        {"n": 2},
+        {"response_format": {"type": "json_object"}},
+        {"text": {"format": {"type": "json_schema"}}},
+        {"tools": [{}], "tool_choice": "required"},
+    ):
+        with pytest.raises(RequestError, match="needs vLLM"):
+            openai_api.refuse_unsupported(body)
