@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import runpy
+import subprocess
 import sys
 from pathlib import Path
 
@@ -66,3 +68,36 @@ def test_only_a_command_that_needs_the_broken_part_is_refused(
     is_fatal = runpy.run_path(str(SCRIPT))["is_fatal"]
     assert is_fatal({"kind": "UnsuitableTorch"}, command.split()) == needs_torch
     assert is_fatal({"kind": "CudaError"}, command.split()) == needs_cuda
+
+
+@pytest.mark.parametrize(
+    ("program", "hip", "finds_gpu", "package", "kind", "is_refused"),
+    [
+        ("import torch", "7.1", True, "", None, False),
+        ("import torch", None, False, "", "TorchWithoutRocm", True),
+        ("import torch", "7.1", False, "", "RocmFindsNoGpu", True),
+        ("import flax", "7.1", True, "", "FrameworkWithoutRocm", False),
+        ("import flax", "7.1", True, "jax_rocm7_plugin-0.8.dist-info", None, False),
+    ],
+)
+def test_a_program_on_amd_gpus_needs_packages_for_rocm(
+    program: str,
+    hip: str | None,
+    finds_gpu: bool,
+    package: str,
+    kind: str | None,
+    is_refused: bool,
+    tmp_path: Path,
+) -> None:
+    (tmp_path / package).mkdir(exist_ok=True)
+    (tmp_path / "train.py").write_text(program)
+    (tmp_path / "torch.py").write_text(
+        f"__version__ = '2.16.0'\nclass version: hip = {hip!r}\n"
+        f"class cuda: is_available = lambda: {finds_gpu}"
+    )
+
+    script = SCRIPT.read_text().replace("/dev/kfd", "/dev/null")
+    command = [sys.executable, "-S", "-c", script, "--amd", "python", "train.py"]
+    answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env={}))
+    assert (answer["problem"] or {}).get("kind") == kind
+    assert answer["is_fatal"] == is_refused

@@ -1,6 +1,7 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
 mod adapters;
+mod amd_gpus;
 mod artifacts;
 mod clocks;
 mod closed_network;

@@ -55,9 +55,8 @@ fn efa_ports_are_stored_only_once_all_members_can_read_them() {
     use muster_model::{Nic, PciPlace, Topology, Transport};
 
     for (version, expected) in [("0.3.0", 1), ("0.4.0", 2)] {
-        let mut world = World::new();
+        let mut world = World::with_nodes(&[4]);
         announce(&mut world, version).unwrap();
-        world.submit("ddp", &Shape::ddp(0));
         let node = *world.agents.keys().next().unwrap();
         let nic =
             |transport| Nic { name: "a".into(), transport, mbps: None, pci: PciPlace::default() };

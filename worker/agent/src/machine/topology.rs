@@ -108,3 +108,31 @@ pub(super) fn read_text(folder: &Path, file: &str) -> Option<String> {
 fn read_number(folder: &Path, file: &str) -> Option<u32> {
     read_text(folder, file)?.split(' ').next()?.parse().ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_port_without_a_link_layer_is_listed_only_if_it_is_an_efa() {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (name, bus, driver) in [("rdmap16s0", 10, "efa"), ("usnic_0", 11, "enic")] {
+            let device = sysfs.path().join(format!("devices/pci0000:00/0000:{bus}:00.0"));
+            let adapter = sysfs.path().join("class/infiniband").join(name);
+            fs::create_dir_all(&device).unwrap();
+            fs::create_dir_all(adapter.join("ports/1")).unwrap();
+            symlink(format!("../drivers/{driver}"), device.join("driver")).unwrap();
+            symlink(device, adapter.join("device")).unwrap();
+            for (file, text) in [("state", "4: ACTIVE"), ("link_layer", "Unknown"), ("rate", "100")]
+            {
+                fs::write(adapter.join("ports/1").join(file), text).unwrap();
+            }
+        }
+
+        let nics = topology(&[], sysfs.path()).nics;
+        let found: Vec<_> = nics.iter().map(|nic| (&*nic.name, nic.transport, nic.mbps)).collect();
+        assert_eq!(found, [("rdmap16s0:1", Transport::Efa, Some(100_000))]);
+    }
+}

@@ -296,6 +296,19 @@ async fn a_container_is_given_its_gpus_and_no_others() {
         node.remove(&spec);
     }
 
+    // The second replica asks for the card of the first, and its own comes after that.
+    let first = at_rank(with_gpus(1), 5);
+    node.runtime.prepare(first.clone());
+    node.ready(&first).await;
+    let mut second = at_rank(with_gpus(1), 6);
+    second.role.pod.containers[0].env = vec![env("MUSTER_PEER_GPUS", "1")];
+    assert_eq!(node.run(&second).await, ExitStatus::Code(4));
+    assert_eq!(node.output(&second).await, "data\nyes yes 1\n");
+    node.stop(&first, 0);
+    node.exit(&first).await;
+    node.remove(&first);
+    node.remove(&second);
+
     // The engine does not know the third GPU.
     let (why, permanent) = node.fail(&at_rank(with_gpus(3), 4)).await;
     assert!(permanent && why.contains("nvidia.com/gpu=7"), "{why}");
