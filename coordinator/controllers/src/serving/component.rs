@@ -346,8 +346,8 @@ impl Deployment<'_> {
         Verdict::worst(serving.map(|share| self.verdict_of(&share.revision)))
     }
 
-    /// Says why a revision that gets requests has fewer replicas than it should, if one fails, or it
-    /// lacks room or quota.
+    /// Says why a revision that gets requests has fewer replicas than it should, if one fails, or
+    /// it lacks room or quota.
     pub(super) fn shortage(&self) -> Option<String> {
         self.routed_shares().into_iter().filter(|share| share.percent > 0).find_map(|share| {
             let name = share.revision;

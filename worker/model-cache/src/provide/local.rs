@@ -27,7 +27,8 @@ pub struct InPlaceModel {
 }
 
 impl InPlaceModel {
-    /// Checks that a server that has loaded the model by now has got the identified content. Blocks.
+    /// Checks that a server that has loaded the model by now has got the identified content.
+    /// Blocks.
     ///
     /// # Errors
     /// When a file has been written, added or removed since.
