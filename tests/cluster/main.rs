@@ -64,6 +64,7 @@ mod slots;
 mod soak;
 mod standby;
 mod submitting;
+mod tabular_models;
 mod team_cluster;
 mod teams;
 mod telemetry;

@@ -18,6 +18,7 @@ mod restarts;
 mod resuming;
 mod scratch_space;
 mod storage;
+mod tables;
 mod tutorial;
 mod warm_restarts;
 

@@ -35,6 +35,15 @@ PACKAGES = {
     ],
     "mlflow-server": ["mlflow==3.19.0"],
     "model-clients": ["openai==3.76.1", "tritonclient[http,grpc]==2.75.0"],
+    "table-libraries": [
+        "catboost==1.2.10",
+        "lightgbm==4.7.0",
+        "mlflow==3.19.0",
+        "pandas==3.1.2",
+        "scikit-learn==1.9.1",
+        "tritonclient[grpc]==2.75.0",
+        "xgboost-cpu==3.2.0",
+    ],
     "tensorflow-2.13": ["tensorflow-cpu==2.13.0"],
     # kfp needs older versions of some of the packages above.
     "pipelines-clients": ["kfp==2.18.2", "kfp-kubernetes==2.18.2"],
