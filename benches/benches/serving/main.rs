@@ -1,7 +1,8 @@
-//! Measures the gateway beside nginx and a bare server, and scikit-learn beside MLServer and the
-//! kserve SDK. Arguments select parts: `latency`, `overload`, `iris` or `idle`.
+//! Measures the gateway beside nginx and a bare server, and tabular models beside MLServer and the
+//! kserve SDK. Arguments select parts: `latency`, `overload`, `tables`, `zero` or `idle`.
 
 mod server;
+mod tables;
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -17,7 +18,6 @@ use serde_json::{Value, json};
 
 use crate::server::Target;
 
-const IRIS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/iris.py");
 const REQUEST_BODY: &str = r#"{"inputs":[{"name":"x","shape":[2,4],"datatype":"FP32","data":[6.8,2.8,4.8,1.4,6.0,3.4,4.5,1.6]}]}"#;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -82,9 +82,13 @@ impl Serving {
 
     /// Starts a service, and returns a request to it.
     fn serve(&self, name: &str, predictor: &Value) -> Target {
+        self.serve_with(name, predictor, REQUEST_BODY)
+    }
+
+    fn serve_with(&self, name: &str, predictor: &Value, body: &str) -> Target {
         self.apply(std::iter::once(name.to_owned()), predictor);
         let path = format!("/serving/default/{name}/v2/models/{name}/infer");
-        let target = Target::new(&self.gateway, &path, &self.token, REQUEST_BODY);
+        let target = Target::new(&self.gateway, &path, &self.token, body);
         until("the service answers", || target.succeeds(RESPONSE_TIMEOUT).then_some(()));
         target
     }
@@ -238,92 +242,6 @@ fn overload(serving: &Serving, has_nginx: bool) {
     }
 }
 
-/// Returns the requests per second of eight clients.
-fn throughput(target: &Target) -> f64 {
-    let start = Instant::now();
-    let span = Duration::from_secs(1);
-    let client = || {
-        let mut connection = target.connect(RESPONSE_TIMEOUT).expect("it listens");
-        let requests = std::iter::repeat_with(|| assert!(connection.succeeds()));
-        requests.take_while(|()| start.elapsed() < span).count()
-    };
-    let count: usize = std::thread::scope(|scope| {
-        let clients = [(); 8].map(|()| scope.spawn(client));
-        clients.into_iter().map(|client| client.join().expect("all requests succeed")).sum()
-    });
-    count as f64 / span.as_secs_f64()
-}
-
-fn iris(serving: &Serving) {
-    let folder = serving.cluster.path().join("iris");
-    // MLServer and the kserve SDK cannot be installed together.
-    let python = std::env::var("KSERVE_PYTHON").unwrap_or_else(|_| "python3".into());
-    let script = |action: &str| {
-        let mut command = Command::new(&python);
-        command.args([IRIS_SCRIPT, action]).arg(&folder);
-        command
-    };
-    let describe = |action: &str| {
-        let output = script(action).output().ok().filter(|output| output.status.success())?;
-        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    if !Peer::find("scikit-learn", || describe("train")).is_present() {
-        return;
-    }
-    let model = json!({"modelFormat": {"name": "sklearn"}, "storageUri": format!("file://{}", folder.display())});
-    let predictor = json!({"minReplicas": 0, "maxReplicas": 1, "model": model});
-    let cold = serving.serve("cold", &predictor);
-    let mut forked = predictor;
-    forked["annotations"] = json!({"muster.dev/warm": "true"});
-    let ours = serving.serve("iris", &forked);
-    let mut from_zero = [Samples::default(), Samples::default()];
-    for _ in 0..rounds(3) {
-        serving.wait_for_zero();
-        for (target, samples) in [&ours, &cold].into_iter().zip(&mut from_zero) {
-            let start = Instant::now();
-            assert!(target.succeeds(RESPONSE_TIMEOUT));
-            samples.add(start.elapsed());
-        }
-    }
-    let [warm, cold] = from_zero;
-    println!("| from zero replicas to the first answer | {cold} | from a fork server: {warm} |");
-
-    let mut targets = vec![("Muster", ours)];
-    let mut peers = Vec::new();
-    if Peer::find("kserve", || describe("version")).is_present() {
-        let port = free_port();
-        let target = serving.direct(port);
-        peers.push(Running::start(script("serve").arg(port.to_string()), &target));
-        targets.push(("kserve SDK", target));
-    }
-    if Peer::find("mlserver", || version("mlserver", "--version")).is_present() {
-        let port = free_port();
-        let mut command = Command::new("mlserver");
-        command.arg("start").arg(&folder).current_dir(serving.cluster.path());
-        command.envs([("MLSERVER_HOST", "127.0.0.1"), ("MLSERVER_PARALLEL_WORKERS", "0")]);
-        command.env("MLSERVER_DEBUG", "false").env("MLSERVER_HTTP_PORT", port.to_string());
-        command.env("MLSERVER_GRPC_PORT", free_port().to_string());
-        command.env("MLSERVER_METRICS_PORT", free_port().to_string());
-        let target = serving.direct(port);
-        peers.push(Running::start(&mut command, &target));
-        targets.push(("MLServer", target));
-    }
-    let mut rates = vec![Vec::new(); targets.len()];
-    for _ in 0..5 {
-        for ((_, target), rates) in targets.iter().zip(&mut rates) {
-            assert!(target.succeeds(RESPONSE_TIMEOUT));
-            rates.push(throughput(target));
-        }
-    }
-    for ((name, _), mut rates) in targets.iter().zip(rates) {
-        rates.sort_by(f64::total_cmp);
-        println!(
-            "| iris, requests/s, {name} | {:.0} ({:.0} to {:.0}) |",
-            rates[2], rates[0], rates[4]
-        );
-    }
-}
-
 fn idle(serving: &mut Serving) {
     let count = if is_measurement() { 1000 } else { 3 };
     let megabytes = |serving: &Serving| resident_bytes(serving.cluster.pids()[0]) as f64 / 1e6;
@@ -378,8 +296,11 @@ fn main() {
     if is_selected("overload") {
         overload(&Serving::start(), has_nginx);
     }
-    if is_selected("iris") {
-        iris(&Serving::start());
+    if is_selected("tables") {
+        tables::beside_peers(&Serving::start());
+    }
+    if is_selected("zero") {
+        tables::from_zero(&Serving::start());
     }
     if is_selected("idle") {
         idle(&mut Serving::start());

@@ -8,8 +8,8 @@ use std::time::Duration;
 const FIXED_RESPONSE: &[u8] =
     b"HTTP/1.1 200 OK\r\ncontent-length: 21\r\n\r\n{\"predictions\":[1,1]}";
 
-/// Reads a message with a `Content-Length`, and returns its first line.
-fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+/// Reads a message with a `Content-Length`, and returns its first line and its body.
+fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<(String, Vec<u8>)> {
     let mut first = String::new();
     let mut length = 0;
     loop {
@@ -18,8 +18,9 @@ fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if line == "\r\n" {
-            stream.read_exact(&mut vec![0; length])?;
-            return Ok(first);
+            let mut body = vec![0; length];
+            stream.read_exact(&mut body)?;
+            return Ok((first, body));
         }
         if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse().map_err(io::Error::other)?;
@@ -40,7 +41,8 @@ pub(crate) fn serve(port: u16, work: Duration) {
             stream.set_nodelay(true)?;
             let mut stream = BufReader::new(stream);
             loop {
-                if read_message(&mut stream)?.starts_with("POST") && !work.is_zero() {
+                let (first_line, _) = read_message(&mut stream)?;
+                if first_line.starts_with("POST") && !work.is_zero() {
                     let _turn = WORK_LOCK.lock();
                     crate::pause(work);
                 }
@@ -87,8 +89,14 @@ pub(crate) struct Connection<'t> {
 }
 
 impl Connection<'_> {
+    /// Sends the request, and returns the body of a successful response.
+    pub(crate) fn call(&mut self) -> Option<Vec<u8>> {
+        self.stream.get_mut().write_all(self.target.request.as_bytes()).ok()?;
+        let (status, body) = read_message(&mut self.stream).ok()?;
+        status.contains(" 200 ").then_some(body)
+    }
+
     pub(crate) fn succeeds(&mut self) -> bool {
-        self.stream.get_mut().write_all(self.target.request.as_bytes()).is_ok()
-            && read_message(&mut self.stream).is_ok_and(|status| status.contains(" 200 "))
+        self.call().is_some()
     }
 }
