@@ -12,7 +12,10 @@ import time
 import urllib.parse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-COMMITS = {"a" * 40: {"config.json": b"first " * 50, "weights": b"1" * 999}, "b" * 40: {"weights": b"2"}}
+COMMITS = {
+    "a" * 40: {"config.json": b"first " * 50, "weights": b"1" * 999},
+    "b" * 40: {"weights": b"2"},
+}
 FIRST, SECOND = COMMITS
 TEXT = b"stored compressed " * 100
 STORED = gzip.compress(TEXT)
@@ -90,9 +93,9 @@ class Server(BaseHTTPRequestHandler):
 
 
 def run(task):
-    done = subprocess.run(
-        [sys.argv[1], "fetch-model"], input=json.dumps(task) + "\n", env={}, capture_output=True, text=True
-    )
+    command = [sys.argv[1], "fetch-model"]
+    line = json.dumps(task) + "\n"
+    done = subprocess.run(command, input=line, env={}, capture_output=True, text=True)
     return json.loads(done.stdout.splitlines()[-1])
 
 
@@ -116,7 +119,10 @@ def break_off(server, data):
 
 
 def broken_connection():
-    Server.fault = lambda server, name, data: not server.headers["Range"] and break_off(server, data)
+    def break_once(server, name, data):
+        return not server.headers["Range"] and break_off(server, data)
+
+    Server.fault = break_once
     assert "Done" in (report := download(remote())), report
     assert files() == COMMITS[FIRST]
     assert ("config.json", "bytes=100-") in Server.requests, Server.requests
@@ -185,7 +191,8 @@ def expiring_token():
     assert Server.requests == ["Bearer 1", "Bearer 2"], Server.requests
 
 
-with ThreadingHTTPServer(("127.0.0.1", 0), Server) as listener, tempfile.TemporaryDirectory() as folder:
+listener = ThreadingHTTPServer(("127.0.0.1", 0), Server)
+with listener, tempfile.TemporaryDirectory() as folder:
     threading.Thread(target=listener.serve_forever, daemon=True).start()
     URL = f"http://127.0.0.1:{listener.server_port}"
     FOLDER = pathlib.Path(folder)

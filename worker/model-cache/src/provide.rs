@@ -80,8 +80,8 @@ pub enum Error {
     #[error("the model {uri} cannot be read at {}: {source}", path.display())]
     Local { uri: String, path: PathBuf, source: TaskError },
     #[error(
-        "the model {} has changed: this revision serves {pinned} with {}, but the source has {found} \
-         with {}. {ROLL_OUT_ADVICE}",
+        "the model {} has changed: this revision serves {pinned} with {}, but the source has \
+         {found} with {}. {ROLL_OUT_ADVICE}",
         pinned.uri,
         human_size(pinned.bytes),
         human_size(found.bytes)
