@@ -1,4 +1,4 @@
-//! Looks up the nodes, and the queue, the priority class and the jobs that the options of a program name.
+//! Looks up the nodes, and the queue, priority class and jobs that the options of a program name.
 
 use muster_client::Client;
 use muster_launch::nodes::LabelledNode;
