@@ -39,8 +39,9 @@ pub(super) async fn run(
     }
 
     let interrupts = Interrupts::listen()?;
+    let preparing = training::prepare(&client, global, options, &layout, &cluster_nodes);
     let training = tokio::select! {
-        training = training::prepare(&client, global, options, &layout, &cluster_nodes) => training?,
+        training = preparing => training?,
         () = interrupts.reached(1) => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
 

@@ -174,6 +174,7 @@ struct Job<'a> {
     bar: StatusBar,
     stage: &'static str,
     status: String,
+    printed_status: String,
     printed_at: Instant,
 }
 
@@ -186,15 +187,16 @@ impl<'a> Job<'a> {
             bar: StatusBar::new(),
             stage: "",
             status: String::new(),
+            printed_status: String::new(),
             printed_at: Instant::now(),
         }
     }
 
     async fn follow(&mut self, role: Role, options: &GpuTestOptions) -> Result<Ending, Failure> {
-        let mut stage = "training without a fault";
-        if role == Role::Disturbed {
-            stage = "training up to a checkpoint";
-        }
+        let mut stage = match role {
+            Role::Reference => "training without a fault",
+            Role::Disturbed => "training up to a checkpoint",
+        };
 
         let mut needs_kill = role == Role::Disturbed;
         loop {
@@ -317,13 +319,14 @@ impl<'a> Job<'a> {
     fn show(&mut self, stage: &'static str, detail: &str) {
         let status =
             if detail.is_empty() { stage.to_owned() } else { format!("{stage}: {detail}") };
-        let is_due = status != self.status && self.printed_at.elapsed() >= DETAIL_INTERVAL;
+        let is_due = status != self.printed_status && self.printed_at.elapsed() >= DETAIL_INTERVAL;
         let is_printed = stage != self.stage || is_due;
         self.bar.show(&format!("{}: {status}", self.reference.name), is_printed);
         if is_printed {
             self.stage = stage;
-            self.status = status;
+            self.printed_status.clone_from(&status);
             self.printed_at = Instant::now();
         }
+        self.status = status;
     }
 }

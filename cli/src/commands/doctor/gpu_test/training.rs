@@ -69,10 +69,11 @@ fn program(options: &GpuTestOptions, layout: &Layout) -> Program {
     env.extend_from_slice(&options.env);
 
     let seconds = options.timeout.as_secs().saturating_add(TIME_LIMIT_MARGIN_SECONDS);
+    let id = uuid::Uuid::new_v4().to_string();
     Program {
         // Without -u, the C library would buffer NCCL's log and cut its lines.
         command: ["python3", "-u", SCRIPT_NAME, backend].map(String::from).to_vec(),
-        name: Some(format!("gpu-test-{:.8}", uuid::Uuid::new_v4().simple().to_string())),
+        name: Some(format!("gpu-test-{id:.8}")),
         nodes: Some(layout.nodes.to_string()),
         nproc_per_node: Some(layout.ranks_per_node.to_string()),
         gpus: Some(layout.gpus_per_node.to_string()),
