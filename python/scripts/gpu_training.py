@@ -47,7 +47,8 @@ def is_older_than_kill() -> bool:
     if not KILL_TIME_FILE.exists():
         return False
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    started = int(fields[19]) / os.sysconf("SC_CLK_TCK")
+    # The kernel rounds the start down to a tick.
+    started = (int(fields[19]) + 1) / os.sysconf("SC_CLK_TCK")
     return started < float(KILL_TIME_FILE.read_text())
 
 
@@ -77,7 +78,7 @@ def choose_device(backend: str) -> Any:
     record(
         "device",
         model=torch.cuda.get_device_name(device),
-        cuda=str(torch.version.cuda),
+        cuda=torch.version.cuda or f"ROCm {torch.version.hip}",
         nccl=".".join(map(str, torch.cuda.nccl.version())),
         driver=driver.read_text().partition("\n")[0] if driver.exists() else None,
     )

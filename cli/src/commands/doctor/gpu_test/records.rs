@@ -81,6 +81,8 @@ impl Output {
 fn transport(line: &str) -> Option<String> {
     let (_, channel) = line.split_once(" NCCL INFO Channel ")?;
     let (_, name) = channel.split_once(" via ")?;
+    // RCCL appends the address and the size of the communicator.
+    let name = name.split_once(" comm ").map_or(name, |(name, _)| name);
     let is_number = |part: &str| part.starts_with(|first: char| first.is_ascii_digit());
     let parts: Vec<&str> = name.trim().split('/').filter(|part| !is_number(part)).collect();
     Some(parts.join("/"))
@@ -99,6 +101,7 @@ mod tests {
             ("Channel 00 : 1[1] -> 0[0] via SHM/direct", Some("SHM/direct")),
             ("Channel 00/0 : 0[0] -> 1[0] [send] via NET/IB/2(3)/GDRDMA", Some("NET/IB/GDRDMA")),
             ("Channel 00/0 : 1[0] -> 0[0] [receive] via NET/Socket/0", Some("NET/Socket")),
+            ("Channel 00 : 0[c1] -> 1[c5] via P2P/IPC comm 0x7f3c nRanks 02", Some("P2P/IPC")),
             ("Channel 00/02 : 0 1", None),
             // NCCL prints this even if no channel uses the network.
             ("Using network IB", None),

@@ -1,5 +1,6 @@
 //! The result of the test, on the terminal and in a file without secrets.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -102,10 +103,7 @@ impl Report {
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let given = options.env.iter().filter_map(|text| text.split_once('='));
         let variables = shell.chain(given.map(|(name, value)| (name.into(), value.into())));
-        let secrets: Vec<String> = variables
-            .filter(|(name, value)| value.len() >= MIN_SECRET_CHARS && may_be_secret(name, value))
-            .map(|(_, value)| value)
-            .collect();
+        let secrets = secrets(variables);
 
         let mut report = json!(self);
         redact(&mut report, &secrets);
@@ -133,7 +131,7 @@ async fn hardware(client: &Client, name: &str) -> Option<Value> {
     let node = found.ok()?.ok()??;
 
     let mut labels = node["metadata"]["labels"].as_object()?.clone();
-    labels.retain(|key, _| key.starts_with("nvidia.com/"));
+    labels.retain(|key, _| key.starts_with("nvidia.com/") || key.starts_with("amd.com/"));
     let status = &node["status"];
     Some(json!({
         "agent": status["nodeInfo"]["kubeletVersion"],
@@ -143,6 +141,20 @@ async fn hardware(client: &Client, name: &str) -> Option<Value> {
         "conditions": status["conditions"],
         "topology": status["topology"],
     }))
+}
+
+/// Returns the lines of the secret values, because output is read by lines. The longest come first,
+/// so that a secret that contains another is removed whole.
+fn secrets(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for (name, value) in variables {
+        if may_be_secret(&name, &value) {
+            let lines = value.lines().map(str::trim).filter(|line| line.len() >= MIN_SECRET_CHARS);
+            secrets.extend(lines.map(String::from));
+        }
+    }
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
+    secrets
 }
 
 fn redact(value: &mut Value, secrets: &[String]) {
@@ -171,6 +183,20 @@ fn without_login(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secrets_that_overlap_or_have_several_lines_are_left_out_whole() {
+        let variables = [
+            ("ACCESS_KEY", "the-name"),
+            ("API_TOKEN", "the-name:its-password\n"),
+            ("PRIVATE_KEY", "first-line\nsecond-line"),
+            ("MODEL", "not-hidden"),
+        ];
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let mut report = json!(["the-name:its-password", "second-line", "not-hidden"]);
+        redact(&mut report, &secrets(variables));
+        assert_eq!(report, json!([REDACTED, REDACTED, "not-hidden"]));
+    }
 
     #[test]
     fn secrets_and_the_logins_of_urls_are_left_out() {

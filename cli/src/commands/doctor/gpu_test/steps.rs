@@ -1,5 +1,7 @@
 //! Decides what the runs of the test have proven. A step passes only on evidence from the ranks.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::job::{Ending, Run};
@@ -56,7 +58,7 @@ pub(super) fn judge(layout: &Layout, reference: &Run, disturbed: Option<&Run>) -
     let verdicts = [
         ("training", training(layout, reference)),
         ("transport", after(Some(reference), &|run| transport(layout, run))),
-        ("isolation", after(Some(reference), &|run| isolation(layout, run))),
+        ("isolation", after(Some(reference), &|run| isolation(layout, run, disturbed))),
         ("restart", restart),
         ("warm-start", after(disturbed, &|run| warm_start(layout, run))),
         ("checkpoint", after(disturbed, &|run| checkpoint(layout, run))),
@@ -94,10 +96,14 @@ fn training(layout: &Layout, run: &Run) -> Verdict {
         return failed(problem);
     }
 
-    let mut nodes: Vec<&str> = run.output.starts().map(|start| start.node.as_str()).collect();
-    nodes.sort_unstable();
-    nodes.dedup();
-    let nodes = nodes.join(" and ");
+    let nodes: BTreeSet<&str> = run.output.starts().map(|start| start.node.as_str()).collect();
+    let node_count = nodes.len();
+    let nodes = Vec::from_iter(nodes).join(" and ");
+    // Replicas are spread only over nodes that have room for them.
+    if node_count < layout.nodes as usize {
+        return not_proven(format!("both ranks ran on {nodes}, because no other node had room"));
+    }
+
     match layout.backend {
         Backend::Gloo => passed(format!("2 ranks trained with gloo on the cores of {nodes}")),
         Backend::Nccl if layout.ranks() == 1 => {
@@ -129,31 +135,50 @@ fn transport(layout: &Layout, run: &Run) -> Verdict {
     passed(format!("NCCL uses {}{remark}", names.join(", ")))
 }
 
-fn isolation(layout: &Layout, run: &Run) -> Verdict {
-    let held = layout.gpus_per_node;
-    if held == 0 {
+/// Restarted ranks count too, because a standby gets its device rules separately.
+fn isolation(layout: &Layout, reference: &Run, disturbed: Option<&Run>) -> Verdict {
+    if layout.gpus_per_node == 0 {
         return not_proven("the ranks held no GPUs");
     }
+    let first: Vec<&Start> = reference.output.starts().collect();
+    if first.len() != layout.ranks() {
+        return not_proven("not every rank has reported its start");
+    }
 
-    let verdicts = run.output.starts().map(|Start { node, open_cards, closed_cards, .. }| {
-        let cards = open_cards + closed_cards;
-        if *open_cards == 0 {
-            not_proven(format!("the ranks on {node} opened no /dev/nvidiaN"))
-        } else if *open_cards > held && *closed_cards > 0 {
-            failed(format!("a job with {held} of the cards of {node} can open {open_cards}"))
-        } else if *open_cards > held {
-            not_proven(format!(
-                "the ranks can open all {cards} cards of {node}; start its agent with \
-                 MUSTER_ISOLATE_GPUS=1"
-            ))
-        } else if *closed_cards == 0 {
-            not_proven(format!("the ranks on {node} see no cards but their own, so none is closed"))
-        } else {
-            passed(format!("the ranks can open only {open_cards} of the {cards} cards of {node}"))
+    let mut gangs = vec![first];
+    gangs.extend(disturbed.map(restarts).filter(|starts| starts.len() == layout.ranks()));
+    let gpus_per_rank = layout.gpus_per_node / layout.ranks_per_node;
+    let mut verdicts = Vec::new();
+    for gang in &gangs {
+        for start in gang {
+            // A rank may open all cards that its gang has on the node.
+            let neighbors = gang.iter().filter(|other| other.node == start.node);
+            verdicts.push(isolation_of_rank(start, neighbors.map(|_| gpus_per_rank).sum()));
         }
-    });
-    let worst = verdicts.max_by_key(|verdict| verdict.status);
+    }
+    let worst = verdicts.into_iter().max_by_key(|verdict| verdict.status);
     worst.unwrap_or_else(|| failed("no rank has reported its start"))
+}
+
+fn isolation_of_rank(start: &Start, held: u32) -> Verdict {
+    let Start { ref node, open_cards, closed_cards, .. } = *start;
+    let cards = open_cards + closed_cards;
+    if open_cards == 0 {
+        not_proven(format!("the ranks on {node} opened no /dev/nvidiaN"))
+    } else if open_cards > held && closed_cards > 0 {
+        failed(format!("a job with {held} of the cards of {node} can open {open_cards}"))
+    } else if open_cards > held {
+        not_proven(format!(
+            "the ranks can open all {cards} cards of {node}; start its agent with \
+             MUSTER_ISOLATE_GPUS=1"
+        ))
+    } else if closed_cards == 0 {
+        not_proven(format!("the ranks on {node} see no cards but their own, so none is closed"))
+    } else if open_cards < held {
+        not_proven(format!("the ranks on {node} can open only {open_cards} of their {held} cards"))
+    } else {
+        passed(format!("the ranks can open only {open_cards} of the {cards} cards of {node}"))
+    }
 }
 
 /// What the killed rank has reported last.
@@ -229,12 +254,26 @@ fn checkpoint(layout: &Layout, run: &Run) -> Verdict {
     }
 }
 
+/// Returns the nodes and the GPU models on which each rank has run.
+fn hardware(run: &Run) -> BTreeSet<(usize, &str)> {
+    let found = run.output.records.iter().filter_map(|record| match record {
+        Record::Started(start) => Some((start.rank, start.node.as_str())),
+        Record::Device { rank, model, .. } => Some((*rank, model.as_str())),
+        _ => None,
+    });
+    found.collect()
+}
+
 fn weights(layout: &Layout, reference: &Run, disturbed: &Run) -> Verdict {
     let Ok(expected) = common_weights(layout, reference) else {
         return not_proven("the undisturbed run has no weights to compare with");
     };
     match common_weights(layout, disturbed) {
         Err(problem) => failed(problem),
+        Ok(found) if found != expected && hardware(reference) != hardware(disturbed) => not_proven(
+            "they differ, but the runs had different nodes or GPU models, which may round \
+             differently; choose equal ones with --node-selector",
+        ),
         Ok(found) if found != expected => {
             failed(format!("they are {found:.12}, and {expected:.12} in the undisturbed run"))
         }
@@ -304,9 +343,13 @@ mod tests {
 
     #[test]
     fn isolation_passes_only_if_other_cards_were_closed() {
-        for (open, closed, status) in
-            [(8, 0, NotProven), (2, 0, NotProven), (0, 0, NotProven), (3, 5, Failed)]
-        {
+        for (open, closed, status) in [
+            (8, 0, NotProven),
+            (2, 0, NotProven),
+            (0, 0, NotProven),
+            (1, 7, NotProven),
+            (3, 5, Failed),
+        ] {
             let mut test = Test::new();
             change_starts(&mut test.reference, |start| {
                 start.open_cards = open;
@@ -314,6 +357,40 @@ mod tests {
             });
             assert_eq!(test.not_passed(), [("isolation", status)], "{open} {closed}");
         }
+    }
+
+    #[test]
+    fn isolation_does_not_pass_if_the_restart_opens_other_cards() {
+        let mut test = Test::new();
+        change_starts(&mut test.disturbed, |start| start.open_cards = 3);
+        assert_eq!(test.not_passed(), [("isolation", Failed)]);
+    }
+
+    #[test]
+    fn two_nodes_are_not_proven_by_replicas_that_share_one() {
+        let mut test = Test::new();
+        test.layout = Layout { nodes: 2, ranks_per_node: 1, gpus_per_node: 1, ..test.layout };
+        assert_eq!(test.not_passed(), [("training", NotProven)]);
+
+        for run in [&mut test.reference, &mut test.disturbed] {
+            change_starts(run, |start| {
+                start.node = format!("node-{}", start.rank);
+                start.open_cards = 1;
+            });
+        }
+        assert_eq!(test.not_passed(), []);
+    }
+
+    #[test]
+    fn different_weights_from_another_node_are_not_a_failure() {
+        let mut test = Test::new();
+        change_starts(&mut test.disturbed, |start| start.node = "other".into());
+        for record in &mut test.disturbed.output.records {
+            if let Record::Finished { weights, .. } = record {
+                *weights = "b".into();
+            }
+        }
+        assert_eq!(test.not_passed(), [("weights", NotProven)]);
     }
 
     #[test]
