@@ -146,10 +146,13 @@ class Categories:
         rows = encoded if self.columns else ()
         shows_categories = [self._shows_categories(row) for row in rows]
         is_mixed = any(shows_categories)
+        # Text would show categories, and a number codes. A null in its place shows neither.
+        has_text = any(column.is_text for column in self.columns.values())
+        is_open = has_text and all(map(self._lacks_text, rows))
         for row, has_categories in zip(rows, shows_categories):
             if self.is_given or has_categories or (is_named and not self._shows_codes(row)):
                 self._translate(row)
-            elif is_mixed:
+            elif is_mixed or is_open:
                 # Following the other rows would make this row's result depend on them.
                 for index, column in self.columns.items():
                     if column.is_ambiguous(row[index]):
@@ -161,6 +164,9 @@ class Categories:
 
     def _shows_categories(self, row: Array) -> bool:
         return any(column.shows_category(row[index]) for index, column in self.columns.items())
+
+    def _lacks_text(self, row: Array) -> bool:
+        return all(is_null(row[index]) for index, column in self.columns.items() if column.is_text)
 
     def _shows_codes(self, row: Array) -> bool:
         return any(column.shows_code(row[index]) for index, column in self.columns.items())

@@ -14,6 +14,22 @@ import numpy as np
 
 from .model import Array
 
+_ARRAY_STEPS = {
+    "Pipeline",
+    "SimpleImputer",
+    "StandardScaler",
+    "MinMaxScaler",
+    "MaxAbsScaler",
+    "RobustScaler",
+    "OneHotEncoder",
+    "OrdinalEncoder",
+    "TargetEncoder",
+    "CountVectorizer",
+    "TfidfVectorizer",
+    "FunctionTransformer",
+}
+"""The tests compare these with a DataFrame. Any other step gets one."""
+
 
 class Shortcut:
     def __init__(self, pipeline: Any, names: Sequence[str]) -> None:
@@ -36,6 +52,7 @@ class Shortcut:
         selecting = [part for part in estimators if hasattr(part, "transformers_")]
         return (
             selecting == [first]
+            and all(_takes_arrays(part) for _, part, _ in first.transformers_)
             and hasattr(first, "_transformer_to_input_indices")
             and not first.transformer_weights
             and not any(map(_returns_frames, estimators))
@@ -45,13 +62,24 @@ class Shortcut:
     def transform(self, column: Callable[[str], Array]) -> Any:
         blocks: list[Any] = []
         for transformer, names, is_vector in self._parts:
-            block = column(names[0]) if is_vector else np.stack(list(map(column, names)), axis=1)
+            # A DataFrame is laid out by columns, and the layout decides the order of sums.
+            block = column(names[0]) if is_vector else np.stack(list(map(column, names))).T
             blocks.append(block if transformer == "passthrough" else transformer.transform(block))
 
         if not self._first.sparse_output_:
             return np.hstack([part.toarray() if _is_sparse(part) else part for part in blocks])
-        numbers = [part if _is_sparse(part) else part.astype(np.float64) for part in blocks]
+        numbers = [part.astype(np.float64) if part.dtype == object else part for part in blocks]
         return sys.modules["scipy.sparse"].hstack(numbers).tocsr()
+
+
+def _takes_arrays(step: Any) -> bool:
+    if step is None or isinstance(step, str):
+        return True
+    return (
+        type(step).__name__ in _ARRAY_STEPS
+        and getattr(step, "func", None) in (None, np.log, np.log1p, np.sqrt)
+        and all(_takes_arrays(inner) for _, inner in getattr(step, "steps", ()))
+    )
 
 
 def _is_sparse(block: Any) -> bool:

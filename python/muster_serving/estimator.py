@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -14,7 +15,8 @@ from . import column_types
 from .column_transformer import Shortcut
 from .estimator_schema import Schema, is_instance
 from .model import Array, Model, Objects, Options, RequestError, Spec, Tensors, Values, summary
-from .table import Columns, Layout, as_matrix, is_null, read_array, unordered
+from .table import Columns, Layout, as_floats, as_matrix, has_text, is_null, read_array, unordered
+from .whole_numbers import WholeNumbers
 
 OUTPUT = "output-0"
 _FLOAT, _OBJECT = np.dtype(np.float64), np.dtype(object)
@@ -22,6 +24,8 @@ _METHODS = ("predict", "predict_proba", "predict_log_proba", "decision_function"
 _INPUT_ERRORS = (TypeError, ValueError, AttributeError, LookupError)
 _MAX_BLANK_DATES = 8
 """Of the columns that hold only nulls, so many are tried as dates."""
+_Forms = Callable[[list[Exception]], Iterable[Any]]
+"""Yields forms of one input. The list grows by the model's error for each."""
 
 
 class Estimator(Model):
@@ -44,6 +48,7 @@ class Estimator(Model):
             keeps_lists=schema.has_own_code,
         )
         self.chosen = {"class": type(model).__name__, "method": method}
+        self._whole_numbers = WholeNumbers(model)
 
         self._shortcut: Shortcut | None = None
         has_dates = any(found.categories.dtype.kind == "M" for found in schema.encodings.values())
@@ -77,10 +82,12 @@ class Estimator(Model):
             with suppress(RequestError, *_INPUT_ERRORS):
                 return self._call(self._layout.read_numbers(values), options)
 
-        columns = self._layout.read(values).columns
+        columns, is_named = self._layout.read(values)
         if not schema.names:
             columns = dict(zip(schema.columns, columns.values()))
-        return self._predict_table(columns, bool(schema.names), options)
+        # Lists with text have always reached the model with the types of their JSON.
+        has_types = not is_named and has_text(columns)
+        return self._predict_table(columns, bool(schema.names), options, has_types)
 
     def example(self) -> Any:
         schema = self._schema
@@ -108,23 +115,26 @@ class Estimator(Model):
             results[name] = result.toarray() if hasattr(result, "toarray") else np.asarray(result)
         return results
 
-    def _call_first(self, forms: Iterable[Any], columns: Columns, options: Options) -> Tensors:
+    def _call_first(
+        self, forms: _Forms, columns: Columns, options: Options, model: Any = None
+    ) -> Tensors:
         """Returns the result for the first form of the input that the model accepts."""
-        errors = []
-        for features in forms:
+        errors: list[Exception] = []
+        for features in forms(errors):
             try:
-                return self._call(features, options)
+                return self._call(features, options, model)
             except OSError:
                 raise
             except Exception as error:
                 errors.append(error)
         raise self._explain(errors[0], columns)
 
-    def _predict_table(self, columns: Columns, is_frame: bool, options: Options) -> Tensors:
+    def _predict_table(
+        self, columns: Columns, is_frame: bool, options: Options, has_types: bool = False
+    ) -> Tensors:
         self._check_types(columns)
-        keeps_integers = column_types.has_large_integers(columns) or (
-            is_frame and self._schema.has_own_code
-        )
+        calls_own_code = is_frame and self._schema.has_own_code
+        keeps_integers = calls_own_code or column_types.has_large_integers(columns)
 
         if self._shortcut and not keeps_integers:
             # After an error, the whole pipeline decides, and gives the message.
@@ -132,9 +142,17 @@ class Estimator(Model):
                 features = self._shortcut.transform(lambda name: self._typed(name, columns[name]))
                 return self._call(features, options, self._shortcut.rest)
 
+        def call(model: Any, part: Columns) -> Tensors:
+            frames = partial(self._frames, part, keeps_integers)
+            return self._call_first(frames, part, options, model)
+
         def predict(part: Columns) -> Tensors:
-            build = self._frames if is_frame else self._arrays
-            return self._call_first(build(part, keeps_integers), part, options)
+            if calls_own_code:
+                # The inputs of V2 declare their types.
+                return self._whole_numbers.predict(call, part, has_types or not options.is_v1)
+            if is_frame:
+                return call(self._model, part)
+            return self._call_first(lambda _: self._arrays(part, keeps_integers), part, options)
 
         if keeps_integers and (types := column_types.row_types(columns)):
             return column_types.predict_in_groups(
@@ -159,6 +177,9 @@ class Estimator(Model):
             return column_types.dates(name, cells)
         if encoding and encoding.categories.dtype.kind in "OU":
             return column_types.objects(cells, np.nan)
+        if encoding and encoding.categories.dtype == np.float32:
+            # As a double, 0.1 would be an unseen category.
+            return as_floats(name, cells).astype(np.float32)
         return column_types.infer(name, cells, keeps_integers)
 
     def _arrays(self, columns: Columns, keeps_integers: bool) -> Iterator[Array]:
@@ -172,7 +193,9 @@ class Estimator(Model):
             objects.append(column_types.objects(cells, null))
         yield np.stack(objects, axis=1)
 
-    def _frames(self, columns: Columns, keeps_integers: bool) -> Iterator[Any]:
+    def _frames(
+        self, columns: Columns, keeps_integers: bool, errors: list[Exception]
+    ) -> Iterator[Any]:
         """Yields the DataFrame, and then other types for the columns that do not show theirs."""
         import pandas
 
@@ -196,6 +219,7 @@ class Estimator(Model):
             if not schema.has_own_code:
                 return
         yield frame({})
+        error_for_nan = errors[-1]
 
         blank = [name for name, cells in columns.items() if all(map(is_null, cells))]
         as_text = {name: pandas.Series([np.nan] * count, dtype=object) for name in blank}
@@ -211,15 +235,17 @@ class Estimator(Model):
                 as_dates[name] = column_types.dates(name, cells)
         if as_dates:
             yield frame(as_dates)
+            error_for_nan = errors[-1]
         if as_dates and blank:
             yield frame({**as_dates, **as_text})
-        for name in blank[:_MAX_BLANK_DATES]:
-            yield frame({**as_dates, name: column_types.dates(name, columns[name])})
+        # A ValueError refuses the null itself, which as a date would pass for the number -2^63.
+        if not isinstance(error_for_nan, ValueError):
+            for name in blank[:_MAX_BLANK_DATES]:
+                yield frame({**as_dates, name: column_types.dates(name, columns[name])})
 
-        # JavaScript writes the float 2.0 as 2.
-        has_integers = any(type(cells[0]) in (int, bool) for cells in columns.values())
-        if keeps_integers and has_integers and not column_types.has_large_integers(columns):
-            yield from self._frames(columns, keeps_integers=False)
+        # A model that was trained on 0.0 and 1.0 may be sent booleans.
+        if flags := [name for name, cells in columns.items() if type(cells[0]) is bool]:
+            yield frame({**as_dates, **{name: as_floats(name, columns[name]) for name in flags}})
 
     def _predict_without_columns(self, values: Values, options: Options) -> Tensors:
         """Serves a model whose first step has recorded nothing about its input."""
@@ -235,7 +261,7 @@ class Estimator(Model):
             array = read_array(name, value)
             forms = [array, array[:, 0]] if array.shape[1:] == (1,) else [array]
             try:
-                return self._call_first(forms, {}, options)
+                return self._call_first(lambda _: forms, {}, options)
             except RequestError:
                 if not name or array.size != len(array):
                     raise
@@ -245,11 +271,15 @@ class Estimator(Model):
             return self._predict_objects(values, options)
         columns = Layout().read(values).columns
         try:
-            return self._call_first([as_matrix(columns)], columns, options)
+            return self._call_first(lambda _: [as_matrix(columns)], columns, options)
         except RequestError:
             return self._predict_table(columns, True, options)
 
     def _predict_objects(self, values: Objects, options: Options) -> Tensors:
+        if self._layout.order:
+            columns = Layout(self._layout.order, keeps_lists=True).read(values).columns
+            return self._predict_table(columns, True, options)
+
         later = {name: index for index, name in enumerate(self._schema.later_names)}
         names = sorted(values.names(), key=lambda name: (later.get(name, len(later)), name))
         columns = Layout(names, keeps_lists=True).read(values).columns

@@ -163,7 +163,10 @@ def _is_own_code(estimator: Any) -> bool:
         return False
     function = getattr(estimator.func, "func", estimator.func)
     module = getattr(function, "__module__", None) or ""
-    return not (function is None or isinstance(function, np.ufunc) or module.startswith("sklearn."))
+    if isinstance(function, np.ufunc):
+        # Unlike `log`, `square` and `reciprocal` have an arithmetic of their own for integers.
+        return any(not set(types).isdisjoint("lq") for types in function.types)
+    return not (function is None or module.startswith("sklearn."))
 
 
 def _takes_numbers(estimator: Any) -> bool:
@@ -202,7 +205,7 @@ def _parts(part: _Part) -> Iterator[_Part]:
     for step in _steps(estimator):
         yield from _parts(_Part(step, _feature_names(step) or columns, is_direct))
         is_imputer = type(step).__name__ == "SimpleImputer"
-        is_direct = is_direct and is_imputer
+        is_direct = is_direct and _keeps_values(step)
         if hasattr(step, "transformers_"):
             columns = ()
         elif is_imputer:
@@ -220,6 +223,15 @@ def _parts(part: _Part) -> Iterator[_Part]:
         yield from _parts(_Part(estimator.best_estimator_, part.columns, part.is_direct))
     for child in _children(estimator):
         yield from _parts(_Part(child, _feature_names(child), part.is_direct))
+
+
+def _keeps_values(step: Any) -> bool:
+    """Whether a step only selects columns or fills in missing values."""
+    kind = type(step).__name__
+    if kind == "ColumnTransformer" and not step.transformer_weights:
+        return all(_keeps_values(part) for _, part, _ in getattr(step, "transformers_", ()))
+    is_passthrough = isinstance(step, str) or (kind == "FunctionTransformer" and step.func is None)
+    return is_passthrough or kind == "SimpleImputer"
 
 
 def _children(estimator: Any) -> Iterator[Any]:

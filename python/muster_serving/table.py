@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,8 +17,15 @@ Columns = dict[str, list[Any]]
 """Lists of equal length, which hold None, booleans, numbers and text."""
 
 MAX_EXACT_FLOAT = 2**53
-_POSITION = re.compile(r"(?:x|f|Column_|input-)?(\d{1,9})")
-"""The names that pandas and the libraries give to the columns of an array."""
+_LIGHTGBM_NAME = re.compile(r"Column_(\d{1,9})")
+"""LightGBM records these for an array, so they also order inputs that have an order."""
+_NUMBERED = re.compile(r"(?:[xfv]|col|column|feat|feature|input)?[-_ ]?(\d{1,9})", re.IGNORECASE)
+"""Keys that say nothing but a position. A name such as `lag_1` may come after `lag_2`."""
+_ORDER_VARIABLE = "MODEL_COLUMNS"
+
+
+def _given_order() -> list[str]:
+    return [name.strip() for name in os.environ.get(_ORDER_VARIABLE, "").split(",") if name.strip()]
 
 
 class Table(NamedTuple):
@@ -38,6 +46,8 @@ class Layout:
     follows_kserve: bool = True
     keeps_lists: bool = False
     """Whether a list or an object in a row is one value, if another column has plain values."""
+    order: Sequence[str] = field(default_factory=_given_order)
+    """The names that the user has given to the columns of a model that has none."""
 
     def read(self, values: Values) -> Table:
         """Returns the columns in the model's order, and leaves out all others."""
@@ -148,6 +158,10 @@ class Layout:
 
     def _order(self, values: Values) -> Values:
         """Orders the columns for a model that knows only their positions."""
+        if self.order:
+            if self.width not in (None, len(self.order)):
+                raise RequestError(f"{_ORDER_VARIABLE} must list the model's {self.width} features")
+            return Layout(self.order)._select(values)
         if isinstance(values, Objects) and any(len(row) != len(values) for row in values.rows):
             raise RequestError("all instances must name the same columns")
         if self.width not in (None, len(values)):
@@ -155,13 +169,12 @@ class Layout:
                 f"the model has {self.width} features without names, but got {', '.join(values)}"
             )
 
-        matches = filter(None, map(_POSITION.fullmatch, values))
-        numbered = {int(match[1]): match[0] for match in matches}
-        if sorted(numbered) == list(range(len(values))):
-            return {name: values[name] for _, name in sorted(numbered.items())}
-        if isinstance(values, Objects) and len(values) > 1:
-            raise unordered(values)
-        return values
+        names = _by_number(values, _LIGHTGBM_NAME, 0)
+        if not names and isinstance(values, Objects) and len(values) > 1:
+            names = _by_number(values, _NUMBERED, 0) or _by_number(values, _NUMBERED, 1)
+            if not names:
+                raise unordered(values)
+        return {name: values[name] for name in names or values}
 
     def _decode(self, columns: Columns) -> Columns:
         for name, cells in columns.items():
@@ -173,10 +186,18 @@ class Layout:
         return columns
 
 
+def _by_number(names: Collection[str], pattern: re.Pattern[str], first: int) -> list[str]:
+    """Returns the names in the order of their numbers, if those count up from `first`."""
+    numbered = {int(match[1]): match[0] for match in filter(None, map(pattern.fullmatch, names))}
+    numbers = range(first, first + len(names))
+    return [numbered[number] for number in numbers] if numbered.keys() == set(numbers) else []
+
+
 def unordered(names: Collection[str]) -> RequestError:
     return RequestError(
-        "the model was trained without column names; send each row as a list in the order of "
-        f"training, because the keys of an object have no order: {', '.join(sorted(names))}"
+        "the model was trained without column names, and the keys of an object have no order: "
+        f"{', '.join(sorted(names))}; send each row as a list, or set the variable "
+        f"{_ORDER_VARIABLE} to the names in the order of training, separated by commas"
     )
 
 
@@ -247,10 +268,13 @@ def as_objects(columns: Columns) -> Array:
     return np.array(list(zip(*columns.values())), dtype=object)
 
 
+def has_text(columns: Columns) -> bool:
+    return any(str in set(map(type, cells)) for cells in columns.values())
+
+
 def as_matrix(columns: Columns) -> Array:
     """Returns floats, unless there is text."""
-    has_text = any(str in set(map(type, cells)) for cells in columns.values())
-    return as_objects(columns) if has_text else as_numbers(columns)
+    return as_objects(columns) if has_text(columns) else as_numbers(columns)
 
 
 def read_array(name: str, value: Any) -> Array:

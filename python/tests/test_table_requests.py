@@ -9,11 +9,13 @@ import numpy as np
 import pandas as pd
 import pytest
 import xgboost
+from sklearn import preprocessing
 from sklearn.base import BaseEstimator, TransformerMixin
 from sklearn.compose import make_column_transformer
 from sklearn.ensemble import VotingRegressor
 from sklearn.feature_extraction import DictVectorizer
-from sklearn.feature_extraction.text import TfidfVectorizer
+from sklearn.feature_extraction.text import CountVectorizer, TfidfVectorizer
+from sklearn.impute import SimpleImputer
 from sklearn.linear_model import Ridge
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
@@ -116,6 +118,47 @@ def test_a_model_without_names_refuses_keys_that_it_cannot_order(serve, model):
     assert_close(server.infer(NUMBERS), expected)
 
 
+@pytest.mark.parametrize("names", [("x0", "x1"), ("f1", "f2"), ("feature_0", "feature_1")])
+def test_keys_that_are_positions_order_the_columns(serve, names):
+    model = Ridge().fit(NUMBERS.to_numpy(), TARGET)
+    rows = objects(NUMBERS.set_axis(names, axis=1).iloc[:, ::-1])
+    assert_close(serve(model).predict(rows), model.predict(NUMBERS.to_numpy()))
+
+
+def test_inputs_that_have_an_order_keep_it_whatever_their_names(serve):
+    model = Ridge().fit(NUMBERS.to_numpy(), TARGET)
+    renamed = NUMBERS.set_axis(["1", "0"], axis=1)
+    assert_close(serve(model).infer(renamed), model.predict(NUMBERS.to_numpy()))
+
+
+def test_a_number_for_a_text_category_is_refused_behind_a_step_that_imputes(serve):
+    imputer = SimpleImputer(strategy="most_frequent"), ["plan"]
+    fill = make_column_transformer(
+        imputer, remainder="passthrough", verbose_feature_names_out=False
+    ).set_output(transform="pandas")
+    encode = make_column_transformer((OneHotEncoder(handle_unknown="ignore"), ["plan"]))
+    model = make_pipeline(fill, encode, Ridge()).fit(MIXED, TARGET)
+
+    server = serve(model)
+    assert_close(server.predict(objects(MIXED)), model.predict(MIXED))
+    assert "plan are text" in server.refusal([{"age": 1, "store": 10, "plan": 10115}])
+
+
+def test_a_single_key_needs_no_order(serve):
+    ages = NUMBERS[["age"]]
+    model = Ridge().fit(ages.to_numpy(), TARGET)
+    assert_close(serve(model).predict(objects(ages)), model.predict(ages.to_numpy()))
+
+
+def test_a_variable_names_the_columns_of_a_model_that_has_none(serve, monkeypatch):
+    monkeypatch.setenv("MODEL_COLUMNS", "age, store")
+    for model in Ridge(), make_pipeline(Unrecorded(by_name=False), Ridge()):
+        server = serve(model.fit(NUMBERS.to_numpy(), TARGET))
+        expected = model.predict(NUMBERS.to_numpy())
+        assert_close(server.predict(objects(MIXED[["plan", "store", "age"]])), expected)
+        assert_close(server.predict(NUMBERS.to_numpy().tolist()), expected)
+
+
 class Unrecorded(TransformerMixin, BaseEstimator):
     """A step that records nothing about its input, as most that users write."""
 
@@ -156,6 +199,56 @@ def test_own_code_gets_integers_and_dates_whatever_the_other_rows_hold(serve):
     assert_close(answers[:3], [server.predict([row])[0] for row in others])
 
 
+def store_as_text(rows):
+    return rows[["store"]].astype(str)
+
+
+@pytest.mark.parametrize("dtype", [int, float])
+@pytest.mark.parametrize("handle_unknown", ["ignore", "error"])
+def test_an_encoder_shows_whether_own_code_takes_integers(serve, dtype, handle_unknown):
+    features = NUMBERS.astype({"store": dtype})
+    steps = FunctionTransformer(store_as_text), OneHotEncoder(handle_unknown=handle_unknown)
+    model = make_pipeline(*steps, Ridge()).fit(features, TARGET)
+    assert_close(serve(model).predict(objects(NUMBERS[:9])), model.predict(features[:9]))
+
+
+def overflow(rows):
+    return np.sign(rows[["store"]] ** 19) * rows[["age"]].to_numpy()
+
+
+def test_whole_numbers_are_refused_if_their_type_decides_the_result(serve, monkeypatch):
+    floats = NUMBERS.astype(float)
+    model = make_pipeline(FunctionTransformer(overflow), Ridge()).fit(floats, TARGET)
+    assert "whole numbers in store" in serve(model).refusal(objects(NUMBERS))
+    assert_close(serve(model).predict(objects(floats)), model.predict(floats))
+    assert_close(serve(model).infer(NUMBERS), model.predict(NUMBERS))
+
+    for value, features in ("floats", floats), ("integers", NUMBERS):
+        monkeypatch.setenv("MODEL_WHOLE_NUMBERS", value)
+        assert_close(serve(model).predict(objects(NUMBERS)), model.predict(features))
+
+
+def test_a_numpy_function_with_integer_arithmetic_counts_as_own_code(serve):
+    model = make_pipeline(FunctionTransformer(np.reciprocal), Ridge()).fit(NUMBERS, TARGET)
+    assert_close(serve(model).infer(NUMBERS), model.predict(NUMBERS))
+
+
+def test_categories_of_single_precision_are_found(serve):
+    rates = NUMBERS[["store"]] / 100
+    single = rates.astype(np.float32)
+    model = make_pipeline(OneHotEncoder(handle_unknown="ignore"), Ridge()).fit(single, TARGET)
+    assert_close(serve(model).predict(objects(rates)), model.predict(single))
+
+
+def truncate(rows):
+    return rows.astype("int64")
+
+
+def test_a_null_that_own_code_refuses_does_not_pass_as_a_date(serve):
+    model = make_pipeline(FunctionTransformer(truncate), Ridge()).fit(NUMBERS, TARGET)
+    assert "nulls in age" in serve(model).refusal([{"age": None, "store": 10}])
+
+
 def count_tags(rows):
     return np.column_stack([rows.tags.map(len), rows.age])
 
@@ -180,6 +273,32 @@ def test_a_column_transformer_gives_the_same_bits_without_a_dataframe(serve, spa
     server.api.model._model = None
     answers = np.float32(server.predict(objects(features)))
     np.testing.assert_array_equal(answers, model.predict(features))
+
+
+def array_steps():
+    numbers, categories = ["age", "store", "score"], ["plan", "store", "is new"]
+    for name in "Standard", "MinMax", "MaxAbs", "Robust":
+        yield [(getattr(preprocessing, f"{name}Scaler")(), numbers)]
+    for name in "OneHot", "Ordinal", "Target":
+        yield [(getattr(preprocessing, f"{name}Encoder")(), categories), ("passthrough", [0])]
+    yield [(make_pipeline(SimpleImputer(), FunctionTransformer(np.log1p)), slice("age", "store"))]
+    yield [(make_pipeline(SimpleImputer(strategy="most_frequent"), OneHotEncoder()), categories)]
+    dense = OneHotEncoder(dtype=np.float32, sparse_output=False)
+    yield [(dense, ["plan"]), (CountVectorizer(dtype=np.float32), "note")]
+
+
+@pytest.mark.parametrize("steps", list(array_steps()))
+def test_each_step_that_gets_arrays_gives_the_same_bits(serve, steps):
+    notes = [f"word{index % 7} word{index % 5}" for index in range(len(MIXED))]
+    features = MIXED.assign(score=MIXED.age / 7, note=notes, **{"is new": MIXED.age > 40})
+    columns = make_column_transformer(*steps, sparse_threshold=1)
+    model = make_pipeline(columns, Ridge()).fit(features, TARGET)
+    server = serve(model)
+    server.api.model._model = None
+
+    expected = model.predict(features)
+    answers = np.array(server.predict(objects(features)), dtype=expected.dtype)
+    np.testing.assert_array_equal(answers, expected)
 
 
 @pytest.mark.parametrize("library", ["sklearn", "lightgbm", "xgboost"])

@@ -198,6 +198,13 @@ def test_unnamed_categories_that_overlap_their_codes_need_the_variable(trained, 
     assert_predicts(trained(kind, features, target)[1], lists(features), expected)
 
 
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+def test_a_null_for_text_does_not_turn_the_rows_other_categories_into_codes(trained, kind):
+    server = trained(kind, *table(stores=[1, 2, 3, 4]))[1]
+    with pytest.raises(RequestError, match="2 may be a category of store"):
+        predict(server, [[40.0, 2, None]])
+
+
 def test_an_unseen_category_is_missing_for_lightgbm_and_refused_for_xgboost(trained):
     features, target = table()
     unseen = pd.DataFrame({"age": [40.0], "store": [2], "plan": ["gold"]})

@@ -70,7 +70,8 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "user_code.py",
     "v1.py",
     "v2.py",
-    "vllm_command.py"
+    "vllm_command.py",
+    "whole_numbers.py"
 ];
 
 static SERVER_VERSION: LazyLock<Digest> = LazyLock::new(|| {
