@@ -52,11 +52,11 @@ fn a_model_in_a_claim_is_pinned_and_not_served_after_a_job_has_replaced_it() {
     let muster = |words: &[&str]| node.as_user("ada", words);
 
     train("first");
-    node.create("ada", &file_server("iris", "pvc://models/iris", None));
+    node.create("ada", &file_server("iris", "pvc://models/iris/weights", None));
     outcome(muster, "iris").expect("it loads");
 
     train("second");
     muster(&["delete", "pod", "iris-predictor-00001-0"]).ok();
     let message = until("the new replica has failed", || outcome(muster, "iris").err());
-    assert!(message.contains("pvc://models/iris has changed"), "{message}");
+    assert!(message.contains("pvc://models/iris/weights has changed"), "{message}");
 }

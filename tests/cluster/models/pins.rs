@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use muster_tests::{Instance, Outcome, free_port, has_programs, script_path, until};
 use serde_json::{Value, json};
 
-use super::{file_server, outcome, secret, shell, write_manifest};
+use super::{file_server, outcome, run_script, secret, shell, write_manifest};
 use crate::kubernetes::clients;
 use crate::pipelines::Minio;
 
@@ -89,6 +89,7 @@ fn a_model_in_place_that_has_changed_fails_until_it_is_rolled_out() {
 
     // The file changes after the node has read it, and before the server does.
     let mut service = gated_server(folder, &format!("file://{}/model", folder.display()), None);
+    service["metadata"]["annotations"] = json!({"muster.dev/pin-model": "true"});
     apply(&instance, &service);
     wait_for_starts(folder, 1);
     write(&weights, "old");
@@ -113,6 +114,71 @@ fn a_model_in_place_that_has_changed_fails_until_it_is_rolled_out() {
     apply(&instance, &service);
     wait_for_message(&instance, "LatestDeploymentReady", "No such file");
     assert!(outcome(|words| instance.muster(words), "model").is_ok());
+}
+
+#[test]
+#[ignore = "verify: needs curl"]
+fn an_own_server_keeps_starting_while_its_folder_gets_new_versions() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().expect("a directory");
+    let folder = folder.path();
+    let write = |name: &str| fs::write(folder.join(name), name).expect("the folder is writable");
+
+    // The server itself writes to the folder while it starts.
+    write("gate");
+    apply(&instance, &gated_server(folder, &format!("file://{}", folder.display()), None));
+    let url = outcome(|words| instance.muster(words), "model").expect("it loads");
+
+    write("2");
+    instance.muster(&["delete", "pod", "model-predictor-00001-0"]).ok();
+    wait_for_starts(folder, 2);
+    let answer = until("the new replica answers", || {
+        let curl = Command::new("curl").args(["-fs", &format!("{url}/2")]).output().ok()?;
+        curl.status.success().then_some(curl.stdout)
+    });
+    assert_eq!(answer, b"2");
+}
+
+#[test]
+#[ignore = "long: installs scikit-learn"]
+fn the_built_in_server_pins_a_model_with_its_module_and_not_the_log_beside_it() {
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().expect("a directory");
+    let path = folder.path().display().to_string();
+    let write = |name: &str, text: &str| {
+        fs::write(folder.path().join(name), text).expect("the folder is writable");
+    };
+    let code = "def scale(rows):\n    return rows\n";
+    write("features.py", code);
+    run_script(&instance, "scikit-learn", "model_with_module.py", &[&path]);
+
+    let mut service = file_server("model", "", None);
+    let model =
+        json!({"storageUri": format!("file://{path}"), "resources": {"requests": {"cpu": "10m"}}});
+    service["spec"] = json!({"predictor": {"sklearn": model}});
+    apply(&instance, &service);
+    let expected = shell(&format!("cd {path}; sha256sum features.py model.joblib | sha256sum"));
+    assert_eq!(wait_for_revision(&instance, 1)["digest"], format!("sha256:{}", &expected[..64]));
+
+    let pod = "model-predictor-00001-0";
+    let first = instance.muster(&["get", "pod", pod, "-o", "json"]).ok().json();
+    write("train.log", "epoch 2");
+    instance.muster(&["delete", "pod", pod]).ok();
+    let second = until("another replica is ready", || {
+        let mut pods = instance.muster(&["get", "pods", "-o", "json"]).ok().json();
+        pods["items"].as_array_mut()?.iter_mut().map(Value::take).find(|found| {
+            found["metadata"]["labels"]["serving.kserve.io/inferenceservice"] == "model"
+                && found["metadata"]["uid"] != first["metadata"]["uid"]
+                && found["status"]["containerStatuses"][0]["ready"] == true
+        })
+    });
+
+    write("features.py", &code.replace("return rows", "return -rows"));
+    instance.muster(&["delete", "pod", second["metadata"]["name"].as_str().expect("a name")]).ok();
+    wait_for_message(&instance, "Ready", "has changed");
 }
 
 /// MLflow's own server, with a registry and a store of artifacts.

@@ -13,7 +13,8 @@ use serde::de::DeserializeOwned;
 use crate::provide::Node;
 use crate::task::{Report, Task};
 
-const MAX_REPORT_BYTES: u64 = 1 << 16;
+/// An ONNX model may name a file for each of thousands of tensors.
+const MAX_REPORT_BYTES: u64 = 1 << 20;
 
 /// Why a task has no result.
 #[derive(Debug, thiserror::Error)]

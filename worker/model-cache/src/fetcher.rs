@@ -22,7 +22,7 @@ use std::time::Duration;
 use muster_disk::human_size;
 use serde_json::{Value, json};
 
-use crate::content::{Content, Files, MAX_FILES};
+use crate::content::{Content, Extent, Files, MAX_FILES};
 use crate::inspect::{self, inspect};
 use crate::task::{Report, Task};
 pub(crate) use archive::is_archive;
@@ -125,7 +125,11 @@ fn execute(task: Task) -> Result<Value, Error> {
             let folder = Folder::new(to);
             json!(muster_service::block_on(download::download(&remote, &folder, partial))??)
         }
-        Task::Digest { path } => json!(identify(&path)?),
+        Task::Digest(extent) => json!(identify(&extent)?),
+        Task::Companions { path } => {
+            let found = inspect::companions(&path, path.parent().unwrap_or(&path))?;
+            json!(found.keys().collect::<Vec<_>>())
+        }
         Task::Copy { path, to } => {
             copy(&path, &Folder::new(to))?;
             Value::Null
@@ -140,10 +144,12 @@ fn execute(task: Task) -> Result<Value, Error> {
     })
 }
 
-fn identify(model: &Path) -> Result<Content, Error> {
+fn identify(model: &Extent) -> Result<Content, Error> {
     let files = Files::list(model)?;
     EXPECTED_BYTES.store(files.bytes(), Ordering::Relaxed);
-    Ok(files.read(|bytes| WRITTEN_BYTES.store(bytes, Ordering::Relaxed))?)
+    Ok(files.read(|bytes| {
+        WRITTEN_BYTES.fetch_add(bytes, Ordering::Relaxed);
+    })?)
 }
 
 /// Copies a local file or folder, following links, or unpacks an archive.

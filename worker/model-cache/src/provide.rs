@@ -175,6 +175,7 @@ impl<'a> Provider<'a> {
             };
             let child = self.child(located.rights.clone(), format!("reading the model {uri}"));
             let mut inspection: Inspection = child.run(&task).map_err(unusable)?;
+            self.pin_in_place(spec, model, &located, Some(&inspection))?;
             if let Some(address) = inspection.libraries.base_model.clone() {
                 inspection.set_base(self.obtain_base(spec, model, address)?);
             }
@@ -187,6 +188,8 @@ impl<'a> Provider<'a> {
                 &package,
             ));
             self.provided.paths.push(package);
+        } else {
+            self.pin_in_place(spec, model, &located, None)?;
         }
 
         let (source, sub_path) = match &model.location {
@@ -215,7 +218,7 @@ impl<'a> Provider<'a> {
         Ok(())
     }
 
-    /// Brings a model to this node, with the content that the revision has pinned for it.
+    /// Brings a model to this node. A cached one has the content that the revision has pinned.
     fn obtain(
         &mut self,
         spec: &LaunchSpec,
@@ -247,11 +250,14 @@ impl<'a> Provider<'a> {
         };
         let base =
             ModelSource { uri, location, revision: adapter.revision.clone(), is_copied: false };
-        let Located { path, rights, .. } = self.obtain(spec, &base, true)?;
+        let located = self.obtain(spec, &base, true)?;
 
-        let child = self.child(rights, format!("reading the model {}", base.uri));
-        let inspection = child.run(&Task::Inspect { path, format: Some(Format::HuggingFace) });
-        inspection.map_err(|source| Error::Unusable { uri: base.uri, source })
+        let task = Task::Inspect { path: located.path.clone(), format: Some(Format::HuggingFace) };
+        let child = self.child(located.rights.clone(), format!("reading the model {}", base.uri));
+        let unusable = |source| Error::Unusable { uri: base.uri.clone(), source };
+        let inspection = child.run(&task).map_err(unusable)?;
+        self.pin_in_place(spec, &base, &located, Some(&inspection))?;
+        Ok(inspection)
     }
 
     /// The pin of the model that is being obtained.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use muster_blobs::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::content::Extent;
 use crate::format::Format;
 use crate::settings::Settings;
 
@@ -16,8 +17,10 @@ pub(crate) enum Task {
     /// Answered with the [`Listing`] of what was downloaded. The destination may hold the files of
     /// a failed download, whose listing had the version `partial`.
     Download { remote: Remote, to: Destination, partial: Option<Digest> },
-    /// Answered with the [`crate::content::Content`] of a file or folder.
-    Digest { path: PathBuf },
+    /// Answered with the [`crate::content::Content`] of a model.
+    Digest(Extent),
+    /// Answered with the names of the files and folders that a model's file needs beside it.
+    Companions { path: PathBuf },
     /// Copies a local file or folder, or unpacks a local archive.
     Copy { path: PathBuf, to: Destination },
     /// Unpacks the tar archive that follows on standard input.

@@ -51,6 +51,11 @@ impl<'a> PodOptions<'a> {
         self.text(keys::PIN_MODEL) != Some("false")
     }
 
+    /// Whether that also applies to a folder that the user's own server reads in place.
+    pub fn pins_own_folders(self) -> bool {
+        self.text(keys::PIN_MODEL) == Some("true")
+    }
+
     /// Whether replicas share a node only if there is no other.
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")

@@ -174,7 +174,7 @@ keys! {
     PIN_MODEL = "muster.dev/pin-model" {
         scopes: POD,
         value_type: ValueType::Flag,
-        default: "`true`",
+        default: "`true`, except for a folder that your own container reads in place",
         description: "Whether a revision of a service [pins](model-sources.md#pins) the content of \
             its models. With `false`, each replica takes what it finds.",
     }

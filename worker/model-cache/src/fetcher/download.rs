@@ -115,7 +115,10 @@ pub(super) async fn download(
     let transfers = stream::iter(&source.files).map(|file| fetch(&source.server, file, folder));
     let result = match transfers.buffer_unordered(CONCURRENT_FILES).try_collect::<Vec<_>>().await {
         Ok(fetched) => unpack(&fetched, folder),
-        Err(error @ (Error::Connection(_) | Error::Answer { .. } | Error::Bucket(_))) => {
+        // The files are kept under the version that the agent expects.
+        Err(error @ (Error::Connection(_) | Error::Answer { .. } | Error::Bucket(_)))
+            if listing.version == partial =>
+        {
             return Err(error);
         }
         Err(error) => Err(error),

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use muster_model::{MlflowVersion, without_query};
+use muster_model::MlflowVersion;
 use percent_encoding::utf8_percent_encode;
 use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -152,7 +152,7 @@ impl Registry {
     /// Lists a folder that this server, or another MLflow server, keeps.
     async fn list_artifacts(self, location: &str) -> Result<Source, Error> {
         let Some((server, root)) = split_artifact_uri(&self.url, location) else {
-            return Err(Error::MlflowLocation(without_query(location).to_owned()));
+            return Err(Error::MlflowLocation(without_secrets(location)));
         };
         // Whoever registers a version chooses its location, and must not get the credentials.
         let origin = |url: &str| Url::parse(url).ok().map(|url| url.origin());
@@ -191,6 +191,15 @@ impl Registry {
     }
 }
 
+/// MLflow's stores on FTP and SFTP servers have their password in the address.
+fn without_secrets(location: &str) -> String {
+    let location = match location.split_once("://").zip(location.rsplit_once('@')) {
+        Some(((scheme, _), (_, rest))) => format!("{scheme}://{rest}"),
+        None => location.to_owned(),
+    };
+    location.split('?').next().unwrap_or_default().to_owned()
+}
+
 /// Returns the server that keeps the files at an address, and their path there.
 fn split_artifact_uri<'a>(registry: &str, location: &'a str) -> Option<(String, &'a str)> {
     let (server, path) = match location.split_once(':')? {
@@ -214,6 +223,13 @@ fn split_artifact_uri<'a>(registry: &str, location: &'a str) -> Option<(String, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_location_is_shown_without_its_password_and_query() {
+        assert_eq!(without_secrets("sftp://ada:s/e?cr@t@files/1/model"), "sftp://files/1/model");
+        assert_eq!(without_secrets("wasbs://files/model?sig=secret"), "wasbs://files/model");
+        assert_eq!(without_secrets("/mlruns/1/model"), "/mlruns/1/model");
+    }
 
     #[test]
     fn a_location_names_a_server_and_a_path() {

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Error, Located, Provider, digest};
 use crate::child::TaskError;
-use crate::content::Content;
+use crate::content::{Content, Extent};
 use crate::peers;
 use crate::store::{CacheLock, Staging};
 use crate::task::Task;
@@ -143,7 +143,7 @@ impl Provider<'_> {
         // Other namespaces rely on the result, so it does not come from the job's account.
         let account = self.temporary_account(vec![lease.files.clone()]);
         let child = self.child(account, format!("checking the model {uri}"));
-        let content = child.run(&Task::Digest { path: lease.files.clone() })?;
+        let content = child.run(&Task::Digest(Extent::whole(&lease.files)))?;
         file.write(content)?;
         Ok(content)
     }

@@ -11,8 +11,10 @@ use serde_json::json;
 
 use super::{Error, Located, Provider, digest};
 use crate::child::TaskError;
-use crate::content::{Content, Files};
+use crate::content::{Content, Extent, Files};
 use crate::fetcher::is_archive;
+use crate::format::Format;
+use crate::inspect::Inspection;
 use crate::store::CacheLock;
 use crate::task::Task;
 
@@ -20,7 +22,7 @@ use crate::task::Task;
 #[derive(Debug)]
 pub struct InPlaceModel {
     uri: String,
-    path: PathBuf,
+    extent: Extent,
     rights: Option<Confinement>,
     /// The stamp of its files when their content was identified.
     stamp: Digest,
@@ -33,15 +35,15 @@ impl InPlaceModel {
     /// # Errors
     /// When a file has been written, added or removed since.
     pub fn check_unchanged(&self) -> Result<(), Error> {
-        match list(&self.path, self.rights.as_ref()) {
+        match list(&self.extent, self.rights.as_ref()) {
             Ok(files) if files.stamp() == self.stamp => Ok(()),
             _ => Err(Error::ChangedWhileLoading { uri: self.uri.clone() }),
         }
     }
 }
 
-fn list(path: &Path, rights: Option<&Confinement>) -> io::Result<Files> {
-    access_files(rights, || Files::list(path)).flatten()
+fn list(extent: &Extent, rights: Option<&Confinement>) -> io::Result<Files> {
+    access_files(rights, || Files::list(extent)).flatten()
 }
 
 impl Provider<'_> {
@@ -99,11 +101,7 @@ impl Provider<'_> {
         }
 
         let is_file = found.map_err(|error| failed(error.into()))?.is_file();
-        let located = Located { path, is_file, is_cached: false, rights };
-        if self.is_pinning {
-            self.pin_in_place(spec, model, &located)?;
-        }
-        Ok(located)
+        Ok(Located { path, is_file, is_cached: false, rights })
     }
 
     fn copy(
@@ -122,12 +120,19 @@ impl Provider<'_> {
         Ok(self.node.store.commit(&staging, key)?)
     }
 
-    fn pin_in_place(
+    /// Checks a model outside the cache against the revision's pin. `inspection` says what the
+    /// built-in server loads of it.
+    pub(super) fn pin_in_place(
         &mut self,
         spec: &LaunchSpec,
         model: &ModelSource,
         located: &Located,
+        inspection: Option<&Inspection>,
     ) -> Result<(), Error> {
+        if !self.is_pinning || located.is_cached {
+            return Ok(());
+        }
+
         // The revision names a sent folder by its digest, and only the replica writes to its copy.
         let is_sent = match &model.location {
             ModelLocation::Path(path) => {
@@ -143,15 +148,25 @@ impl Provider<'_> {
 
         let Located { path, rights, .. } = located;
         let failed = |source| Error::Local { uri: model.uri.clone(), path: path.clone(), source };
-        let files = list(path, rights.as_ref()).map_err(|error| failed(error.into()))?;
-        let content = self.content_in_place(model, located, &files).map_err(failed)?;
+        let extent = match inspection {
+            _ if is_sent => Extent::whole(path),
+            Some(inspection) => self.loaded_files(model, located, inspection).map_err(failed)?,
+            None if located.is_file || spec.role.pod.options().pins_own_folders() => {
+                Extent::whole(path)
+            }
+            // Another server may watch its folder for new versions, or read little of a large one.
+            None => return Ok(()),
+        };
+
+        let files = list(&extent, rights.as_ref()).map_err(|error| failed(error.into()))?;
+        let content = self.content_in_place(model, located, &extent, &files).map_err(failed)?;
         let pin = self.check_pin(model, content, None)?;
         self.pins.push(pin);
 
         if !is_sent {
             self.provided.in_place.push(InPlaceModel {
                 uri: model.uri.clone(),
-                path: path.clone(),
+                extent,
                 rights: rights.clone(),
                 stamp: files.stamp(),
             });
@@ -159,15 +174,33 @@ impl Provider<'_> {
         Ok(())
     }
 
+    /// What the built-in server loads. Logs and other models in the same folder are free to change.
+    fn loaded_files(
+        &self,
+        model: &ModelSource,
+        located: &Located,
+        inspection: &Inspection,
+    ) -> Result<Extent, TaskError> {
+        let mut extent = Extent::whole(&inspection.path);
+        extent.skips_trainer_folders = inspection.format == Format::HuggingFace;
+        if matches!(inspection.format, Format::Sklearn | Format::Onnx) {
+            let activity = format!("reading the model {}", model.uri);
+            let task = Task::Companions { path: inspection.path.clone() };
+            extent.companions = self.child(located.rights.clone(), activity).run(&task)?;
+        }
+        Ok(extent)
+    }
+
     /// Reads the files, unless the node has done so since they were last written.
     fn content_in_place(
         &self,
         model: &ModelSource,
         located: &Located,
+        extent: &Extent,
         files: &Files,
     ) -> Result<Content, TaskError> {
         let account = located.rights.as_ref().map(|rights| rights.account.uid);
-        let id = digest(json!([account, located.path.to_string_lossy(), files.stamp()]));
+        let id = digest(json!([account, extent.path.to_string_lossy(), files.stamp()]));
         let file = self.node.store.content_in_place(id);
         if let Some(content) = file.read() {
             return Ok(content);
@@ -175,7 +208,7 @@ impl Provider<'_> {
 
         let is_settled = files.are_settled();
         let child = self.child(located.rights.clone(), format!("checking the model {}", model.uri));
-        let content = child.run(&Task::Digest { path: located.path.clone() })?;
+        let content = child.run(&Task::Digest(extent.clone()))?;
         if is_settled {
             file.write(content)?;
         }
