@@ -22,32 +22,13 @@ from .transformers_folder import Folder
 DTYPES = {"half": "float16", "float": "float32"}
 """The names that KServe and vLLM have besides those of torch."""
 
-# The options of vLLM that change results. Admission has the same list, but does not know whether
-# a model with a GPU is one for vLLM.
-_VLLM_ONLY = (
-    "chat-template",
-    "config",
-    "convert",
-    "default-chat-template-kwargs",
-    "generation-config",
-    "hf-overrides",
-    "logits-processors",
-    "lora-modules",
-    "override-generation-config",
-    "override-pooler-config",
-    "pooler-config",
-    "reasoning-parser",
-    "rope-scaling",
-    "rope-theta",
-    "tokenizer",
-)
 _TRANSFORMERS_NAMES = {"max-length": "max-model-len", "seed": "default-seed"}
 _IDLE_SECONDS = 600
 
 
 def serve(options: argparse.Namespace, rest: list[str]) -> None:
     given = split(rest)
-    trusts_code = any(argument.name == "trust-remote-code" for argument in given)
+    trusts_code = any(item.name == "trust-remote-code" and not item.values for item in given)
     try:
         folder = Folder(options.model_dir, options.base_model_dir, trusts_code)
         if options.format == "vllm":
@@ -57,13 +38,20 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
             main = _prepare_transformers(options, folder, given)
     except Exception as error:
         traceback.print_exc()
-        sys.exit(f"cannot load {options.model_dir.name} with {options.format}: {summary(error)}")
+        name = options.chosen.get("file", "the model")
+        sys.exit(f"cannot load {name} with {options.format}: {summary(error)}")
     main()
 
 
 def refuse_vllm_options(words: list[str]) -> None:
+    """Admission knows neither the format of `muster serve`, nor whether a GPU means vLLM."""
+    # A revision of 0.3 ran with a warning, and must survive the upgrade.
+    if os.environ.get("MUSTER_MODEL_RESULTS") == "0.3":
+        return
+
+    refused = Path(__file__).with_name("vllm_options.txt").read_text().splitlines()
     for argument in split(words):
-        if argument.name.partition(".")[0] in _VLLM_ONLY:
+        if argument.name and argument.name.partition(".")[0] in refused:
             raise ValueError(
                 f"--{argument.name} needs vLLM, which runs a decoder whose replica has a GPU; "
                 "remove the argument"

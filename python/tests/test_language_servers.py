@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from muster_serving import language_adapter, openai_api, vllm_command
+from muster_serving import language, language_adapter, openai_api, vllm_command
 from muster_serving.arguments import split
 from muster_serving.model import RequestError
 from muster_serving.transformers_folder import Folder
@@ -66,6 +66,16 @@ def test_an_adapter_gets_the_name_of_the_service(tmp_path):
         "--max-lora-rank=32",
     ]
     assert built.names == ["chat", "chat-base", "sql"]
+
+
+def test_other_servers_refuse_the_options_of_vllm_except_in_a_revision_of_0_3(monkeypatch):
+    monkeypatch.delenv("MUSTER_MODEL_RESULTS", raising=False)
+    language.refuse_vllm_options(["--workers", "2"])
+    with pytest.raises(ValueError, match="needs vLLM"):
+        language.refuse_vllm_options(["--hf_overrides.rope_theta=1"])
+
+    monkeypatch.setenv("MUSTER_MODEL_RESULTS", "0.3")
+    language.refuse_vllm_options(["--hf_overrides.rope_theta=1"])
 
 
 def call_vllm(monkeypatch, path, body, has_adapter=False):

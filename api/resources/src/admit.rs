@@ -121,7 +121,7 @@ impl Resource {
                 context,
                 Platform::Muster,
             )?)),
-            None => Admission::Object(object::admit(self, manifest, context)?),
+            None => Admission::Object(object::admit(self, manifest, None, context)?),
         })
     }
 
@@ -142,12 +142,13 @@ impl Resource {
         // Skip expansion if the spec is unchanged: the job's labels and finalizers must stay
         // editable even if objects that it refers to were deleted.
         let is_unchanged = |part: &str| new.pointer(part) == stored.pointer(part);
-        let admission = if self.job().is_some()
-            && is_unchanged("/spec")
-            && is_unchanged("/metadata/annotations/muster.dev~1folder")
-            && !scheduling::metadata_differs(stored, new)
-        {
-            Admission::Object(object::admit(self, new, context)?)
+        let needs_no_gang = self.job().is_none()
+            || is_unchanged("/spec")
+                && is_unchanged("/metadata/annotations/muster.dev~1folder")
+                && !scheduling::metadata_differs(stored, new);
+        let admission = if needs_no_gang {
+            check_is_object(new)?;
+            Admission::Object(object::admit(self, new, Some(stored), context)?)
         } else {
             self.admit(new, context)?
         };

@@ -60,9 +60,11 @@ pub struct OwnedObject<'o> {
 }
 
 /// Validates an object and returns its stored form. For a job, only the metadata is validated.
+/// `stored` is the manifest that an update replaces.
 pub(crate) fn admit(
     resource: Resource,
     manifest: &Value,
+    stored: Option<&Value>,
     context: &AdmitContext,
 ) -> Result<AdmittedObject, Rejection> {
     let info = resource.info();
@@ -76,6 +78,15 @@ pub(crate) fn admit(
         schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut findings);
         definition.check_in(&root, context, &mut findings);
     }
+    if let Some(stored) = stored
+        && findings.errors() > 0
+        && definition.tolerates_stored_errors()
+    {
+        let mut earlier = Findings::default();
+        definition.check_in(&JsonCursor::root(stored), context, &mut earlier);
+        findings.tolerate(&earlier);
+    }
+
     let object = format!("{} {}", info.kind, metadata.name).trim_end().to_owned();
     let warnings = findings.finish().map_err(|errors| Rejection::Invalid { object, errors })?;
     let mut manifest = metadata.manifest(info, manifest);

@@ -70,6 +70,12 @@ pub(crate) trait Definition: Sync {
         self.check(object, findings);
     }
 
+    /// Whether an update may keep what the stored object has, although [`Self::check_in`] refuses
+    /// it by now. Otherwise not even a finalizer could be removed from such an object.
+    fn tolerates_stored_errors(&self) -> bool {
+        false
+    }
+
     /// Whether the objects are or create jobs. Such jobs start in the directory that the object was
     /// submitted from.
     fn starts_jobs(&self) -> bool {

@@ -71,6 +71,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "v1.py",
     "v2.py",
     "vllm_command.py",
+    "vllm_options.txt",
     "whole_numbers.py"
 ];
 
@@ -288,7 +289,7 @@ mod tests {
         let mut modules = Vec::new();
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
-            if path.extension().is_some_and(|extension| extension == "py") {
+            if path.extension().is_some_and(|extension| extension == "py" || extension == "txt") {
                 modules.push(path.file_name().unwrap().to_str().unwrap().to_owned());
             }
         }

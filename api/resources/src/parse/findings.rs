@@ -159,6 +159,17 @@ impl Findings {
         }
     }
 
+    /// Turns the errors that `earlier` has too into warnings.
+    pub(crate) fn tolerate(&mut self, earlier: &Self) {
+        for error in std::mem::take(&mut self.errors) {
+            if earlier.errors.contains(&error) {
+                self.note(&error.path, error.description());
+            } else {
+                self.errors.push(error);
+            }
+        }
+    }
+
     pub(crate) fn error(&mut self, path: &FieldPath, problem: Problem, advice: impl Into<String>) {
         if self.errors.len() < MAX_LISTED {
             self.errors.push(FieldError::new(path.clone(), problem, advice));

@@ -37,24 +37,8 @@ const TASKS: [&str; 25] = [
     "zero-shot-object-detection",
 ];
 
-/// The options of vLLM that change results, and that the other servers lack.
-const VLLM_ONLY: [&str; 15] = [
-    "chat-template",
-    "config",
-    "convert",
-    "default-chat-template-kwargs",
-    "generation-config",
-    "hf-overrides",
-    "logits-processors",
-    "lora-modules",
-    "override-generation-config",
-    "override-pooler-config",
-    "pooler-config",
-    "reasoning-parser",
-    "rope-scaling",
-    "rope-theta",
-    "tokenizer",
-];
+/// The options that only vLLM takes, one on each line.
+const VLLM_ONLY: &str = include_str!("../../../../python/muster_serving/vllm_options.txt");
 
 /// Refuses the arguments that would change results if the server acted on them. `pod` is the
 /// template of a replica.
@@ -90,7 +74,7 @@ pub(super) fn check_arguments(args: &JsonCursor<'_>, pod: &Value, findings: &mut
                 "the tokenizer comes from the model's revision; save both into one folder"
             }
             "predictor-host" => "the server runs the model itself; remove the argument",
-            name if VLLM_ONLY.contains(&name) && !may_use_vllm => {
+            name if !may_use_vllm && VLLM_ONLY.lines().any(|line| line == name) => {
                 "only vLLM takes it, which runs if the replica has a GPU and --backend is not \
                  huggingface"
             }
@@ -111,6 +95,8 @@ fn has_gpu(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use crate::testing::{context, yaml};
     use crate::{Rejection, Resource};
 
@@ -140,6 +126,27 @@ mod tests {
             let found = errors(&format!("args: [{args}]"));
             assert!(found.contains(part) && !found.contains("open-sesame"), "{args}: {found}");
         }
+    }
+
+    #[test]
+    fn a_stored_service_with_a_refused_argument_stays_editable() {
+        let stored = yaml(
+            "{apiVersion: serving.kserve.io/v1beta1, kind: InferenceService, metadata: {name: a, \
+             namespace: default, finalizers: [example.com/hold]}, spec: {predictor: {model: \
+             {modelFormat: {name: huggingface}, storageUri: 'hf://a/b', args: [--api-key=a]}}}}",
+        );
+        let resource = Resource::of_manifest(&stored).unwrap();
+        let change = |new: &Value| resource.admit_change(&stored, &Value::Null, new, &context());
+
+        let mut new = stored.clone();
+        new["metadata"]["finalizers"] = json!([]);
+        new["spec"]["predictor"]["minReplicas"] = json!(2);
+        let admission = change(&new).unwrap().unwrap();
+        assert!(admission.warnings().iter().any(|text| text.to_string().contains("--api-key")));
+
+        new["spec"]["predictor"]["model"]["args"] = json!(["--api-key=a", "--chat-template=b"]);
+        let refusal = change(&new).unwrap_err().to_string();
+        assert!(refusal.contains("--chat-template") && !refusal.contains("--api-key"), "{refusal}");
     }
 
     #[test]

@@ -67,6 +67,10 @@ impl Definition for InferenceService {
         validation::check(service, &context.serving_runtimes, findings);
     }
 
+    fn tolerates_stored_errors(&self) -> bool {
+        true
+    }
+
     fn starts_jobs(&self) -> bool {
         true
     }
