@@ -73,7 +73,7 @@ class Pipeline(Model):
         config = transformers.AutoConfig.from_pretrained(
             folder.path, trust_remote_code=folder.trusts_code, **folder.head_settings()
         )
-        with folder.loading():
+        with folder.loading(uses_pooler=task != "image-feature-extraction"):
             self._pipeline = transformers.pipeline(
                 task,
                 str(folder.path),
@@ -83,6 +83,7 @@ class Pipeline(Model):
                 trust_remote_code=folder.trusts_code,
             )
         folder.check_tokenizer(self._pipeline.tokenizer)
+        self._lacks_pooler = folder.lacks_pooler
         self.chosen = {"class": type(self._pipeline.model).__name__}
 
         self._settings: dict[str, Any] = {}
@@ -119,6 +120,8 @@ class Pipeline(Model):
                 raise RequestError(f"the parameter {name} is not one of {', '.join(_PARAMETERS)}")
         if self._task.startswith("zero-shot") and not settings.get("candidate_labels"):
             raise RequestError('the body must have "parameters": {"candidate_labels": [...]}')
+        if settings.get("pool") and self._lacks_pooler:
+            raise RequestError('the model was saved without a pooler; remove "pool"')
         if "language" in settings:
             settings["generate_kwargs"] = {"language": settings.pop("language")}
 

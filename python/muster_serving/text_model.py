@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -92,7 +93,7 @@ def objects(rows: Sequence[Any]) -> Array:
     return array
 
 
-def _padded(rows: Sequence[Array], filler: int) -> Array:
+def _padded(rows: Sequence[Array], filler: int | str) -> Array:
     """Makes the tensor that V2 needs of rows with different lengths."""
     shape = (len(rows), max(map(len, rows)), *rows[0].shape[1:])
     array = np.full(shape, filler, dtype=rows[0].dtype)
@@ -101,10 +102,19 @@ def _padded(rows: Sequence[Array], filler: int) -> Array:
     return array
 
 
+def _kserve_object(scores: Iterable[tuple[int, Any]], options: Options) -> Any:
+    """KServe returns scores by class: an object in V1, and the text of a Python dict in V2."""
+    if options.is_v1:
+        return {str(index): score for index, score in scores}
+    return str(dict(scores))
+
+
 class _TextModel(Model):
     platform = "transformers"
     inputs = TEXT_INPUT
     _auto_class = "AutoModel"
+    _returns_whole_text = False
+    """Whether the result stands for all of the text, so that cutting it would lose its end."""
 
     def __init__(self, folder: Folder, options: argparse.Namespace) -> None:
         self._options = options
@@ -123,10 +133,26 @@ class _TextModel(Model):
             )
         self._model.to(device())
         self._max_length = self._find_max_length()
+        self._cuts = self._max_length is not None and (
+            self._is_kserve or bool(options.max_length) or not self._returns_whole_text
+        )
 
-        self.chosen = {"class": type(self._model).__name__}
-        if settings.get("do_lower_case"):
-            self.chosen = {**self.chosen, "case": "lower, if the tokenizer has that setting"}
+        chosen = {"class": type(self._model).__name__}
+        if self._max_length:
+            action = "cut" if self._cuts else "refused"
+            chosen["long texts"] = f"{action} after {self._max_length} tokens"
+        if settings and (case := self._describe_changed_case(folder)):
+            chosen["case"] = case
+            print(f"warning: the text's case is {case}", file=sys.stderr)
+        self.chosen = chosen
+
+    def _describe_changed_case(self, folder: Folder) -> str | None:
+        """Says how the case differs from what the saved tokenizer does, if it does."""
+        if folder.load_tokenizer().tokenize("The") == self._tokenizer.tokenize("The"):
+            return None
+        if self._options.disable_lower_case:
+            return "kept, although the tokenizer is uncased; remove --disable_lower_case"
+        return "lowered as in KServe, although the tokenizer is cased; add --disable_lower_case"
 
     def _model_class(self, folder: Folder) -> Any:
         return getattr(transformers, self._auto_class)
@@ -147,14 +173,21 @@ class _TextModel(Model):
         return limit if limit < _MAX_LIMIT else None
 
     def _tokenize(self, row: Row, **settings: Any) -> Any:
-        return self._tokenizer(
+        tokens = self._tokenizer(
             *row,
             add_special_tokens=not self._options.disable_special_tokens,
-            max_length=self._max_length,
-            truncation=self._max_length is not None,
+            max_length=self._max_length if self._cuts else None,
+            truncation=self._cuts,
             return_token_type_ids=self._options.return_token_type_ids or None,
             **settings,
         )
+        if self._max_length and len(tokens["input_ids"]) > self._max_length:
+            raise RequestError(
+                f"a text has {len(tokens['input_ids'])} tokens, but the model takes "
+                f"{self._max_length}; split it, or start the server with "
+                f"--max_length={self._max_length} to cut it"
+            )
+        return tokens
 
     def _run(self, tokens: Sequence[Any], work: Callable[[dict[str, Any]], Any]) -> list[Any]:
         """Returns the result of `work` for each row."""
@@ -188,11 +221,10 @@ class _TextModel(Model):
             )
         return np.asarray(logits.double())
 
-    def _by_class(self, scores: Array) -> dict[str, float]:
-        """Returns scores as KServe does."""
+    def _by_class(self, scores: Array, options: Options) -> Any:
         if self._options.return_probabilities:
-            return {str(index): float(f"{score:.4f}") for index, score in enumerate(scores)}
-        return {str(index): float(score) for index, score in enumerate(scores)}
+            return _kserve_object(enumerate(float(f"{score:.4f}") for score in scores), options)
+        return _kserve_object(enumerate(scores.tolist()), options)
 
 
 class Classifier(_TextModel):
@@ -208,8 +240,8 @@ class Classifier(_TextModel):
             return {OUTPUT: np.asarray(logits.argmax(-1))}
 
         scores = self._scores(logits)
-        if self._is_kserve and options.is_v1:
-            return {OUTPUT: objects([self._by_class(row) for row in scores])}
+        if self._is_kserve:
+            return {OUTPUT: objects([self._by_class(row, options) for row in scores])}
         return {OUTPUT: scores}
 
 
@@ -229,8 +261,9 @@ class TokenClassifier(_TextModel):
         else:
             results = [np.asarray(row.argmax(-1)) for row in logits]
 
-        if self._wants_scores() and options.is_v1 and self._is_kserve:
-            output = objects([[self._by_class(token) for token in row] for row in results])
+        if self._wants_scores() and self._is_kserve:
+            scores = [[self._by_class(token, options) for token in row] for row in results]
+            output = objects(scores) if options.is_v1 else _padded(list(map(objects, scores)), "{}")
         elif self._wants_scores():
             output = objects(results) if options.is_v1 else _padded(results, 0)
         elif options.is_v1:
@@ -249,6 +282,7 @@ class TokenClassifier(_TextModel):
 
 class MaskFiller(_TextModel):
     _auto_class = "AutoModelForMaskedLM"
+    _returns_whole_text = True
 
     def example(self) -> Any:
         return [f"Paris is the {self._tokenizer.mask_token} of France."]
@@ -272,11 +306,12 @@ class MaskFiller(_TextModel):
             return {OUTPUT: objects(list(map(self._fill, tokens, logits)))}
 
         scores = [self._scores(row) for row in logits]
-        if not options.is_v1:
-            return {OUTPUT: _padded(scores, 0)}
-        if self._is_kserve:
-            return {OUTPUT: objects([list(map(self._by_token, row)) for row in scores])}
-        return {OUTPUT: objects(scores)}
+        if not self._is_kserve:
+            return {OUTPUT: objects(scores) if options.is_v1 else _padded(scores, 0)}
+        rows = [[self._by_token(mask, options) for mask in row] for row in scores]
+        if options.is_v1:
+            return {OUTPUT: objects(rows)}
+        return {OUTPUT: _padded([np.array(row, dtype=object) for row in rows], "{}")}
 
     def _fill(self, tokens: Any, logits: Any) -> Any:
         guesses = logits.argmax(-1)
@@ -286,11 +321,11 @@ class MaskFiller(_TextModel):
         ids[ids == self._tokenizer.mask_token_id] = guesses
         return self._tokenizer.decode(ids, skip_special_tokens=True)
 
-    def _by_token(self, scores: Array) -> list[dict[str, Any]]:
-        """Returns scores as KServe does."""
+    def _by_token(self, scores: Array, options: Options) -> list[Any]:
+        values = scores.tolist()
         if self._options.return_probabilities:
-            return [{str(index): f"{score:.4f}"} for index, score in enumerate(scores)]
-        return [{str(index): float(score)} for index, score in enumerate(scores)]
+            values = [f"{score:.4f}" for score in values]
+        return [_kserve_object([pair], options) for pair in enumerate(values)]
 
 
 class MeanEmbedder(_TextModel):
@@ -325,6 +360,7 @@ class MeanEmbedder(_TextModel):
 
 class Translator(_TextModel):
     _auto_class = "AutoModelForSeq2SeqLM"
+    _returns_whole_text = True
 
     def __init__(self, folder: Folder, options: argparse.Namespace) -> None:
         super().__init__(folder, options)

@@ -44,6 +44,8 @@ class Folder:
         self.base = base or own
         self.trusts_code = trusts_code
         self.adapter = read_json(own / _ADAPTER_CONFIG)
+        self.lacks_pooler = False
+        """Whether a model was loaded with a random pooler."""
         self._temporary: list[tempfile.TemporaryDirectory[str]] = []
 
         self.path = own
@@ -177,7 +179,9 @@ class Folder:
             missing = {*report["missing_keys"], *(key[0] for key in report["mismatched_keys"])}
             missing = {name for name in missing if not name.endswith(_TRAINING_WEIGHTS)}
             if not uses_pooler:
-                missing = {name for name in missing if "pooler" not in name.split(".")}
+                pooler = {name for name in missing if "pooler" in name.split(".")}
+                self.lacks_pooler |= bool(pooler)
+                missing -= pooler
             if missing - replaced:
                 raise WeightsError(
                     f"the folder lacks weights of {cls.__name__} ({_some(missing - replaced)}), "

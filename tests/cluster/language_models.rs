@@ -26,7 +26,7 @@ fn compare(instance: &Instance, arguments: &[&str]) {
 }
 
 #[test]
-#[ignore = "long: downloads nine models"]
+#[ignore = "long: downloads ten models"]
 fn every_task_answers_as_its_library_or_as_kserve_does() {
     compare(&Instance::up(), &[]);
 }

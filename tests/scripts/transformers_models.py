@@ -6,6 +6,7 @@ Without --muster, the server runs in this process, and `muster_serving` must be 
 """
 
 import argparse
+import ast
 import base64
 import contextlib
 import io
@@ -45,7 +46,7 @@ class Service:
         self.post = post
 
     def ok(self, path, body):
-        status, answer = self.post(path, json.dumps(body).encode())
+        status, answer = self.post(path, body and json.dumps(body).encode())
         assert status == 200, (status, answer)
         return json.loads(answer) if answer.startswith(b"{") else answer.decode()
 
@@ -104,7 +105,10 @@ def in_process(model, arguments):
     except (ValueError, WeightsError) as error:
         raise LoadError(str(error)) from error
 
-    service = Service(lambda path, body: api.handle(Request(b"POST", path, {}, body))[:2])
+    def post(path, body):
+        return api.handle(Request(b"POST" if body else b"GET", path, {}, body or b""))[:2]
+
+    service = Service(post)
     service.predict(api.model.example())
     yield service
 
@@ -249,7 +253,8 @@ def kserve_results():
         with served("classes", "--results=kserve", f"--return_{flag}") as service:
             by_class = service.predict(TEXTS)[0]
             assert_close([by_class[key] for key in "012"], scores)
-            assert_close(service.infer(TEXTS, [2])[0], scores)
+            by_class = ast.literal_eval(service.infer(TEXTS, [2])[0])
+            assert_close([by_class[key] for key in range(3)], scores)
 
     expected = [logits_of(tags, tokenizer, text).argmax(-1).tolist() for text in TEXTS]
     with served("tags") as service:
@@ -267,14 +272,28 @@ def kserve_results():
         assert [item["word"] for item in answer] == [item["word"] for item in entities]
 
 
+def cased_tokenizer():
+    name, text = "dslim/bert-base-NER", "Wolfgang lives in Berlin"
+    tokenizer = transformers.AutoTokenizer.from_pretrained(name)
+    model = transformers.AutoModelForTokenClassification.from_pretrained(name)
+    for seen, arguments in [(text.lower(), []), (text, ["--disable_lower_case"])]:
+        with served(name, "--results=kserve", *arguments) as service:
+            expected = logits_of(model, tokenizer, seen).argmax(-1).tolist()
+            assert service.predict([text]) == [[expected]]
+            chosen = service.ok("/v1/models/m/example", None)["chosen"]
+            assert ("add --disable_lower_case" in chosen.get("case", "")) == (seen != text), chosen
+
+
 def masks():
     name, text = "distilbert/distilbert-base-uncased", "Paris is the [MASK] of France."
     best = transformers.pipeline("fill-mask", name)(text)[0]
     with served(name) as service:
         assert service.predict([text]) == [best["sequence"]]
         service.refuses(PREDICT, {"instances": TEXTS}, "has no [MASK]")
+        service.refuses(PREDICT, {"instances": [text + LONG_TEXT]}, "--max_length=512")
     with served(name, "--results=kserve") as service:
         assert service.predict([text]) == [best["token_str"]]
+        assert len(service.predict([text + LONG_TEXT])) == 1
 
     parts = [modules.Transformer(name), modules.Pooling(768, "mean"), modules.Normalize()]
     with served(name, "--task=text_embedding") as service:
@@ -295,6 +314,7 @@ def translator():
 
     with served(name) as service:
         assert service.predict(prompts) == expected
+        service.refuses(PREDICT, {"instances": [LONG_TEXT]}, "the model takes 512")
         body = {"model": "m", "prompt": prompts, "max_tokens": 40}
         choices = service.ok("/openai/v1/completions", body)["choices"]
         assert [choice["text"] for choice in choices] == expected
@@ -335,6 +355,11 @@ def images_and_speech():
             [answer] = service.predict([{"b64": encoded}], top_k=2)
             assert [item["label"] for item in answer] == [item["label"] for item in expected]
             assert_close([item["score"] for item in answer], [item["score"] for item in expected])
+
+    features = transformers.pipeline("image-feature-extraction", name)(image)
+    with served(name, "--task=image-feature-extraction") as service:
+        assert_close(service.predict([encoded]), [features])
+        service.refuses(PREDICT, {"instances": [encoded], "parameters": {"pool": True}}, "pooler")
 
     transformers.AutoModel.from_pretrained(name).save_pretrained("headless")
     transformers.AutoImageProcessor.from_pretrained(name).save_pretrained("headless")
@@ -404,6 +429,7 @@ IN_PROCESS_CASES = [
     reranker,
     classifier,
     kserve_results,
+    cased_tokenizer,
     masks,
     translator,
     resnet18,
