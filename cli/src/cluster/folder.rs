@@ -24,7 +24,7 @@ use crate::files::Manifest;
 use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, stderr_is_terminal};
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
-const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
+pub(crate) const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
 /// How often the progress is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Without a terminal, only one of this many progress updates is printed.

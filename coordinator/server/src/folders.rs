@@ -1,6 +1,7 @@
 //! Replicates the folders that jobs need to every member, so that agents can fetch them from
 //! any leader.
 
+mod eviction;
 mod take_back;
 
 use std::collections::HashSet;
@@ -12,14 +13,16 @@ use muster_blobs::{Peer, Source};
 use muster_controllers::model_versions::Model;
 use muster_controllers::{Experiments, ended_at};
 use muster_driver::{Driver, DriverError};
-use muster_folders::{Arrivals, Digest, Store, fetch};
+use muster_folders::{Arrivals, Digest, FolderCache, Store, fetch};
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::MODELS;
 use muster_kinds::serving::SERVICES;
 use muster_sessions::PeerDialer;
 use muster_state::{Job, Object, Owned, State};
+use tokio::task::spawn_blocking;
 use tracing::warn;
 
+pub(crate) use eviction::{EvictionError, Evictor};
 pub(crate) use take_back::take_back;
 
 /// How often a member checks for missing folders.
@@ -31,9 +34,11 @@ pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     let of_jobs = unfinished_jobs(state).flat_map(of_job);
     let of_experiments = Experiments::folders(state).filter_map(|folder| folder.parse().ok());
     let of_services = state.objects_of(SERVICES).flat_map(|(_, service)| of_object(service));
-    let of_models =
-        state.objects_of(MODELS).flat_map(|(_, model)| after_key(&model.json, "digest"));
-    of_jobs.chain(of_experiments).chain(of_services).chain(of_models).collect()
+    of_jobs.chain(of_experiments).chain(of_services).chain(of_models(state)).collect()
+}
+
+fn of_models(state: &State) -> impl Iterator<Item = Digest> {
+    state.objects_of(MODELS).flat_map(|(_, model)| after_key(&model.json, "digest"))
 }
 
 /// Returns the folders in use that `store` lacks. Blocks.
@@ -117,7 +122,8 @@ impl FolderUsers {
     }
 }
 
-/// Fetches missing folders from the other members, until the driver stops.
+/// Fetches missing folders from the other members, and deletes removed versions while this member
+/// follows, until the driver stops.
 pub(crate) async fn replicate(
     driver: Driver,
     dialer: PeerDialer,
@@ -126,6 +132,7 @@ pub(crate) async fn replicate(
 ) -> Result<Infallible, DriverError> {
     let mut present = HashSet::new();
     let mut failed = HashSet::new();
+    let mut versions = HashSet::new();
     let mut last_applied = None;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -146,7 +153,20 @@ pub(crate) async fn replicate(
             continue;
         }
 
-        let needed = driver.read_applied(in_use);
+        let needed = driver.read_applied(|state| {
+            versions.extend(of_models(state));
+            in_use(state)
+        });
+        if !driver.role().leads && !versions.is_subset(&needed) {
+            let cache = FolderCache { store: store.clone(), in_use: needed.clone() };
+            let known = versions.clone();
+            let evicting = spawn_blocking(move || eviction::evict_removed(&cache, known));
+            match evicting.await.map_err(|_| DriverError::Stopping)? {
+                Ok(remaining) => versions = remaining,
+                Err(error) => warn!(%error, "cannot delete the files of removed versions"),
+            }
+        }
+
         present.retain(|folder| needed.contains(folder));
         failed.retain(|folder| needed.contains(folder));
         for folder in needed.difference(&present.clone()) {

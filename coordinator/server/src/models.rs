@@ -4,6 +4,8 @@ mod copies;
 mod import;
 mod receive;
 
+use std::collections::BTreeMap;
+
 use muster_controllers::model_versions::Model;
 use muster_kinds::models::MODELS;
 use muster_state::State;
@@ -14,4 +16,11 @@ pub(crate) use self::import::{ImportError, Imported, Importer};
 /// Returns the models of all namespaces, except any that only a newer version can read.
 pub(crate) fn all(state: &State) -> impl Iterator<Item = Model> {
     state.objects_of(MODELS).filter_map(|(key, object)| Model::parse(key, object).ok())
+}
+
+/// Returns the size of all versions. Equal ones count once.
+pub(crate) fn stored_bytes(state: &State) -> u64 {
+    let versions = all(state).flat_map(|model| model.spec.versions);
+    let sizes: BTreeMap<_, _> = versions.map(|it| (it.digest, it.bytes)).collect();
+    sizes.values().sum()
 }

@@ -1,9 +1,10 @@
 //! Versions of models: what they record, what they outlive, and how services follow their aliases.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::process::Stdio;
 
-use muster_tests::{Instance, Outcome, TeamCluster, until};
+use muster_tests::{Instance, Machines, Outcome, TeamCluster, until};
 use serde_json::{Value, json};
 
 use super::recovery::restore;
@@ -117,6 +118,8 @@ fn concurrent_versions_get_their_own_numbers_and_only_editors_change_them() {
     let unknown = format!("model add net run://{name}/make/model");
     assert_refused(&cluster, &unknown, "it has count/model");
     assert_refused(&cluster, "model add net hf://org/model", "download other models first");
+    cluster.shell("truncate -s 5G large.bin").ok();
+    assert_refused(&cluster, "model add net large.bin", "at most 4000 MB are sent from this");
     assert_refused(&cluster, "model alias net 7 4", "starting with a letter");
     assert_refused(&cluster, "model show net@1", "muster model list net");
     assert_refused(&cluster, "model list -n default", "M1014");
@@ -220,11 +223,88 @@ fn a_lost_copy_is_replaced_and_a_restored_coordinator_takes_the_version_back() {
 }
 
 #[test]
+#[ignore = "long: needs root, and fills a small disk several times"]
+fn removed_versions_give_their_room_back_and_kept_ones_leave_room_for_sent_folders() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let store = cluster.machines.data(TeamCluster::COORDINATOR).join("coordinator/folders");
+    let on_store = |script: &str| {
+        let script = format!("set -e; store={}; {script}", store.display());
+        cluster.shell_on(TeamCluster::COORDINATOR, &script).ok().stdout
+    };
+    on_store("mount -t tmpfs -o size=40m small $store; cd $store; mkdir parts folders kept new");
+    cluster.write("write.sh", "for i in 0 1 2 3 4 5; do head -c 8000000 /dev/urandom >$i; done");
+    run(&cluster, "run --name write --image python -- sh write.sh");
+    for index in 0..5 {
+        add(&cluster, &format!("net write:{index}"));
+        run(&cluster, "model rm net --all");
+    }
+
+    let kept = add(&cluster, "net write:5")["digest"].take();
+    cluster.write("first.bin", "first");
+    cluster.write("second.bin", "second");
+    let unused = add(&cluster, "small first.bin")["digest"].take();
+    run(&cluster, "model rm small --all");
+    add(&cluster, "small second.bin");
+    let complete = on_store("ls $store/folders");
+    for digest in [kept, unused] {
+        assert!(complete.contains(&digest.as_str().unwrap()["sha256:".len()..]), "{complete}");
+    }
+}
+
+#[test]
+#[ignore = "long: needs root, and changes the leader several times"]
+fn every_member_stores_a_version_until_its_removal_and_each_new_leader_takes_it_back() {
+    let Some(mut machines) = Machines::start(3, 1) else { return };
+    let stores = [0, 1, 2].map(|member| machines.data(member).join("coordinator/folders"));
+    let file = machines.shared().join("weights.bin");
+    let add = |machines: &Machines, text: &str| {
+        fs::write(&file, text).unwrap();
+        let arguments = ["model", "add", "net", file.to_str().unwrap(), "-o", "json"];
+        let version = machines.muster(&arguments).ok().json();
+        assert_eq!(version["copy"]["state"], "Complete");
+        version["digest"].as_str().unwrap()["sha256:".len()..].to_owned()
+    };
+    let has = |member: usize, digits: &str| {
+        let list = stores[member].join("parts").join(&digits[..2]).join(&digits[2..]);
+        list.exists() && stores[member].join("folders").join(digits).exists()
+    };
+    let wait_for_all = |digits: &str| {
+        until("each member has it", || (0..3).all(|member| has(member, digits)).then_some(()));
+    };
+
+    machines.wait_for_ready_nodes();
+    machines.transfer_leadership(0);
+    let first = add(&machines, "first");
+    wait_for_all(&first);
+
+    // This is what the members have if a leader is lost before they fetch a new version.
+    machines.transfer_leadership(1);
+    for store in &stores {
+        fs::rename(store.join("parts"), store.join("lost")).unwrap();
+    }
+    machines.transfer_leadership(0);
+    until("the leader has it again", || has(0, &first).then_some(()));
+
+    machines.kill(2);
+    let second = add(&machines, "second");
+    machines.launch(2);
+    wait_for_all(&second);
+    let third = add(&machines, "third");
+    wait_for_all(&third);
+
+    machines.muster(&["model", "rm", "net@2"]).ok();
+    until("the followers have deleted it", || {
+        ((0..3).filter(|member| has(*member, &second)).count() <= 1).then_some(())
+    });
+    assert!((0..3).all(|member| has(member, &third)));
+}
+
+#[test]
 #[ignore = "verify: needs kubectl"]
 fn kubectl_shows_a_model_and_cannot_change_or_delete_it() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let file = clients.instance.data().join("weights.bin");
-    std::fs::write(&file, "weights").unwrap();
+    fs::write(&file, "weights").unwrap();
     clients.instance.muster(&["model", "add", "net", file.to_str().unwrap()]).ok();
     let before = clients.json(&["get", "model", "net"])["spec"].take();
     assert_eq!(before["versions"][0]["file"], "weights.bin");

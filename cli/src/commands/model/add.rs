@@ -1,6 +1,8 @@
 //! `muster model add`
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use muster_client::api::change_model_request::Change;
@@ -41,6 +43,7 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
             // The contents of a folder are at the top of the version.
             let file = if path.is_dir() { None } else { path.file_name() };
             let files = with_companions(&path, Path::new(file.unwrap_or_default()))?;
+            check_size(&path, &files)?;
             request.folder = folder::send_files(&client, global, &path, files).await?;
             request.source = path.display().to_string();
         }
@@ -75,6 +78,25 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
         }
     }
     Ok(())
+}
+
+fn check_size(model: &Path, files: &BTreeMap<PathBuf, PathBuf>) -> Result<(), Failure> {
+    let mut bytes = 0;
+    for file in files.values() {
+        bytes += fs::metadata(file)?.len();
+    }
+    if bytes <= folder::FOLDER_LIMITS.bytes {
+        return Ok(());
+    }
+
+    let message = format!(
+        "{} has {} MB, and at most {} MB are sent from this machine; let a job write or download \
+         it, and add JOB:PATH",
+        model.display(),
+        bytes.div_ceil(1_000_000),
+        folder::FOLDER_LIMITS.bytes / 1_000_000,
+    );
+    Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, message))
 }
 
 async fn wait_for_copy(

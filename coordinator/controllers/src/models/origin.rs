@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
 use muster_model::{
-    COMMIT_VARIABLE, DIRTY_VARIABLE, EnvSource, JobId, ModelLocation, Namespace, Shards,
-    StorageUri, TrainingStep, Uid, VolumeSource,
+    COMMIT_VARIABLE, CheckpointId, DIRTY_VARIABLE, EnvSource, JobId, ModelLocation, Namespace,
+    Shards, StorageUri, TrainingStep, Uid, VolumeSource,
 };
 use muster_pipelines::{Artifact, TaskArtifacts, TaskProgress};
-use muster_state::{Job, State};
+use muster_state::{Job, Span, State};
 use serde_json::Value;
 
 use super::{ModelError, Scope, outputs};
@@ -90,9 +90,10 @@ fn checkpoint(
     let job = outputs::find_job(scope, name)?;
     let (training, found) = outputs::find_checkpoint(scope, job, pin)?;
 
-    // A rank that ends right after the commit leaves its folder under the staging name.
+    // A rank that ends right after the commit leaves its folder under the staging name. One that
+    // runs may rename it between two reads, so the final name is also tried last.
     let mut folders = Vec::new();
-    for name in [found.id.to_string(), format!(".staging-{}", found.id)] {
+    for name in [found.id.to_string(), format!(".staging-{}", found.id), found.id.to_string()] {
         let folder = outputs::join(&training.settings.folder, &name);
         folders.push(outputs::locate(scope, job, &folder)?.location);
     }
@@ -102,13 +103,27 @@ fn checkpoint(
         shards: found.shards,
         path: path.to_owned(),
     };
+    let timeline = scope.state.tables().timelines.get(&job.id);
+    let last = timeline.and_then(|timeline| last_unrepeated_step(&timeline.spans, found.id));
     let origin = VersionOrigin {
         checkpoint: Some(found.id.to_string()),
         inputs: job_inputs(job),
-        metrics: reported_until(scope.state, job, found.id.step),
+        metrics: last.map(|last| reported_until(scope.state, job, last)).unwrap_or_default(),
         ..made_by(job)
     };
     Ok(ModelOutput { origin, files })
+}
+
+/// Returns the last step up to a checkpoint whose values no later generation has replaced, as one
+/// does that resumes from an earlier checkpoint.
+fn last_unrepeated_step(spans: &[Span], checkpoint: CheckpointId) -> Option<TrainingStep> {
+    let mut last = checkpoint.step;
+    for span in spans {
+        if span.fence.generation > checkpoint.generation && span.first_step.is_some() {
+            last = last.min(span.resumed?);
+        }
+    }
+    Some(last)
 }
 
 fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
@@ -272,7 +287,27 @@ fn artifact_metrics(
 
 #[cfg(test)]
 mod tests {
+    use muster_model::{Fence, Generation, Timestamp};
+
     use super::*;
+
+    #[test]
+    fn a_checkpoint_gets_no_values_of_steps_that_were_repeated() {
+        let checkpoint =
+            CheckpointId { generation: Generation(1), step: TrainingStep(50), revision: 0 };
+        let last_after = |resumed: Option<u64>| {
+            let span = Span {
+                fence: Fence { generation: Generation(2), ..Fence::default() },
+                first_step: Some(Timestamp::default()),
+                resumed: resumed.map(TrainingStep),
+                ..Span::default()
+            };
+            last_unrepeated_step(&[span], checkpoint).map(|step| step.0)
+        };
+        assert_eq!(last_after(Some(70)), Some(50));
+        assert_eq!(last_after(Some(20)), Some(20));
+        assert_eq!(last_after(None), None);
+    }
 
     #[test]
     fn a_recorded_command_has_no_credentials() {

@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 use super::{Coordinator, Started};
+use crate::folders::Evictor;
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi, ModelsApi};
 use crate::http::{HttpContext, router, serve_connections};
 use crate::peers::PeerService;
@@ -102,8 +103,10 @@ impl Coordinator {
         };
 
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
-        let models = ModelsServer::new(ModelsApi::new(rest.context.clone(), folders.clone()));
-        let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));
+        let evictor = Evictor::new(started.driver.clone(), folders.clone());
+        let models = ModelsApi::new(rest.context.clone(), folders.clone(), evictor.clone());
+        let models = ModelsServer::new(models);
+        let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders, evictor));
         let native = MusterServer::new(Api::new(native))
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);

@@ -27,8 +27,8 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS: usize = 64;
 
-/// Fetches the folders that this member lacks when it first leads a restored cluster. It keeps
-/// trying while they are in use, because a node may be away. The other members fetch them from it.
+/// Fetches the folders that this member lacks whenever it begins to lead a cluster that was
+/// restored or has models. The other members fetch them from it.
 pub(crate) async fn take_back(
     driver: Driver,
     agents: Arc<AgentCalls>,
@@ -36,25 +36,46 @@ pub(crate) async fn take_back(
     store: Store,
     arrivals: Arrivals,
 ) -> Result<Infallible, DriverError> {
-    driver.leads().await?;
-    let mut wanted = HashSet::new();
-    // The previous leader may have been lost before this member fetched a new version of a model.
-    if driver.read_applied(|state| state.epoch() > 0 || state.objects_of(MODELS).next().is_some()) {
-        wanted = find_missing(&driver, &store).await?;
+    loop {
+        driver.leads().await?;
+        let deposed = tokio::select! {
+            deposed = driver.deposed() => deposed,
+            Err(error) = fetch_missing(&driver, &agents, &dialer, &store, &arrivals) => error,
+        };
+        if matches!(deposed, DriverError::Stopping) {
+            return Err(deposed);
+        }
+    }
+}
+
+/// Keeps trying while the folders are in use, because a node may be away.
+async fn fetch_missing(
+    driver: &Driver,
+    agents: &Arc<AgentCalls>,
+    dialer: &PeerDialer,
+    store: &Store,
+    arrivals: &Arrivals,
+) -> Result<(), DriverError> {
+    // A new leader may not have applied the last entries of the previous one yet.
+    let state = driver.snapshot().await.unwrap_or_else(|_| driver.applied());
+    // That one may also have been lost before this member fetched a new version of a model.
+    if state.epoch() == 0 && state.objects_of(MODELS).next().is_none() {
+        return Ok(());
     }
 
+    let mut wanted = find_missing(state, store).await?;
     let mut backoff = RETRY_BACKOFF;
     while !wanted.is_empty() {
         let nodes = driver.read_applied(peer_addresses);
-        let mut addresses = reported_addresses(&agents).await;
+        let mut addresses = reported_addresses(agents).await;
         addresses.extend(nodes.iter().cloned());
         for folder in &wanted {
-            if fetch_from_nodes(&store, &arrivals, *folder, sources(&dialer, &addresses)).await {
+            if fetch_from_nodes(store, arrivals, *folder, sources(dialer, &addresses)).await {
                 info!(%folder, "took a sent folder back from a node");
             }
         }
 
-        let missing = find_missing(&driver, &store).await?;
+        let missing = find_missing(driver.applied(), store).await?;
         wanted.retain(|folder| missing.contains(folder));
         if !wanted.is_empty() && backoff.failures() == 0 {
             let FolderUsers { services, experiments, jobs, versions } =
@@ -73,13 +94,11 @@ pub(crate) async fn take_back(
         let mut states = driver.states();
         let have_changed = states.wait_for(|state| peer_addresses(state) != nodes);
         drop(timeout(backoff.next_delay(), have_changed).await);
-        driver.leads().await?;
     }
-    std::future::pending().await
+    Ok(())
 }
 
-async fn find_missing(driver: &Driver, store: &Store) -> Result<HashSet<Digest>, DriverError> {
-    let state = driver.applied();
+async fn find_missing(state: Arc<State>, store: &Store) -> Result<HashSet<Digest>, DriverError> {
     let store = store.clone();
     let found = tokio::task::spawn_blocking(move || missing(&state, &store)).await;
     found.map_err(|_| DriverError::Stopping)

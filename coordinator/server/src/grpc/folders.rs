@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use muster_apiserver::{audit, caller};
-use muster_folders::{Digest, Error, FolderCache, Store, receive};
+use muster_apiserver::{audit, caller, status_of};
+use muster_folders::{Digest, Error, Store, receive};
 use muster_model::{AccessRole, ISOLATION_LABEL, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::folders_server::Folders;
@@ -13,8 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::api::ApiContext;
 use super::apply::namespace;
-use crate::caches::folders_limit;
-use crate::folders::in_use;
+use crate::folders::{EvictionError, Evictor};
 
 /// Timeout for looking up a file on the nodes.
 const FILE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,11 +23,12 @@ const FILE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct FoldersApi {
     context: ApiContext,
     store: Store,
+    evictor: Evictor,
 }
 
 impl FoldersApi {
-    pub(crate) fn new(context: ApiContext, store: Store) -> Self {
-        Self { context, store }
+    pub(crate) fn new(context: ApiContext, store: Store, evictor: Evictor) -> Self {
+        Self { context, store, evictor }
     }
 }
 
@@ -77,22 +77,24 @@ impl Folders for FoldersApi {
         audit::object("folders", namespace.as_str(), &folder.to_string());
 
         // This read redirects the upload to the leader, which is where agents fetch folders first.
-        let mut in_use = self.context.read(in_use).await?;
+        self.context.read(|_| ()).await?;
+        receive(&self.store, parts, |_| {}).await.map_err(error_status)??;
         // Protect this folder from eviction: no job refers to it yet, and its upload takes
         // several calls.
-        in_use.insert(folder);
-        receive(&self.store, parts, |_| {}).await.map_err(error_status)??;
-        let cache = FolderCache { store: self.store.clone(), in_use };
-        let missing = tokio::task::spawn_blocking(move || {
-            let root = cache.store.root();
-            let shrunk = muster_disk::shrink(&cache, folders_limit(root).unwrap_or(u64::MAX));
-            shrunk.map_err(|source| Error::Io { path: root.to_owned(), source })?;
-            cache.store.missing(folder)
-        });
+        self.evictor.shrink(Some(folder)).await.map_err(eviction_status)?;
 
+        let store = self.store.clone();
+        let missing = tokio::task::spawn_blocking(move || store.missing(folder));
         let missing = missing.await.map_err(|error| Status::internal(error.to_string()))?;
         let missing = missing.map_err(error_status)?.into_iter().map(Digest::to_bytes).collect();
         Ok(Response::new(wire::SendFolderReply { missing }))
+    }
+}
+
+pub(super) fn eviction_status(error: EvictionError) -> Status {
+    match error {
+        EvictionError::Driver(error) => status_of(&error),
+        EvictionError::Disk(_) => Status::resource_exhausted(error.to_string()),
     }
 }
 

@@ -21,6 +21,8 @@ use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status};
 
 use super::apply::{namespace, request_id};
+use super::folders::eviction_status;
+use crate::folders::Evictor;
 use crate::models::{ImportError, Imported, Importer, keepers};
 
 /// The limit for the models of a namespace, including those whose versions were all removed.
@@ -36,6 +38,7 @@ const MAX_ATTEMPTS: usize = 10;
 pub(crate) struct ModelsApi {
     context: RestContext,
     store: Store,
+    evictor: Evictor,
     /// Lets one change at a time read and write a model, so that they do not conflict.
     turn: Arc<Mutex<()>>,
 }
@@ -58,8 +61,8 @@ enum Edited {
 }
 
 impl ModelsApi {
-    pub(crate) fn new(context: RestContext, store: Store) -> Self {
-        Self { context, store, turn: Arc::default() }
+    pub(crate) fn new(context: RestContext, store: Store, evictor: Evictor) -> Self {
+        Self { context, store, evictor, turn: Arc::default() }
     }
 }
 
@@ -152,6 +155,10 @@ impl Call<'_> {
         }
         // Refuse what can be refused before the files are read.
         self.with_version(&state, &ModelVersion::default(), &add.aliases)?;
+        if add.folder.is_empty() {
+            // Removed versions may still take the room. An upload has done this already.
+            self.api.evictor.shrink(None).await.map_err(eviction_status)?;
+        }
 
         let (imported, origin) = self.import(&state, &add, &mut reply.warnings).await?;
         let version = ModelVersion {
@@ -166,6 +173,9 @@ impl Call<'_> {
             request: self.id_text.clone(),
             origin,
         };
+
+        // An eviction that began before the commit would take the files for unused.
+        let _paused = self.api.evictor.pause().await;
         reply.numbers = self
             .commit(|state| {
                 let (model, number) = self.with_version(state, &version, &add.aliases)?;

@@ -30,6 +30,8 @@ const MODELS_PERCENT: u64 = 25;
 const MAX_RESERVED_BYTES: u64 = 2 << 30;
 /// The folder of a checkpoint that has the manifest of each shard.
 const MANIFESTS_FOLDER: &str = ".muster";
+/// The limit for the manifests of a checkpoint, which its job can replace and are read into memory.
+const MAX_MANIFEST_BYTES: u64 = 64 << 20;
 
 /// Why the files of a version cannot be stored.
 #[derive(Debug, thiserror::Error)]
@@ -107,10 +109,9 @@ impl<'a> Importer<'a> {
         state: &'a State,
         store: &'a Store,
     ) -> Result<Self, ImportError> {
-        let versions = super::all(state).flat_map(|model| model.spec.versions);
-        let sizes: BTreeMap<_, _> = versions.map(|it| (it.digest, it.bytes)).collect();
         let disk = FileSystem::of(store.root())?;
-        let allowance = (disk.capacity / 100 * MODELS_PERCENT).saturating_sub(sizes.values().sum());
+        let limit = disk.capacity / 100 * MODELS_PERCENT;
+        let allowance = limit.saturating_sub(super::stored_bytes(state));
         let spare = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
         let writer = Arc::new(FolderWriter::new(store)?);
         let receiver = Receiver { writer, max_bytes: allowance.min(spare) };
@@ -226,6 +227,10 @@ impl<'a> Importer<'a> {
             if names.iter().all(|name| found.contains_key(name)) {
                 break;
             }
+        }
+
+        if found.values().map(|file| file.content.size()).sum::<u64>() > MAX_MANIFEST_BYTES {
+            return Err(ImportError::TooManyFiles);
         }
 
         let mut files = Vec::new();

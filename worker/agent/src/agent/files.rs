@@ -43,7 +43,7 @@ pub(super) async fn send(
             None => {
                 let directory = Path::new(&wanted.directory);
                 let own = runtime.working_folder(&query, directory).map_err(io::Error::other)?;
-                if directory == Path::new("/") {
+                if directory == Path::new("/") && !wanted.written {
                     // The path is absolute, also if the job runs in a copy of its folder.
                     WorkingFolder { path: directory.to_owned(), sent: None, ..own }
                 } else {

@@ -1,0 +1,76 @@
+//! Deletes the folders that nothing needs from a member's store.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+
+use muster_disk::Cache as _;
+use muster_driver::{Driver, DriverError};
+use muster_folders::{Digest, FolderCache, Store};
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::task::spawn_blocking;
+
+use super::in_use;
+use crate::caches::folders_limit;
+use crate::models;
+
+/// Why the store cannot be shrunk.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EvictionError {
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error("the coordinator cannot make room for the files: {0}")]
+    Disk(#[from] io::Error),
+}
+
+/// Keeps the leader's store within its limit.
+#[derive(Debug, Clone)]
+pub(crate) struct Evictor {
+    driver: Driver,
+    store: Store,
+    /// Held exclusively from reading what is in use until the rest is deleted.
+    turn: Arc<RwLock<()>>,
+}
+
+impl Evictor {
+    pub(crate) fn new(driver: Driver, store: Store) -> Self {
+        Self { driver, store, turn: Arc::default() }
+    }
+
+    /// Waits for a running eviction, and prevents others. A folder that comes into use meanwhile is
+    /// known to the next one.
+    pub(crate) async fn pause(&self) -> RwLockReadGuard<'_, ()> {
+        self.turn.read().await
+    }
+
+    /// Evicts unused folders other than `arriving`, unless that is paused or being done.
+    pub(crate) async fn shrink(&self, arriving: Option<Digest>) -> Result<(), EvictionError> {
+        let Ok(turn) = Arc::clone(&self.turn).try_write_owned() else { return Ok(()) };
+        let state = self.driver.snapshot().await?;
+        let store = self.store.clone();
+        let shrinking = spawn_blocking(move || {
+            let _turn = turn;
+            // Versions have a limit of their own. If they counted here, they would leave no room
+            // for a folder between its upload and the submission of its job.
+            let limit = folders_limit(store.root()).unwrap_or(u64::MAX);
+            let limit = limit.saturating_add(models::stored_bytes(&state));
+            let mut in_use = in_use(&state);
+            in_use.extend(arriving);
+            muster_disk::shrink(&FolderCache { store, in_use }, limit)
+        });
+        Ok(shrinking.await.map_err(io::Error::other)??)
+    }
+}
+
+/// Deletes those of the `versions` that are no longer in use, and returns the ones that remain. A
+/// follower's state may be behind, so it deletes only what it has seen in use. Blocks.
+pub(super) fn evict_removed(
+    cache: &FolderCache,
+    mut versions: HashSet<Digest>,
+) -> io::Result<HashSet<Digest>> {
+    let removed: Vec<_> = versions.difference(&cache.in_use).map(Digest::to_string).collect();
+    cache.evict(&removed)?;
+    // Nothing is evicted while the store is being read.
+    versions.retain(|it| cache.in_use.contains(it) || cache.store.part_path(*it).exists());
+    Ok(versions)
+}
