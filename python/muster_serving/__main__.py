@@ -63,6 +63,9 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     options, rest = parser.parse_known_args()
     if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS, "python"):
         parser.error(f"unknown format {options.format}")
+    if options.results == "0.3":
+        # A revision that version 0.3 has created keeps the form of its answers.
+        options.results = "library" if options.format == "huggingface" else "kserve"
     return options, rest
 
 
@@ -75,11 +78,10 @@ def main() -> None:
         del _VARIABLES["HF_HUB_OFFLINE"]
     for name, value in _VARIABLES.items():
         os.environ.setdefault(name, value)
-    options.chosen = {
-        "file": options.model_dir.name,
-        "format": options.format,
-        "results": options.results,
-    }
+    options.chosen = {"format": options.format, "results": options.results}
+    # The name of a folder in the node's cache says nothing about the model.
+    if not options.model_dir.match("entries/*/files"):
+        options.chosen["file"] = options.model_dir.name
     if options.format in _LANGUAGE_SERVERS:
         from . import language
 
@@ -91,8 +93,9 @@ def main() -> None:
         predictor.serve(options, rest)
 
     # A pickle may name modules that lie beside it. They must not hide installed ones.
-    folder = options.model_dir if options.model_dir.is_dir() else options.model_dir.parent
-    sys.path.append(str(folder))
+    # Other formats hold no code, and a library's optional import must not run their files.
+    if options.format in ("sklearn", "alibi"):
+        sys.path.append(str(options.model_dir.parent))
 
     module, library = _FORMATS[options.format]
     try:
@@ -124,7 +127,8 @@ def _release(library: str) -> str:
 
 def _explain(error: Exception, options: argparse.Namespace, library: str) -> str:
     version = getattr(sys.modules.get(library), "__version__", "")
-    text = f"cannot load {options.model_dir.name} with {library} {version}".rstrip()
+    name = options.chosen.get("file", "the model")
+    text = f"cannot load {name} with {library} {version}".rstrip()
     if options.saved_with and not version.startswith(options.saved_with):
         text += f" (it was saved with {options.saved_with})"
     text += f": {type(error).__name__}: {summary(error)}"

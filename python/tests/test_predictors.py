@@ -159,3 +159,10 @@ def test_probes_are_answered_during_a_prediction(tmp_path):
             assert server.call("/v2/health/ready") == (200, {"ready": True})
             gate.write("open")
         assert prediction.result() == (200, {"predictions": "open"})
+
+
+def test_files_in_the_working_directory_do_not_hide_the_modules_of_the_server(tmp_path):
+    for name in ["queue", "orjson"]:
+        (tmp_path / f"{name}.py").write_text("raise RuntimeError('hidden')")
+    with Server(tmp_path, "def predict(instances): return instances") as server:
+        assert server.call(PREDICT, {"instances": [1]}) == (200, {"predictions": [1]})

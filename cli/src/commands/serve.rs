@@ -6,6 +6,7 @@ mod curl;
 mod manifest;
 pub(crate) mod model;
 mod predictor;
+mod secrets;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use self::chosen::Revision;
 use self::manifest::Service;
 use self::model::{Location, Model};
 use self::predictor::Predictor;
+use self::secrets::Recipient;
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -54,9 +56,13 @@ impl Subject {
 
     fn service<'a>(&'a self, args: &'a Serve) -> Result<Service<'a>, Failure> {
         match self {
-            Self::Model(model) => Service::new(args, None, &model.title()),
+            Self::Model(model) => {
+                let recipient =
+                    if model.is_remote() { Recipient::RemoteModel } else { Recipient::LocalModel };
+                Service::new(args, None, &model.title(), recipient)
+            }
             Self::Predictor(predictor, _) => {
-                Service::new(args, Some(predictor), &predictor.title())
+                Service::new(args, Some(predictor), &predictor.title(), Recipient::Predictor)
             }
         }
     }
@@ -80,7 +86,7 @@ impl Subject {
 
 pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {
     let subject = Subject::read(args)?;
-    let service = subject.service(args)?;
+    let mut service = subject.service(args)?;
     if args.dry_run {
         let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };
         print_value(&service.manifest(&subject.in_place()), format)?;
@@ -90,18 +96,21 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let client = Reconnect::new(global).client().await?;
     // If Muster has just started, wait for its node to join.
     nodes::of(&client).await?;
+    if args.gpus.is_some() {
+        service.gpu_vendor = nodes::gpu_vendor(&client).await?;
+    }
     apply(&client, global, &service.manifest(&subject.in_place()), true).await?;
     let location = Box::pin(subject.locate(&client, global)).await?;
 
-    // The service needs its Secret at once, and can own it only when it exists itself.
-    if let Some(secret) = service.own_secret(None) {
+    // The service needs its Secrets at once, and can own them only when it exists itself.
+    for secret in service.own_secrets(None) {
         apply(&client, global, &secret, false).await?;
     }
 
     let applied = apply(&client, global, &service.manifest(&location), false).await?;
     show_warnings(&applied);
     let uid = applied.r#ref.unwrap_or_default().uid;
-    if let Some(secret) = service.own_secret(Some(&uid)) {
+    for secret in service.own_secrets(Some(&uid)) {
         apply(&client, global, &secret, false).await?;
     }
 

@@ -23,7 +23,7 @@ use muster_disk::human_size;
 use serde_json::{Value, json};
 
 use crate::content::{Content, Extent, Files, MAX_FILES};
-use crate::inspect::{self, inspect};
+use crate::inspect::{self, inspect_by};
 use crate::task::{Report, Task};
 pub(crate) use archive::is_archive;
 use folder::Folder;
@@ -140,7 +140,7 @@ fn execute(task: Task) -> Result<Value, Error> {
             io::copy(&mut io::stdin().lock(), &mut io::sink())?;
             Value::Null
         }
-        Task::Inspect { path, format } => json!(inspect(&path, format)?),
+        Task::Inspect { path, format, rules } => json!(inspect_by(rules, &path, format)?),
     })
 }
 

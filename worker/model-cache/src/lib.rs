@@ -30,7 +30,7 @@ pub use child::TaskError;
 pub use fetcher::run;
 pub use inspect::companions;
 pub use provide::{Error, InPlaceModel, Node, Provided, is_needed, provide};
-pub use settings::node_variables;
+pub use settings::{is_fetch_setting, node_variables};
 pub use store::{CacheLock, Store};
 
 /// The subcommand of `muster` that calls [`run`].

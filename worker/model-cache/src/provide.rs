@@ -21,7 +21,7 @@ pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
 use crate::content::Content;
 use crate::format::Format;
-use crate::inspect::Inspection;
+use crate::inspect::{Inspection, Rules};
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
 use crate::task::{Destination, Task};
@@ -172,6 +172,7 @@ impl<'a> Provider<'a> {
             let task = Task::Inspect {
                 path: located.path.iter().chain(inside).collect(),
                 format: request.format,
+                rules: request.rules,
             };
             let child = self.child(located.rights.clone(), format!("reading the model {uri}"));
             let mut inspection: Inspection = child.run(&task).map_err(unusable)?;
@@ -252,7 +253,11 @@ impl<'a> Provider<'a> {
             ModelSource { uri, location, revision: adapter.revision.clone(), is_copied: false };
         let located = self.obtain(spec, &base, true)?;
 
-        let task = Task::Inspect { path: located.path.clone(), format: Some(Format::HuggingFace) };
+        let task = Task::Inspect {
+            path: located.path.clone(),
+            format: Some(Format::HuggingFace),
+            rules: Rules::Current,
+        };
         let child = self.child(located.rights.clone(), format!("reading the model {}", base.uri));
         let unusable = |source| Error::Unusable { uri: base.uri.clone(), source };
         let inspection = child.run(&task).map_err(unusable)?;

@@ -11,7 +11,7 @@ use muster_model::annotations::{PACKAGES, PROCESS_PACKAGES, RUNTIME, WARM, WarmS
 use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec};
 
 use crate::format::Format;
-use crate::inspect::Inspection;
+use crate::inspect::{Inspection, Rules};
 use crate::language::{Engine, names_file_in};
 use crate::predictor;
 use crate::provide::Error;
@@ -19,6 +19,8 @@ use crate::store::{Store, create_private};
 
 /// The prefix of the names under which the image map has an environment for each format.
 const ENVIRONMENT_PREFIX: &str = "muster.dev/servers";
+/// The controller sets it to `0.3` for the revisions that that version has created.
+const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 const SERVER_PACKAGE: &str = "muster_serving";
 const SERVER_MODULES: &str =
     "argparse, asyncio, concurrent.futures.thread, http, httptools, numpy, orjson, uvloop";
@@ -131,6 +133,7 @@ pub(crate) struct Request {
     pub(crate) inside: PathBuf,
     /// `None` lets the files decide.
     pub(crate) format: Option<Format>,
+    pub(crate) rules: Rules,
     has_gpu: bool,
 }
 
@@ -162,7 +165,12 @@ impl Request {
         };
         let has_gpu = pod.gpu_share.is_some()
             || container.limits.iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0);
-        Ok(Some(Self { container: index, volume: volume.to_owned(), inside, format, has_gpu }))
+
+        let of_0_3 =
+            EnvVar { name: RESULTS_VARIABLE.into(), source: EnvSource::Value("0.3".into()) };
+        let rules = if container.env.contains(&of_0_3) { Rules::Of0_3 } else { Rules::Current };
+        let volume = volume.to_owned();
+        Ok(Some(Self { container: index, volume, inside, format, rules, has_gpu }))
     }
 
     pub(crate) fn may_use_transformers(&self) -> bool {

@@ -68,6 +68,13 @@ type Layer = BTreeMap<String, String>;
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings(Layer);
 
+/// Whether a variable says where or with which credentials a model is fetched.
+pub fn is_fetch_setting(name: &str) -> bool {
+    let kinds: [&[&[&str]]; 4] =
+        [&BUCKET_SETTINGS, &HUB_SETTINGS, &MLFLOW_SETTINGS, &HTTP_SETTINGS];
+    name.starts_with("S3_") || kinds.concat().concat().contains(&name)
+}
+
 /// Selects the agent's variables that apply to fetching models.
 pub fn node_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     let own = agent.iter().filter(|(name, _)| NODE_VARIABLES.contains(&name.as_str()));

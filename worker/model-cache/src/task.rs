@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::Extent;
 use crate::format::Format;
+use crate::inspect::Rules;
 use crate::settings::Settings;
 
 /// The first line of the child's standard input, which keeps credentials out of its arguments.
@@ -26,7 +27,7 @@ pub(crate) enum Task {
     /// Unpacks the tar archive that follows on standard input.
     Receive { to: Destination },
     /// Answered with a [`crate::inspect::Inspection`]. Without a format, the files decide.
-    Inspect { path: PathBuf, format: Option<Format> },
+    Inspect { path: PathBuf, format: Option<Format>, rules: Rules },
 }
 
 #[derive(Clone, Serialize, Deserialize)]

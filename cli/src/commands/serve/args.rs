@@ -81,9 +81,9 @@ pub(crate) struct Serve {
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// A variable of this shell, such as HF_TOKEN or AWS_ENDPOINT_URL, that the server gets and
-    /// with which the model is fetched. It is kept in a Secret that is deleted with the service. A
-    /// lower-case name is an existing Secret.
+    /// A variable of this shell, such as HF_TOKEN or AWS_ENDPOINT_URL, with which the model is
+    /// fetched, or any other for the server. It is kept in a Secret that is deleted with the
+    /// service. A lower-case name is an existing Secret for fetching. A predictor gets them all.
     #[arg(long, value_name = "VARIABLE|SECRET", value_delimiter = ',')]
     pub(crate) secret: Vec<String>,
     /// Do not wait until the model has loaded.

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_launch::manifest::escape;
+use muster_model::GpuVendor;
 use muster_model::annotations::{FOLDER, PACKAGES};
-use muster_model::is_dns1123_subdomain;
 use serde_json::{Value, json};
 
 use super::args::Serve;
 use super::model::Location;
 use super::predictor::Predictor;
+use super::secrets::{Recipient, Secrets};
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -21,13 +22,11 @@ const MAX_DEFAULT_NAME_LEN: usize = 36;
 
 pub(super) struct Service<'a> {
     pub(super) name: String,
+    pub(super) gpu_vendor: GpuVendor,
     args: &'a Serve,
     predictor: Option<&'a Predictor>,
     env: Vec<(String, String)>,
-    /// The Secrets whose entries the server gets. Its own comes last.
-    secrets: Vec<String>,
-    /// The entries of the service's own Secret.
-    variables: BTreeMap<&'a str, String>,
+    secrets: Secrets,
 }
 
 impl<'a> Service<'a> {
@@ -36,42 +35,23 @@ impl<'a> Service<'a> {
         args: &'a Serve,
         predictor: Option<&'a Predictor>,
         title: &str,
+        recipient: Recipient,
     ) -> Result<Self, Failure> {
         let name = args.name.clone().unwrap_or_else(|| default_name(title));
         let notify = |message: &str| print_message(message);
         let env = muster_launch::service::variables(&args.program_options(), &notify)?;
 
-        let mut secrets = Vec::new();
-        let mut variables = BTreeMap::new();
-        let mut problems = Vec::new();
-        for text in &args.secret {
-            if let Some((name, _)) = text.split_once('=') {
-                problems.push(format!(
-                    "--secret {name}=...: other users can read a command line; export {name}, and \
-                     write --secret {name}"
-                ));
-            } else if is_dns1123_subdomain(text) {
-                secrets.push(text.clone());
-            } else if let Ok(value) = std::env::var(text) {
-                variables.insert(text.as_str(), value);
-            } else {
-                problems.push(format!(
-                    "--secret {text}: this is neither an exported variable of this shell nor a \
-                     valid name of a Secret"
-                ));
-            }
-        }
-
-        if !variables.is_empty() {
-            // The revision that serves until this one has loaded must keep its own values.
-            secrets.push(format!("{name}-{:08x}", uuid::Uuid::new_v4().as_fields().0));
-        }
+        let read = Secrets::read(&args.secret, &name, recipient, |name| std::env::var(name).ok());
+        let (secrets, mut problems) = match read {
+            Ok(secrets) => (secrets, Vec::new()),
+            Err(problems) => (Secrets::default(), problems),
+        };
         if args.max_replicas.is_some_and(|max| max < args.min_replicas.max(1)) {
             problems.push("--max-replicas must be at least 1 and --min-replicas".to_owned());
         }
 
         if problems.is_empty() {
-            Ok(Self { name, args, predictor, env, secrets, variables })
+            Ok(Self { name, gpu_vendor: GpuVendor::default(), args, predictor, env, secrets })
         } else {
             Err(Failure::usage(problems.join("\n")))
         }
@@ -80,7 +60,8 @@ impl<'a> Service<'a> {
     pub(super) fn manifest(&self, location: &Location) -> Value {
         let args = self.args;
         let gpus = args.gpus.filter(|gpus| *gpus > 0).map(|gpus| gpus.to_string());
-        let amounts = [("cpu", &args.cpus), ("memory", &args.memory), ("nvidia.com/gpu", &gpus)];
+        let gpu = self.gpu_vendor.resource();
+        let amounts = [("cpu", &args.cpus), ("memory", &args.memory), (gpu.0.as_str(), &gpus)];
         let limits: BTreeMap<&str, &String> = amounts
             .into_iter()
             .filter_map(|(name, amount)| Some((name, amount.as_ref()?)))
@@ -102,8 +83,7 @@ impl<'a> Service<'a> {
             // This gives the new revision a URL of its own.
             metadata["annotations"]["serving.kserve.io/enable-tag-routing"] = "true".into();
         }
-        // With several, the model is fetched with the server's variables.
-        if let [secret] = &self.secrets[..] {
+        if let Some(secret) = &self.secrets.for_download {
             metadata["annotations"]["serving.kserve.io/storageSecretName"] = secret.as_str().into();
         }
 
@@ -157,33 +137,26 @@ impl<'a> Service<'a> {
                 |(name, value): &(String, String)| json!({"name": name, "value": escape(value)});
             model["env"] = self.env.iter().map(variable).collect();
         }
-        if !self.secrets.is_empty() {
+        if !self.secrets.for_server.is_empty() {
             let source = |name| json!({"secretRef": {"name": name}});
-            model["envFrom"] = self.secrets.iter().map(source).collect();
+            model["envFrom"] = self.secrets.for_server.iter().map(source).collect();
         }
         model
     }
 
-    /// Returns the Secret for the shell's variables, if any were named.
-    pub(super) fn own_secret(&self, service_uid: Option<&str>) -> Option<Value> {
-        if self.variables.is_empty() {
-            return None;
-        }
-        let mut metadata = json!({"name": self.secrets.last()?});
-        if let Some(uid) = service_uid {
-            metadata["ownerReferences"] = json!([{
+    /// Returns the Secrets for the shell's variables.
+    pub(super) fn own_secrets(&self, service_uid: Option<&str>) -> Vec<Value> {
+        let mut secrets = self.secrets.own.clone();
+        let Some(uid) = service_uid else { return secrets };
+        for secret in &mut secrets {
+            secret["metadata"]["ownerReferences"] = json!([{
                 "apiVersion": API_VERSION,
                 "kind": SERVICE_KIND,
                 "name": self.name,
                 "uid": uid,
             }]);
         }
-        Some(json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": metadata,
-            "stringData": self.variables,
-        }))
+        secrets
     }
 }
 

@@ -101,6 +101,19 @@ impl Model {
         }
     }
 
+    /// Whether the nodes download it with the service's credentials.
+    pub(super) fn is_remote(&self) -> bool {
+        let Self::Address(uri) = self else { return false };
+        matches!(
+            StorageUri::parse(uri),
+            Ok(StorageUri::S3
+                | StorageUri::Gcs
+                | StorageUri::Http { .. }
+                | StorageUri::HuggingFace { .. }
+                | StorageUri::Mlflow { .. })
+        )
+    }
+
     /// The location if nothing is sent.
     pub(super) fn in_place(&self) -> Location {
         let uri = match self {

@@ -4,7 +4,8 @@ use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LAB
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
 use muster_model::{
-    ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, StorageUri, UserName, without_query,
+    MODEL_SERVER_IMAGE, ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, StorageUri,
+    UserName, without_query,
 };
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use crate::replica_set::SetStatus;
 
 /// The annotation of a pod that holds [`Revision::secrets_version`].
 const SECRETS_ANNOTATION: &str = "serving.muster.dev/secrets-version";
+const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 
 /// A stored revision. A field that is added to it, or to anything in it, needs a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +34,9 @@ pub(super) struct Revision {
     /// Their content, from when the first replica was ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) pins: Vec<ModelPin>,
+    /// False if version 0.3 has created it. Its new replicas must then answer as its old ones do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_current_results: bool,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without
     /// waiting for their backoff.
     #[serde(default)]
@@ -83,6 +88,7 @@ impl Revision {
             owner: None,
             mounts: None,
             pins: Vec::new(),
+            has_current_results: false,
             secrets_version: 0,
             initial,
             progress: Progress::Starting,
@@ -187,6 +193,16 @@ impl Revision {
                 self.secrets_version.to_string().into();
         }
         pod
+    }
+
+    /// Returns the defaults for the variables of the built-in server.
+    pub(super) fn server_variables(&self) -> Vec<(&'static str, String)> {
+        let replica = &self.template.replica;
+        let image = replica.pod["spec"]["containers"][0]["image"].as_str().unwrap_or_default();
+        if !self.has_current_results && image.starts_with(MODEL_SERVER_IMAGE) {
+            return vec![(RESULTS_VARIABLE, "0.3".to_owned())];
+        }
+        replica.server_variables()
     }
 
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {

@@ -54,6 +54,8 @@ pub(super) struct Goal {
     pub(super) tags_latest: bool,
     /// The user who has caused the revisions that are created now.
     pub(super) author: Option<UserName>,
+    /// False while the cluster has members of version 0.3.
+    pub(super) has_current_results: bool,
 }
 
 /// What a manifest asks of an entry of `spec.canary`.
@@ -175,7 +177,11 @@ impl Rollout {
         let name = format!("{}-{:05}", shortened(&goal.prefix), self.count);
         self.revisions.insert(
             name.clone(),
-            Revision { owner: goal.author.clone(), ..Revision::new(template.clone(), initial) },
+            Revision {
+                owner: goal.author.clone(),
+                has_current_results: goal.has_current_results,
+                ..Revision::new(template.clone(), initial)
+            },
         );
         name
     }

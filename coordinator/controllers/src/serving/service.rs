@@ -10,8 +10,8 @@ use muster_kinds::serving::{
     ServiceStatus,
 };
 use muster_model::routes::{Route, Routing, Target};
-use muster_model::{EnvSource, EnvVar, Severity};
-use muster_state::Notice;
+use muster_model::{EnvSource, EnvVar, ObjectKey, Severity};
+use muster_state::{Notice, Owned};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -25,6 +25,8 @@ use crate::replica_set::{self, Replacement, ReplicaSet};
 
 /// The reason of a service that is ready, but some of whose replicas fail, or lack room or quota.
 const MISSING_REPLICAS: &str = "MissingReplicas";
+/// Marks a Secret with the variables that `muster serve` gives to one revision.
+const VARIABLES_LABEL: &str = "serving.muster.dev/variables";
 
 type Rollouts = BTreeMap<Component, Rollout>;
 
@@ -96,9 +98,29 @@ impl Controller for InferenceServices {
 
         let mut stored = serde_json::to_value(&status).unwrap_or_default();
         stored[ROLLOUTS_FIELD] = serde_json::to_value(&rollouts).unwrap_or_default();
-        outcome.step.status = Some(stored.to_string());
+        let stored = stored.to_string();
+        outcome.step.delete.extend(unused_secrets(view, &stored));
+        outcome.step.status = Some(stored);
         outcome
     }
+}
+
+/// Returns the Secrets of `muster serve` that neither the manifest nor a revision names. That
+/// command makes the service their owner only after it has applied the manifest.
+fn unused_secrets(view: &View<'_>, status: &str) -> Vec<Owned> {
+    let is_unused = |key: &&ObjectKey| {
+        let quoted = format!("\"{}\"", key.name);
+        key.resource == "secrets"
+            && !view.object.json.contains(&quoted)
+            && !status.contains(&quoted)
+    };
+    let is_of_command = |key: &&ObjectKey| {
+        let secret = view.state.tables().objects.get(key).filter(|it| it.deleting.is_none());
+        let secret = secret.and_then(|secret| serde_json::from_str::<Value>(&secret.json).ok());
+        secret.is_some_and(|secret| secret["metadata"]["labels"][VARIABLES_LABEL] == "true")
+    };
+    let owned = view.owned.into_iter().flat_map(|owned| owned.objects());
+    owned.filter(is_unused).filter(is_of_command).map(|key| Owned::Object(key.clone())).collect()
 }
 
 /// A service stays ready during an update, but scripts wait for `Ready` to learn that the update

@@ -1,6 +1,7 @@
 //! InferenceServices and InferenceGraphs on a node whose servers are played by the test.
 
 mod pins;
+mod revisions;
 
 use std::collections::{BTreeMap, BTreeSet};
 

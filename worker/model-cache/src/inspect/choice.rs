@@ -1,7 +1,9 @@
 //! Chooses one of the models in a folder, unless that would be a guess.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
+use super::without_compression;
 use crate::format::Format;
 
 /// A file that is a model, or marks a folder as one.
@@ -26,9 +28,23 @@ impl Candidate {
         self.path().components().count()
     }
 
+    /// Its name without the ending.
+    fn stem(&self) -> &str {
+        let name = self.path().file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let name = without_compression(name);
+        name.rsplit_once('.').map_or(name, |(stem, _)| stem)
+    }
+
     fn is_named_model(&self) -> bool {
-        let name = self.path().file_name().unwrap_or_default().to_string_lossy();
-        name.split('.').next() == Some("model")
+        self.stem() == "model"
+    }
+
+    /// Whether it is like `other` and in a deeper folder, as earlier checkpoints are. A pickle near
+    /// the top may be a scaler, so it must also have the same name.
+    fn is_deeper_than_similar(&self, other: &Self) -> bool {
+        self.depth() > other.depth()
+            && self.format == other.format
+            && (self.format != Format::Sklearn || self.stem() == other.stem())
     }
 
     /// The number of its folder, and the folder that holds the other versions.
@@ -69,6 +85,8 @@ pub(super) fn choose(
     let top = models.iter().map(|model| model.depth()).min();
     if is_format_named {
         models.retain(|model| Some(model.depth()) == top);
+    } else if let Some(first) = models.iter().copied().find(|model| Some(model.depth()) == top) {
+        models.retain(|model| !model.is_deeper_than_similar(first));
     }
 
     let mut named = models.clone();
@@ -77,4 +95,22 @@ pub(super) fn choose(
         ([only], _) | (_, [only]) => Ok(only),
         _ => Err(models.iter().map(|model| model.path().to_owned()).collect()),
     }
+}
+
+/// Returns the model that version 0.3 has served, unless that is a pickle beside another library's
+/// model of another name. Such a pickle is usually its scaler.
+pub(super) fn choice_of_0_3(candidates: &[Candidate]) -> Option<&Candidate> {
+    let rank = |model: &Candidate| {
+        let version = model.version().map(|(number, _)| number);
+        let is_usual_name = model.file.file_stem().is_some_and(|stem| stem == "model");
+        (model.file.components().count(), model.format, Reverse(version), !is_usual_name)
+    };
+    let best = candidates.iter().min_by_key(|model| rank(model))?;
+    let equals = candidates.iter().filter(|other| rank(other) == rank(best)).count();
+
+    let is_rival = |other: &Candidate| {
+        !matches!(other.format, Format::Sklearn | Format::Alibi) && other.stem() != best.stem()
+    };
+    let may_be_scaler = best.format == Format::Sklearn && candidates.iter().any(is_rival);
+    (equals == 1 && !may_be_scaler).then_some(best)
 }

@@ -6,7 +6,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::{Component, Path, PathBuf};
 
 use super::libraries::{REQUIREMENTS_FILE, ends, protobuf_field};
-use super::pickle::Modules;
+use super::pickle::{Modules, python_files};
 use super::{classify, inspect};
 use crate::format::Format;
 
@@ -15,9 +15,9 @@ const LOCATION_KEY: &[u8] = b"\x0a\x08location";
 const LOCATION_VALUE_FIELD: u64 = 2;
 const MAX_LOCATION_BYTES: u64 = 4096;
 
-/// Returns the files and folders that a model needs and does not contain, by the paths that they
-/// must have beside it: a pickle's modules and requirements, and the external data of ONNX. A
-/// module may also be in `project`, where the training has imported it from.
+/// Returns the files that a model needs and does not contain, by the paths that they must have
+/// beside it: a pickle's modules and requirements, and the external data of ONNX. A module may also
+/// be in `project`, where the training has imported it from.
 ///
 /// # Errors
 /// If the model cannot be read.
@@ -36,9 +36,14 @@ pub fn companions(model: &Path, project: &Path) -> io::Result<BTreeMap<PathBuf, 
     match format {
         Some(Format::Sklearn) => {
             let modules = Modules::of(&ends(&file)?, &[folder, project]);
-            for path in modules.own.into_values().chain([folder.join(REQUIREMENTS_FILE)]) {
-                found.insert(PathBuf::from(path.file_name().unwrap_or_default()), path);
+            for module in modules.own.values() {
+                // A package such as `data` may also hold a data set, or keys.
+                let parent = module.parent().unwrap_or(module);
+                for path in python_files(module) {
+                    found.insert(path.strip_prefix(parent).unwrap_or(&path).to_owned(), path);
+                }
             }
+            found.insert(REQUIREMENTS_FILE.into(), folder.join(REQUIREMENTS_FILE));
         }
         Some(Format::Onnx) => {
             for name in external_data(&file)? {
@@ -48,7 +53,7 @@ pub fn companions(model: &Path, project: &Path) -> io::Result<BTreeMap<PathBuf, 
         _ => {}
     }
 
-    found.retain(|_, path| path.exists() && !path.starts_with(model));
+    found.retain(|_, path| path.is_file() && !path.starts_with(model));
     Ok(found)
 }
 
@@ -114,6 +119,22 @@ mod tests {
             fs::write(&model, parts.concat()).unwrap();
             assert_eq!(names(&model, root.path()), ["net.data"], "{offset}");
         }
+    }
+
+    #[test]
+    fn of_a_package_only_the_python_files_are_taken() {
+        let project = tempfile::tempdir().unwrap();
+        for name in
+            ["a.py", "sub/b.py", "rows.csv", "key.json", ".old/c.py", "env/pyvenv.cfg", "env/d.py"]
+        {
+            let path = project.path().join("data").join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+
+        let model = project.path().join("model.pkl");
+        fs::write(&model, "cdata.a\nf\nq\0").unwrap();
+        assert_eq!(names(&model, project.path()), ["data/a.py", "data/sub/b.py"]);
     }
 
     #[test]

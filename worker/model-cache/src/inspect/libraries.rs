@@ -40,9 +40,7 @@ impl Libraries {
     pub(super) fn of(format: Format, file: &Path) -> io::Result<Self> {
         let mut found = Self::default();
         match format {
-            Format::Sklearn => {
-                found = Self::of_pickle(&ends(file)?, file.parent().unwrap_or(file));
-            }
+            Format::Sklearn => found = Self::of_pickle(&ends(file)?, file.parent()),
             Format::Python => found.packages = SERVER_PACKAGES.map(str::to_owned).into(),
             Format::Xgboost => {
                 let bytes = ends(file)?;
@@ -69,10 +67,11 @@ impl Libraries {
         Ok(found)
     }
 
-    fn of_pickle(bytes: &[u8], folder: &Path) -> Self {
-        let listed = ends(&folder.join(REQUIREMENTS_FILE)).unwrap_or_default();
-        let listed = requirements(&String::from_utf8_lossy(&listed));
-        let mut packages = Modules::of(bytes, &[folder]).packages(&listed);
+    /// `folder` may have the pickle's modules and requirements.
+    pub(super) fn of_pickle(bytes: &[u8], folder: Option<&Path>) -> Self {
+        let listed = folder.and_then(|folder| ends(&folder.join(REQUIREMENTS_FILE)).ok());
+        let listed = requirements(&String::from_utf8_lossy(&listed.unwrap_or_default()));
+        let mut packages = Modules::of(bytes, folder.as_slice()).packages(&listed);
 
         // The versions that saved the model take precedence over those of the file.
         let version = version_after(bytes, b"_sklearn_version");
@@ -241,7 +240,7 @@ mod tests {
     use super::*;
 
     fn of_pickle(bytes: &[u8]) -> Libraries {
-        Libraries::of_pickle(bytes, tempfile::tempdir().unwrap().path())
+        Libraries::of_pickle(bytes, None)
     }
 
     #[test]
@@ -249,7 +248,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let listed = "scikit_learn==1.1\nshop==2 \\\n  --hash=sha256:0\npywin32; os_name == 'nt'\n";
         std::fs::write(folder.path().join(REQUIREMENTS_FILE), listed).unwrap();
-        let found = Libraries::of_pickle(b"cshop\nM\nq _sklearn_version 1.3.2", folder.path());
+        let found =
+            Libraries::of_pickle(b"cshop\nM\nq _sklearn_version 1.3.2", Some(folder.path()));
         assert_eq!(found.packages, ["shop==2", "pywin32; os_name == 'nt'"]);
     }
 

@@ -1,7 +1,8 @@
 //! Finds the modules that a pickle needs, and their files or packages. Nothing is unpickled.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::{self, File};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use super::libraries::find;
@@ -14,8 +15,11 @@ const FRAME: u8 = 0x95;
 const FRAME_LENGTH_BYTES: usize = 8;
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const MAX_NAME_BYTES: usize = 255;
-/// How many folders and files of one package are read for their imports.
+/// How many modules and classes of one pickle are looked for.
+const MAX_NAMES: usize = 1000;
+/// How many folders and Python files of one package are read.
 const MAX_PACKAGE_ENTRIES: usize = 1000;
+const MAX_SOURCE_BYTES: u64 = 1 << 20;
 
 /// The packages that are installed for the modules that a pickle names. A name is never looked up
 /// in the index, where anybody may have registered it.
@@ -77,7 +81,8 @@ impl Modules {
     /// The user's own modules are looked for in `folders`, in this order.
     pub(super) fn of(pickle: &[u8], folders: &[&Path]) -> Self {
         let mut modules = Self::default();
-        let mut pending = named_modules(pickle);
+        let mut pending = Vec::from_iter(named_modules(pickle));
+        pending.extend(modules_named_earlier(pickle, folders));
         if pickle.starts_with(&LZ4_MAGIC) {
             // It is not decompressed, but leaves the first occurrence of most words as it is.
             pending.push("lz4".into());
@@ -86,7 +91,9 @@ impl Modules {
                 .extend(names.filter(|name| find(pickle, format!("{name}.").as_bytes()).is_some()));
         }
 
-        while let Some(name) = pending.pop() {
+        while modules.names.len() < MAX_NAMES
+            && let Some(name) = pending.pop()
+        {
             if !modules.names.insert(name.clone()) || is_provided(&name) {
                 continue;
             }
@@ -137,8 +144,8 @@ fn is_provided(module: &str) -> bool {
 
 /// Looks for the instructions that name a class or a function. They cannot be read one after the
 /// other, because joblib writes the bytes of arrays between them.
-fn named_modules(pickle: &[u8]) -> Vec<String> {
-    let mut modules = Vec::new();
+fn named_modules(pickle: &[u8]) -> BTreeSet<String> {
+    let mut modules = BTreeSet::new();
     for (index, opcode) in pickle.iter().enumerate() {
         let module = match *opcode {
             SHORT_BINUNICODE => stack_global(&pickle[index + 1..]),
@@ -146,8 +153,45 @@ fn named_modules(pickle: &[u8]) -> Vec<String> {
             _ => None,
         };
         modules.extend(module.and_then(top_level));
+        if modules.len() == MAX_NAMES {
+            break;
+        }
     }
     modules
+}
+
+/// A pickle only refers to a module's name if it has had that text before, as it has for the step
+/// `("features", features.Scale())`. Returns the user's modules whose names occur as text, and that
+/// define something that the pickle names.
+fn modules_named_earlier(pickle: &[u8], folders: &[&Path]) -> Vec<String> {
+    let entries = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+    let present: BTreeSet<String> =
+        entries.filter_map(|entry| top_level(entry.file_name().as_encoded_bytes())).collect();
+
+    let mut mentioned = BTreeSet::new();
+    let mut globals = BTreeSet::new();
+    for (index, _) in pickle.iter().enumerate().filter(|(_, byte)| **byte == SHORT_BINUNICODE) {
+        let Some((text, rest)) = memoized_text(&pickle[index + 1..]) else { continue };
+        let Ok(text) = std::str::from_utf8(text) else { continue };
+        if rest.first() == Some(&STACK_GLOBAL) && globals.len() < MAX_NAMES {
+            globals.insert(text);
+        } else if present.contains(text) {
+            mentioned.insert(text);
+        }
+    }
+
+    let defines_global = |line: &str| {
+        let rest = line.strip_prefix("class ").or_else(|| line.strip_prefix("def "));
+        let name = rest.and_then(|rest| rest.split(['(', ':']).next());
+        name.is_some_and(|name| globals.contains(name.trim()))
+    };
+    mentioned.retain(|name| {
+        let Some(path) = folders.iter().find_map(|folder| find_module(folder, name)) else {
+            return false;
+        };
+        python_files(&path).iter().any(|file| source(file).lines().any(defines_global))
+    });
+    mentioned.into_iter().map(str::to_owned).collect()
 }
 
 /// Reads protocol 4: the module, then the name or a reference to it, and then the instruction.
@@ -202,28 +246,43 @@ fn find_module(folder: &Path, name: &str) -> Option<PathBuf> {
     (!python_files(&package).is_empty()).then_some(package)
 }
 
-/// Returns a Python file, or those below a folder.
-fn python_files(path: &Path) -> Vec<PathBuf> {
+/// Returns a Python file, or those below a folder, except for hidden ones and virtual environments.
+pub(super) fn python_files(path: &Path) -> Vec<PathBuf> {
+    let is_python = |path: &Path| path.extension().is_some_and(|ending| ending == "py");
+    let may_hold_code = |entry: &fs::DirEntry| {
+        let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+        !is_hidden && (is_folder || is_python(&entry.path()))
+    };
+
     let mut files = Vec::new();
-    let mut pending = vec![path.to_owned()];
+    let mut pending = VecDeque::from([path.to_owned()]);
     for _ in 0..MAX_PACKAGE_ENTRIES {
-        let Some(path) = pending.pop() else { break };
-        if path.extension().is_some_and(|extension| extension == "py") && path.is_file() {
+        let Some(path) = pending.pop_front() else { break };
+        if is_python(&path) && path.is_file() {
             files.push(path);
-        } else if let Ok(entries) = fs::read_dir(&path) {
-            pending.extend(entries.flatten().map(|entry| entry.path()));
+        } else if !path.join("pyvenv.cfg").exists()
+            && let Ok(entries) = fs::read_dir(&path)
+        {
+            let entries = entries.flatten().filter(may_hold_code);
+            pending.extend(entries.map(|entry| entry.path()).collect::<BTreeSet<_>>());
         }
     }
     files
+}
+
+/// Returns the beginning of a file. Python reports one that cannot be read, if it is imported.
+fn source(path: &Path) -> String {
+    let mut bytes = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(MAX_SOURCE_BYTES).read_to_end(&mut bytes));
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Returns the top-level modules in the `import` statements of a module or a package.
 fn imports_below(path: &Path) -> Vec<String> {
     let mut modules = Vec::new();
     for file in python_files(path) {
-        // Python reports a file that cannot be read, if it is imported at all.
-        let text = fs::read(file).unwrap_or_default();
-        for line in String::from_utf8_lossy(&text).lines() {
+        for line in source(&file).lines() {
             let names = match line.trim_start().split_once(' ') {
                 Some(("import", list)) => list.split(',').collect(),
                 Some(("from", rest)) => vec![rest],
@@ -276,6 +335,26 @@ mod tests {
     }
 
     #[test]
+    fn a_module_is_found_when_a_step_has_its_name() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("features.py"), "class Scale: pass").unwrap();
+        fs::write(folder.path().join("train.py"), "def main(): pass").unwrap();
+        let script = "import features, pickle, sys; sys.stdout.buffer.write(pickle.dumps(\
+                      ['train', ('features', features.Scale())], 4))";
+        let mut python = Command::new("python3");
+        let pickle = python.args(["-c", script]).current_dir(&folder).output().unwrap().stdout;
+
+        let found = Modules::of(&pickle, &[folder.path()]);
+        assert_eq!(Vec::from_iter(found.own.keys()), ["features"]);
+    }
+
+    #[test]
+    fn the_number_of_modules_is_limited() {
+        let pickle: Vec<String> = (0..5 * MAX_NAMES).map(|n| format!("cm{n}\nf\nq\0")).collect();
+        assert_eq!(Modules::of(pickle.concat().as_bytes(), &[]).names.len(), MAX_NAMES);
+    }
+
+    #[test]
     fn a_requirements_file_is_taken_whole_only_for_unknown_code() {
         let listed = ["torch", "numpy", "pandas==2.2.0", "PyArrow<20"].map(str::to_owned);
         let known = modules(&["sklearn", "numpy", "pyarrow"]);
@@ -290,6 +369,27 @@ mod tests {
             rng_seed: proptest::test_runner::RngSeed::Fixed(1),
             ..ProptestConfig::default()
         })]
+
+        #[test]
+        fn a_module_is_found_between_any_bytes_and_a_cut_pickle_does_not_panic(
+            name in "[a-z_]{1,12}",
+            before: Vec<u8>,
+            after: Vec<u8>,
+            is_text: bool,
+        ) {
+            let module = format!("{name}.inner");
+            let global = if is_text {
+                format!("c{module}\nf\nq").into_bytes()
+            } else {
+                let start = [SHORT_BINUNICODE, module.len() as u8];
+                [&start, module.as_bytes(), b"\x94\x8c\x01f\x94\x93"].concat()
+            };
+            let pickle = [before, global, after].concat();
+            prop_assert!(Modules::of(&pickle, &[]).names.contains(&name));
+            for length in 0..pickle.len() {
+                prop_assert!(Modules::of(&pickle[..length], &[]).own.is_empty());
+            }
+        }
 
         #[test]
         fn no_bytes_name_a_module_outside_the_folder(name in r"[./a]{0,6}", rest: Vec<u8>) {
