@@ -30,6 +30,8 @@ TORCH_IMPORT = re.compile(
     r"|\bfrom transformers import [^\n]*Trainer"
 )
 OTHER_IMPORT = re.compile(r"\b(?:import|from) +(jax|flax|tensorflow|paddle|cupy)\b")
+# The formats for which Muster's model server uses a GPU without torch.
+SERVER_FORMAT = re.compile(r"-m muster_serving .*--format=(onnx|tensorflow)\b")
 # These can use a GPU without torch, and some of them work without one.
 GPU_LIBRARY_IMPORT = re.compile(
     r"\b(?:import|from) +(?:keras|mxnet|xgboost|lightgbm|catboost|cudf|cuml|numba|pycuda|cuda|warp"
@@ -144,7 +146,7 @@ def find_rocm_problem(command: list[str]) -> dict[str, object] | None:
         return {"kind": "ClosedAmdDriver", "reason": error.strerror}
 
     text = "\n".join(read_sources(command).values())
-    for name in sorted(set(OTHER_IMPORT.findall(text))):
+    for name in sorted({*OTHER_IMPORT.findall(text), *SERVER_FORMAT.findall(" ".join(command))}):
         if not has_rocm_package("jax" if name == "flax" else name):
             return find_rocm_torch_problem() or {"kind": "FrameworkWithoutRocm", "name": name}
     return find_rocm_torch_problem()

@@ -101,3 +101,12 @@ def test_a_program_on_amd_gpus_needs_packages_for_rocm(
     answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env={}))
     assert (answer["problem"] or {}).get("kind") == kind
     assert answer["is_fatal"] == is_refused
+
+
+def test_a_model_server_on_amd_gpus_is_warned_about_a_library_without_rocm(tmp_path: Path) -> None:
+    script = SCRIPT.read_text().replace("/dev/kfd", "/dev/null")
+    server = ["python", "-m", "muster_serving", "--model_name=a", "--format=onnx"]
+    command = [sys.executable, "-S", "-c", script, "--amd", *server]
+    answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env={}))
+    problem = {"kind": "FrameworkWithoutRocm", "name": "onnx"}
+    assert answer == {"problem": problem, "is_fatal": False}

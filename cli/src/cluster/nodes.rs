@@ -28,6 +28,12 @@ pub(crate) async fn of(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
     tokio::time::timeout(JOIN_TIMEOUT, wait_for_node(client)).await.unwrap_or(Ok(Vec::new()))
 }
 
+/// Returns whose GPUs to request: AMD's if the cluster has no others. Every user may ask this.
+pub(crate) async fn gpu_vendor(client: &Client) -> Result<GpuVendor, Failure> {
+    let is_amd = client.status().await?.has_only_amd_gpus;
+    Ok(if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia })
+}
+
 /// Returns the name and the agent's version of each ready node, or none if the user may not list
 /// them.
 pub(crate) async fn versions(client: &Client) -> Result<Vec<(String, String)>, Failure> {
@@ -95,8 +101,11 @@ fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
                 text.parse::<Quantity>().ok().and_then(Quantity::millis).unwrap_or(0) / 1000
             };
             let labels = serde_json::from_value(node["metadata"]["labels"].clone());
+            // An agent that reports no model only counts the `amd.com/gpu` of its `--capacity`.
+            let has_amd_cards =
+                node["metadata"]["labels"][GpuVendor::Amd.model_label()].is_string();
             let gpus_of = |vendor: GpuVendor| amount(&vendor.resource().0);
-            let is_amd = gpus_of(GpuVendor::Nvidia) == 0 && gpus_of(GpuVendor::Amd) > 0;
+            let is_amd = has_amd_cards && gpus_of(GpuVendor::Nvidia) == 0;
             let gpu_vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
             let size = Node { gpus: gpus_of(gpu_vendor), cores: amount("cpu") };
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
@@ -109,4 +118,26 @@ fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
         .collect();
     nodes.sort_by_key(|node| std::cmp::Reverse(node.size));
     Ok(nodes)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn amd_gpus_that_an_agent_only_counts_are_left_out() {
+        let gpus = |labels: Value| {
+            let status =
+                json!({"conditions": [{"status": "True"}], "capacity": {"amd.com/gpu": "2"}});
+            let json = json!({"metadata": {"labels": labels}, "status": status}).to_string();
+            let object = api::Object { json: json.into(), ..api::Object::default() };
+            let Ok(nodes) = schedulable(&[object]) else { panic!("the node is valid") };
+            nodes[0].size.gpus
+        };
+
+        assert_eq!(gpus(json!({})), 0);
+        assert_eq!(gpus(json!({"amd.com/gpu.product-name": "gfx942"})), 2);
+    }
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_kinds::ResourceStatus;
 use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookPhase, NotebookRequest, NotebookStatus};
-use muster_model::ErrorCode;
 use muster_model::annotations::IDLE_TIMEOUT;
+use muster_model::{ErrorCode, GpuVendor};
 use serde_json::Value;
 
 use self::args::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook, StartNotebook};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::nodes;
 use crate::cluster::objects::{self, parse, report};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::{connect, connect_or_start};
@@ -119,8 +120,16 @@ impl Notebooks<'_> {
             );
             return Err(Failure::refused(ErrorCode::CONFLICT, message));
         }
+
+        let mut vendor = GpuVendor::default();
+        if args.gpus > 0 {
+            // If Muster has just started, wait for its node to join.
+            nodes::of(&self.client).await?;
+            vendor = nodes::gpu_vendor(&self.client).await?;
+        }
+
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-        let manifest = manifest(self.namespace(), args);
+        let manifest = manifest(self.namespace(), args, vendor);
         objects::write(&self.client, &format!("notebook {name}"), &[manifest], options).await?;
         let summary = format!("notebook/{name} created");
         if args.detach {
@@ -231,7 +240,7 @@ impl Notebooks<'_> {
     }
 }
 
-fn manifest(namespace: &str, args: &CreateNotebook) -> Value {
+fn manifest(namespace: &str, args: &CreateNotebook, vendor: GpuVendor) -> Value {
     let request = NotebookRequest {
         name: args.open.notebook.name.clone(),
         gpus: args.gpus,
@@ -242,5 +251,5 @@ fn manifest(namespace: &str, args: &CreateNotebook) -> Value {
         queue: args.queue.clone(),
         idle_timeout: args.idle_timeout.clone(),
     };
-    request.manifest(namespace)
+    request.manifest(namespace, vendor)
 }

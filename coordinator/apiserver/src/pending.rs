@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_kinds::{Resource, rfc3339};
 use muster_model::{GpuVendor, JobId, Namespace, Pending, Timestamp, Wait};
-use muster_state::{Job, State};
+use muster_state::{Job, Node, State};
 use parking_lot::Mutex;
 
 use crate::access::{AccessRequest, Caller};
@@ -135,13 +135,20 @@ fn amd_alternative(state: &State, wait: &Wait) -> &'static str {
     ""
 }
 
-/// Whether the nodes have AMD GPUs, and no NVIDIA GPUs.
+/// Whether the nodes assign AMD GPUs, and have no NVIDIA GPUs.
 pub fn has_only_amd_gpus(state: &State) -> bool {
-    let is_offered = |vendor: GpuVendor| {
-        let resource = vendor.resource();
-        state.tables().nodes.iter().any(|(_, node)| node.capacity.get(&resource) > 0)
+    let nodes = || state.tables().nodes.iter().map(|(_, node)| node);
+    let has_nvidia = |node: &Node| {
+        node.capacity.iter().any(|(name, amount)| amount > 0 && name.is_nvidia_device())
     };
-    is_offered(GpuVendor::Amd) && !is_offered(GpuVendor::Nvidia)
+    nodes().any(assigns_amd_gpus) && !nodes().any(has_nvidia)
+}
+
+/// Whether a node's agent has found AMD cards, and assigns them. Otherwise, as on all agents before
+/// 0.4, an `amd.com/gpu` in its `--capacity` is only counted.
+pub(crate) fn assigns_amd_gpus(node: &Node) -> bool {
+    GpuVendor::of(&node.capacity) == GpuVendor::Amd
+        && node.labels.contains_key(GpuVendor::Amd.model_label())
 }
 
 /// Names the faults that may be the reason why no node has enough GPUs.

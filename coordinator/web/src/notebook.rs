@@ -2,14 +2,14 @@
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
-use muster_apiserver::{Caller, Reader, RestContext, audit};
+use muster_apiserver::{Caller, Reader, RestContext, audit, has_only_amd_gpus};
 use muster_driver::Clock;
 use muster_gateway::NotebookLinks;
 use muster_kinds::notebooks::{
     NotebookPhase, NotebookRequest, NotebookStatus, STOPPED_ANNOTATION, is_stopped,
 };
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::ObjectKey;
+use muster_model::{GpuVendor, ObjectKey};
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
@@ -39,6 +39,7 @@ fn render_row(
     let notebook = parse_object(object);
     let phase = if object.status.is_some() { status.phase } else { NotebookPhase::Starting };
     let container = &notebook["spec"]["template"]["spec"]["containers"][0];
+    let limits = &container["resources"]["limits"];
     Some(json!({
         "kind": "Notebook",
         "namespace": key.namespace,
@@ -52,7 +53,7 @@ fn render_row(
         "isStopped": is_stopped(&notebook),
         "node": status.node,
         "image": container["image"],
-        "requestedGpus": container["resources"]["limits"]["nvidia.com/gpu"],
+        "requestedGpus": limits.get("nvidia.com/gpu").or(limits.get("amd.com/gpu")),
         "active": status.last_activity.as_deref().and_then(timestamp),
         "checked": status.last_activity_check.as_deref().and_then(timestamp),
         "job": pod(view, object).and_then(|job| jobs::row(view, job.id)),
@@ -86,7 +87,9 @@ pub(super) async fn create(
 ) -> Result {
     let request: NotebookRequest =
         serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
-    let manifest = request.manifest(query.get("namespace").unwrap_or("default"));
+    let is_amd = context.driver.read_applied(has_only_amd_gpus);
+    let vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
+    let manifest = request.manifest(query.get("namespace").unwrap_or("default"), vendor);
     submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
 }
 

@@ -114,4 +114,12 @@ fn a_job_gets_its_amd_cards_and_is_refused_without_a_torch_for_them() {
     // An admin sees the nodes, and so gets all GPUs of one.
     let manifest = cluster.admin(&["run", "--dry-run", "--image", "python", "--", "true"]).ok();
     assert_has(&manifest.stdout, "amd.com/gpu: 3");
+
+    // Neither starts, because they ask for more GPUs than the node has.
+    cluster.muster(&["notebook", "create", "lab", "--gpus", "4", "--detach"]).ok();
+    cluster.write("model.onnx", "");
+    cluster.muster(&["serve", "model.onnx", "--name", "model", "--gpus", "4", "--detach"]).ok();
+    for object in ["notebook/lab", "isvc/model"] {
+        assert_has(&cluster.muster(&["get", object, "-o", "yaml"]).ok().stdout, "amd.com/gpu: ");
+    }
 }

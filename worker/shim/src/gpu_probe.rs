@@ -92,9 +92,8 @@ impl Problem {
                  agent"
             ),
             Self::RocmFindsNoGpu { version } => format!(
-                "torch {version} finds no AMD GPU on node {node}; do not set ROCR_VISIBLE_DEVICES \
-                 for the job, and check that its version of ROCm supports the node's cards and \
-                 driver"
+                "torch {version} finds no AMD GPU on node {node}; check that its version of ROCm \
+                 supports the node's cards and driver"
             ),
             Self::FrameworkWithoutRocm { name } => format!(
                 "the program imports {name}, and no package of that for ROCm is installed, so it \

@@ -1,5 +1,6 @@
 //! The manifest of a notebook that is created without one, on the command line or the web page.
 
+use muster_model::GpuVendor;
 use muster_model::annotations::{IDLE_TIMEOUT, PACKAGES};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ pub struct NotebookRequest {
 
 impl NotebookRequest {
     /// Returns the manifest of the notebook.
-    pub fn manifest(&self, namespace: &str) -> Value {
+    pub fn manifest(&self, namespace: &str, vendor: GpuVendor) -> Value {
         let default_image = if self.gpus > 0 { GPU_IMAGE } else { DEFAULT_IMAGE };
         let mut container = json!({
             "name": self.name,
@@ -35,7 +36,7 @@ impl NotebookRequest {
             "resources": {"requests": {"cpu": self.cpus, "memory": self.memory}},
         });
         if self.gpus > 0 {
-            container["resources"]["limits"] = json!({"nvidia.com/gpu": self.gpus});
+            container["resources"]["limits"] = json!({vendor.resource().0: self.gpus});
         }
         let mut metadata = json!({"name": self.name, "namespace": namespace});
         let idle_timeout = self.idle_timeout.as_ref().filter(|timeout| *timeout != "never");

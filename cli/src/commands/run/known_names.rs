@@ -4,8 +4,8 @@ use muster_client::Client;
 use muster_launch::nodes::LabelledNode;
 use muster_launch::options::Program;
 use muster_launch::scheduling::KnownNames;
+use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
-use muster_model::{Dependency, GpuVendor};
 
 use crate::cluster::{nodes, objects};
 use crate::exit::Failure;
@@ -18,8 +18,8 @@ pub(super) async fn with_nodes(
 ) -> Result<(Vec<LabelledNode>, KnownNames), Failure> {
     let (nodes, mut known) = tokio::join!(nodes::of(client), look_up(client, namespace, flags));
     let nodes = nodes?;
-    if nodes.is_empty() && client.status().await?.has_only_amd_gpus {
-        known.gpu_vendor = GpuVendor::Amd;
+    if nodes.is_empty() {
+        known.gpu_vendor = nodes::gpu_vendor(client).await?;
     }
     Ok((nodes, known))
 }

@@ -18,6 +18,7 @@ use super::refusal::Refusal;
 use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
 use super::virtual_environment;
 use crate::objects::{index_of_version, job_selector};
+use crate::pending::assigns_amd_gpus;
 use crate::random::new_uid;
 
 /// Maximum size of an object as JSON: the largest Secret in base64, plus metadata.
@@ -260,12 +261,15 @@ impl Planner<'_> {
 
         let amd = GpuVendor::Amd.resource();
         if request.get(&amd) > 0 {
-            let (_, node) = self.state.tables().nodes.iter().find(|(_, node)| {
-                node.capacity.get(&amd) > 0 && GpuVendor::of(&node.capacity) != GpuVendor::Amd
-            })?;
+            let (_, node) = self
+                .state
+                .tables()
+                .nodes
+                .iter()
+                .find(|(_, node)| node.capacity.get(&amd) > 0 && !assigns_amd_gpus(node))?;
             return Some(format!(
-                "node {} also offers NVIDIA GPUs, so {amd} is counted there, but no device is \
-                 assigned to a replica",
+                "node {} counts {amd}, but assigns no such device to a replica, so the job may \
+                 train on the CPU; run `muster doctor` there, and upgrade an agent before 0.4",
                 node.name
             ));
         }
@@ -279,8 +283,10 @@ impl Planner<'_> {
         }
 
         let gpu = [ResourceName::nvidia_gpu(), amd].into_iter().find(|gpu| {
-            let mut nodes = self.state.tables().nodes.iter();
-            nodes.any(|(id, node)| node.capacity.get(gpu) > self.state.reserved(*id).get(gpu))
+            self.state.tables().nodes.iter().any(|(id, node)| {
+                let is_assigned = gpu.is_nvidia_device() || assigns_amd_gpus(node);
+                is_assigned && node.capacity.get(gpu) > self.state.reserved(*id).get(gpu)
+            })
         })?;
         if job.manifest["spec"].to_string().contains(&gpu.to_string()) {
             return None;

@@ -359,7 +359,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
 
     let without = job(json!({"name": "one"}));
     assert_eq!(warnings(&member, without.clone()), [""; 0]);
-    member.submit(Body::RegisterNode(RegisterNode {
+    let node = RegisterNode {
         name: muster_model::NodeName::new("a").expect("a name"),
         address: "10.0.0.1".into(),
         capacity: [(gpu, 2)].into_iter().collect(),
@@ -370,7 +370,8 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         peer_address: String::new(),
         watch_address: None,
         members: Vec::new(),
-    }));
+    };
+    member.submit(Body::RegisterNode(node.clone()));
 
     let messages = warnings(&member, without.clone());
     assert!(messages.len() == 1 && messages[0].contains("nvidia.com/gpu"), "{messages:?}");
@@ -389,6 +390,19 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     assert_eq!(with_limit("amd.com/gpu"), [""; 0]);
     let messages = with_limit("gpu.intel.com/i915");
     assert!(messages.len() == 1 && messages[0].contains("only NVIDIA"), "{messages:?}");
+
+    // Only an agent that has found AMD cards reports their model.
+    with.pointer_mut(containers).expect("it is there")["resources"] =
+        json!({"limits": {"amd.com/gpu": 1}});
+    for (label, expected) in [("zone", 1), ("amd.com/gpu.product-name", 0)] {
+        member.submit(Body::RegisterNode(RegisterNode {
+            capacity: muster_model::Resources::new().with("amd.com/gpu", 2),
+            labels: [(label.into(), "a".into())].into(),
+            ..node.clone()
+        }));
+        assert_eq!(warnings(&member, with.clone()).len(), expected, "{label}");
+        assert_eq!(crate::has_only_amd_gpus(&member.state), expected == 0, "{label}");
+    }
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn with_amd_gpus(
     sysfs: &Path,
 ) -> (Resources, Vec<AmdGpu>) {
     let mut gpus = amd::detect(sysfs);
-    if gpus.iter().any(|gpu| gpu.is_denied && gpu.is_supported()) {
+    if gpus.iter().any(|gpu| gpu.is_denied && gpu.is_supported()) && !has_nvidia_card(sysfs) {
         warn!("AMD GPUs are not offered, because this user may not open them; see `muster doctor`");
     }
     gpus.retain(|gpu| !gpu.is_denied);

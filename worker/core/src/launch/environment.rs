@@ -363,6 +363,10 @@ fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     for (name, value) in visibility_variables(vendor, &names) {
         layers.set(name, &value);
     }
+    if vendor == GpuVendor::Amd {
+        // The numbers would index what it leaves, and could then name another job's card.
+        layers.remove("ROCR_VISIBLE_DEVICES");
+    }
 }
 
 /// Returns the variables that make a program use the GPUs with these names.
@@ -435,6 +439,16 @@ impl Layers {
     fn set_all(&mut self, pairs: &[(String, String)]) {
         for (name, value) in pairs {
             self.set(name, value);
+        }
+    }
+
+    fn remove(&mut self, name: &str) {
+        let Some(removed) = self.positions.remove(name) else { return };
+        self.pairs.remove(removed);
+        for position in self.positions.values_mut() {
+            if *position > removed {
+                *position -= 1;
+            }
         }
     }
 

@@ -355,6 +355,19 @@ fn gpus_are_listed_hidden_or_not_spoken_of() {
 }
 
 #[test]
+fn a_manifest_cannot_choose_other_amd_gpus() {
+    let chosen = ["ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"].map(|name| text(name, "1"));
+    let mut case = Case::new().env(chosen.into());
+    case.node.has_gpus = true;
+    case.node.gpu_vendor = GpuVendor::Amd;
+    case.gpus = vec![0];
+
+    assert_eq!(case.value("ROCR_VISIBLE_DEVICES"), None);
+    assert_eq!(case.value("HIP_VISIBLE_DEVICES").as_deref(), Some("0"));
+    assert_eq!(case.value("CUDA_VISIBLE_DEVICES").as_deref(), Some("0"));
+}
+
+#[test]
 fn a_manifest_cannot_take_the_marker_off() {
     let case = Case::new().env(vec![text(MARKER_VARIABLE, "mine")]);
     assert_eq!(case.value(MARKER_VARIABLE).as_deref(), Some("mark"));
