@@ -55,6 +55,14 @@ fn wait_for_capacity(instance: &Instance, resource: &str, amount: u32) -> Value 
     })
 }
 
+/// Returns the usage of each GPU. `top` leaves out a node that is slow to answer.
+fn gpu_usage(instance: &Instance) -> Vec<Value> {
+    until("the node reports its usage in time", || {
+        let top = instance.muster(&["top", "-o", "json"]).ok().json();
+        top["nodes"][0]["usage"]["gpus"].as_array().cloned()
+    })
+}
+
 fn logs_after_success(instance: &Instance, name: &str) -> String {
     instance.wait_for_phase(name, "Succeeded");
     instance.muster(&["logs", &format!("pytorchjob/{name}")]).ok().stdout
@@ -138,10 +146,9 @@ fn slices_beside_whole_cards_are_offered_under_their_profile() {
     let node = wait_for_capacity(&instance, SLICE, 2);
     assert_eq!(node["status"]["capacity"][GPU], "2");
     assert_eq!(node["metadata"]["labels"]["nvidia.com/gpu.count"], "2");
-    let used =
-        instance.muster(&["top", "-o", "json"]).ok().json()["nodes"][0]["usage"]["gpus"].clone();
+    let used = gpu_usage(&instance);
     let busy: Vec<_> = (0..4).map(|gpu| used[gpu]["percent"].as_u64()).collect();
-    assert_eq!(busy, [Some(87), Some(87), None, None], "{used:#}");
+    assert_eq!(busy, [Some(87), Some(87), None, None], "{used:#?}");
     assert_eq!(used[3]["memoryBytes"], 7_u64 << 30);
     // A job that leaves the GPUs idle gets a warning, unless it asked for `--gpus 0`.
     let plain = Job::shell("plain", 0, "true").write(instance.data());
@@ -203,8 +210,8 @@ fn a_lost_card_closes_its_node_and_stops_no_other_job() {
     gpus.set("lost.1", 15);
     wait_for_capacity(&instance, GPU, 0);
     instance.wait_for_phase("victim", "Queued");
-    let top = instance.muster(&["top", "-o", "json"]).ok().json();
-    assert_eq!(top["nodes"][0]["usage"]["gpus"].as_array().map(Vec::len), Some(3), "{top:#}");
+    let used = gpu_usage(&instance);
+    assert_eq!(used.len(), 3, "{used:#?}");
     let described = instance.muster(&["describe", "bystander"]).ok().stdout;
     assert!(described.contains("(0 restarts)"), "{described}");
     instance.wait_for_phase("bystander", "Running");

@@ -30,16 +30,25 @@ pub(crate) struct EngineGpus {
 
 impl EngineGpus {
     pub(crate) fn new(launch: &Launch, gpus: &[u32]) -> Self {
+        match launch.node.gpu_vendor {
+            GpuVendor::Nvidia => Self::of_nvidia(gpus, &NVIDIA_FILES),
+            GpuVendor::Amd => Self::of_amd(gpus, &launch.amd_devices),
+        }
+    }
+
+    /// The container gets those of `files` that the node has.
+    fn of_nvidia(gpus: &[u32], files: &[&str]) -> Self {
         if gpus.is_empty() {
             return Self::default();
         }
-        if launch.node.gpu_vendor == GpuVendor::Nvidia {
-            let files = NVIDIA_FILES.into_iter().filter(|path| has_devices(Path::new(path)));
-            return Self { nvidia: gpus.to_vec(), devices: files.map(str::to_owned).collect() };
-        }
 
+        let files = files.iter().copied().filter(|path| has_devices(Path::new(path)));
+        Self { nvidia: gpus.to_vec(), devices: files.map(str::to_owned).collect() }
+    }
+
+    fn of_amd(gpus: &[u32], cards: &AmdDevices) -> Self {
         // GPUs that `--capacity` has made up have no file.
-        let minors = gpus.iter().filter_map(|gpu| launch.amd_devices.render_minors.get(gpu));
+        let minors = gpus.iter().filter_map(|gpu| cards.render_minors.get(gpu));
         let mut devices: Vec<String> = minors.copied().map(AmdDevices::render_file).collect();
         if !devices.is_empty() {
             devices.push(AmdDevices::DRIVER_FILE.into());
@@ -81,4 +90,35 @@ pub(crate) fn with_peers(
         environment.push((name.to_owned(), value));
     }
     Ok(all.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_container_gets_imex_channels_only_with_gpus_and_if_the_node_has_some() {
+        let folder = tempfile::tempdir().unwrap();
+        let channels = folder.path().to_str().unwrap();
+        let missing = format!("{channels}/gdrdrv");
+        let devices = |gpus: &[u32]| EngineGpus::of_nvidia(gpus, &[channels, &missing]).devices;
+        assert_eq!(devices(&[1]), [""; 0]);
+
+        fs::write(folder.path().join("channel0"), "").unwrap();
+        assert_eq!(devices(&[1]), [channels]);
+        assert_eq!(devices(&[]), [""; 0]);
+    }
+
+    #[test]
+    fn a_container_gets_the_files_of_only_its_amd_cards() {
+        let render_minors = [(0, 129), (1, 128)].into();
+        let cards = AmdDevices { render_minors, ..AmdDevices::default() };
+
+        let given = EngineGpus::of_amd(&[1], &cards);
+        assert_eq!(given.devices, ["/dev/dri/renderD128", "/dev/kfd"]);
+        assert!(given.nvidia.is_empty());
+        assert_eq!(EngineGpus::of_amd(&[], &cards).devices, [""; 0]);
+    }
 }
