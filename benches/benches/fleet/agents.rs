@@ -223,7 +223,11 @@ impl Agent {
                 _ => continue,
             };
 
-            reports.push(api::Report { replica: Some(replica), what: Some(what) });
+            reports.push(api::Report {
+                replica: Some(replica),
+                what: Some(what),
+                ..Default::default()
+            });
         }
 
         self.report(reports).await;
@@ -236,8 +240,11 @@ impl Agent {
         let what =
             Some(report::What::Training(json!({"step": step, "saved": saved}).to_string().into()));
         self.saving = self.replicas.values().map(|replica| replica.rank).collect();
-        let report =
-            |replica: &api::ReplicaRef| api::Report { replica: Some(*replica), what: what.clone() };
+        let report = |replica: &api::ReplicaRef| api::Report {
+            replica: Some(*replica),
+            what: what.clone(),
+            ..Default::default()
+        };
         self.report(self.replicas.values().map(report).collect()).await;
     }
 
@@ -247,7 +254,11 @@ impl Agent {
             let Some((_, replica)) = self.replicas.pop_first() else { break };
             let status = Some(api::exited::Status::Code(0));
             let what = report::What::Exited(api::Exited { status, ..api::Exited::default() });
-            reports.push(api::Report { replica: Some(replica), what: Some(what) });
+            reports.push(api::Report {
+                replica: Some(replica),
+                what: Some(what),
+                ..Default::default()
+            });
         }
         self.report(reports).await;
     }

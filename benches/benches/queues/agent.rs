@@ -146,7 +146,7 @@ impl Agent {
             _ => return None,
         };
 
-        Some(api::Report { replica: Some(replica), what: Some(what) })
+        Some(api::Report { replica: Some(replica), what: Some(what), ..Default::default() })
     }
 
     fn due_exits(&mut self) -> Vec<api::Report> {
@@ -165,7 +165,11 @@ impl Agent {
             record.last_finish = Some(Instant::now());
             let status = Some(api::exited::Status::Code(0));
             let what = report::What::Exited(api::Exited { status, ..Default::default() });
-            reports.push(api::Report { replica: Some(replica), what: Some(what) });
+            reports.push(api::Report {
+                replica: Some(replica),
+                what: Some(what),
+                ..Default::default()
+            });
         }
         reports
     }

@@ -202,7 +202,7 @@ async fn fetch<'a>(
         backoff.wait().await;
     }
 
-    if remote.size.is_some_and(|size| size != received) || !verifier.is_intact() {
+    if remote.size.is_some_and(|size| size != received) || !verifier.matches() {
         return Err(Error::Changed(remote.name.clone()));
     }
     Ok(Fetched { name, is_gzipped: transfer.is_gzipped })
