@@ -199,9 +199,12 @@ fn refuse_known_unsupported(text: &str) -> Result<(), StorageUriError> {
                 .iter()
                 .any(|service| host.ends_with(&format!(".{service}.core.windows.net")));
 
-            // One blob is a file on the web like any other.
-            let name = path.rsplit_once('/').map_or("", |(_, name)| name);
-            let is_file = name.contains('.') || !name.is_empty() && rest.contains('?');
+            // One blob is a file on the web like any other, also without an ending. A path of one
+            // part is a container, unless it is a file in the root container.
+            let is_file = match path.rsplit_once('/') {
+                Some((_, name)) => !name.is_empty(),
+                None => path.contains('.'),
+            };
             if is_azure && !is_file { Err(StorageUriError::Azure) } else { Ok(()) }
         }
         _ => Ok(()),
@@ -365,15 +368,15 @@ mod tests {
     fn addresses_of_other_systems_are_refused_by_name() {
         for (text, name) in [
             ("https://team.blob.core.windows.net/models/iris/", "Azure"),
-            ("https://team.file.core.windows.net/models/iris", "Azure"),
+            ("https://team.file.core.windows.net/models", "Azure"),
             ("https://team.blob.core.windows.net/models?sig=a.b", "Azure"),
             ("model-registry://iris/v1", "Kubeflow"),
             ("runs:/1f/model", "MLflow"),
         ] {
             assert!(StorageUri::parse(text).unwrap_err().to_string().contains(name), "{text}");
         }
-        for file in ["iris.joblib", "iris?sig=a"] {
-            let text = format!("https://team.blob.core.windows.net/models/{file}");
+        for file in ["models/iris.joblib", "models/iris?sig=a", "models/iris", "iris.joblib"] {
+            let text = format!("https://team.blob.core.windows.net/{file}");
             assert!(matches!(StorageUri::parse(&text), Ok(StorageUri::Http { .. })), "{text}");
         }
     }
