@@ -35,7 +35,7 @@ pub use self::spec::{Canary, ComponentSpec, Service};
 pub use self::status::{
     Address, CanaryStatus, Component, ComponentStatus, Condition, ConditionType, Conditions,
     FailureInfo, FailureReason, GraphStatus, ModelCopies, ModelState, ModelStates, ModelStatus,
-    RevisionStatus, ServiceStatus, TrafficTarget, TransitionStatus,
+    ObservedVersion, RevisionStatus, ServiceStatus, TrafficTarget, TransitionStatus,
 };
 pub use self::template::{
     GRPC_ENDPOINT, HTTP_ENDPOINT, Location, Model, Ports, ReplicaTemplate, Template,

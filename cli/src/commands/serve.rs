@@ -226,6 +226,9 @@ pub(super) async fn follow(
         if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
             continue;
         }
+        if !model::are_current(client, namespace, &status.observed_versions).await? {
+            continue;
+        }
 
         let mut conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready]
             .into_iter()

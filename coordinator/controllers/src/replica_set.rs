@@ -163,7 +163,7 @@ fn reconcile_set(
         if replica.health == ServiceHealth::Stopping || plan.delete.contains(&replica.job.id) {
             status.stopping += 1;
         } else {
-            status.add(replica, is_updated(replica));
+            status.add(replica, is_updated(replica), view.now);
         }
     }
     let is_queued = |replica: &&ServiceReplica<'_>| {
@@ -340,7 +340,7 @@ impl ReplicaSet<'_> {
 }
 
 impl SetStatus {
-    fn add(&mut self, replica: &ServiceReplica<'_>, is_updated: bool) {
+    fn add(&mut self, replica: &ServiceReplica<'_>, is_updated: bool, now: Timestamp) {
         let name = &replica.job.key.name;
         self.jobs.push(replica.job.id);
         self.replicas += 1;
@@ -351,6 +351,9 @@ impl SetStatus {
                 return;
             }
             ServiceHealth::Lost => format!("The node of replica {name} cannot be reached."),
+            ServiceHealth::Queued if now < replica.job.created.plus(MAX_QUEUE_PASSAGE) => {
+                format!("Replica {name} is being scheduled.")
+            }
             ServiceHealth::Queued => waits_for_node(name),
             _ => match replica.spec.endpoints.first().filter(|endpoint| !endpoint.is_socket) {
                 Some(Endpoint { port, .. }) => {

@@ -84,8 +84,11 @@ fn a_version_of_a_checkpoint_outlives_its_job_and_node_and_an_alias_rolls_back_t
     assert_refused(&cluster, "model rm churn@2", "is used by the service api");
     assert_refused(&cluster, "model alias churn production --remove", "named by the service api");
     assert_refused(&cluster, "delete model churn", "muster model rm");
+    assert_refused(&cluster, "serve churn", "write churn@VERSION, such as churn@2");
 
     run(&cluster, "model alias churn production 1");
+    run(&cluster, "wait isvc/api");
+    assert_eq!(revision(&cluster, "latestReadyRevision").unwrap().1, "model://churn@1");
     assert_eq!(read_served(&cluster, "model://churn@1", "cat 1.txt"), "rank 1 at step 1");
     run(&cluster, "model rm churn@2");
     assert_eq!(run(&cluster, "model list churn -o name").stdout, "churn@1\n");

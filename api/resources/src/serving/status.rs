@@ -72,6 +72,22 @@ pub struct ServiceStatus {
     pub cluster_serving_runtime_name: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub canary_statuses: Vec<CanaryStatus>,
+    /// The stored versions that the manifest names. An alias moves without a new generation, so the
+    /// status is current only while each of them still has its number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub observed_versions: Vec<ObservedVersion>,
+}
+
+/// What `model://MODEL@VERSION` meant when a status was written.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ObservedVersion {
+    pub model: String,
+    /// A number or an alias, as in the manifest.
+    pub version: String,
+    /// `None` if there was no such version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub number: Option<u32>,
 }
 
 impl ResourceStatus for ServiceStatus {}

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use muster_client::Client;
 use muster_kinds::models::{MODELS, ModelSpec, ModelVersion};
-use muster_model::{ErrorCode, StorageUri, without_query};
+use muster_kinds::serving::ObservedVersion;
+use muster_model::{ErrorCode, StorageUri, is_dns1035_label, without_query};
 use serde::Deserialize;
 
 use crate::args::Global;
@@ -128,8 +129,18 @@ impl Model {
         if let Self::Address(uri) = self
             && let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
                 StorageUri::parse(uri)
+            && let Err(error) = client.get(get_request("", &global.namespace, job)).await
         {
-            client.get(get_request("", &global.namespace, job)).await?;
+            if error.is_not_found()
+                && let Ok(Some(model)) = stored_model(client, &global.namespace, job).await
+                && let Some(ModelVersion { number, .. }) = model.versions.last()
+            {
+                let text = format!(
+                    "{error}; for the stored model, write {job}@VERSION, such as {job}@{number}"
+                );
+                return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
+            }
+            return Err(error.into());
         }
         self.version(client, global).await.map(drop)
     }
@@ -187,6 +198,38 @@ impl Model {
 #[derive(Deserialize)]
 struct StoredModel {
     spec: ModelSpec,
+}
+
+async fn stored_model(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<ModelSpec>, Failure> {
+    match client.get(get_request(MODELS, namespace, name)).await {
+        Ok(object) => Ok(Some(decode::<StoredModel>(&object.json)?.spec)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether the versions still have the numbers that the status of a service has recorded.
+pub(super) async fn are_current(
+    client: &Client,
+    namespace: &str,
+    versions: &[ObservedVersion],
+) -> Result<bool, Failure> {
+    for observed in versions {
+        // No model can have such a name.
+        if !is_dns1035_label(&observed.model) {
+            continue;
+        }
+        let model = stored_model(client, namespace, &observed.model).await?;
+        let number = model.and_then(|model| Some(model.find(&observed.version)?.number));
+        if number != observed.number {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether a word has the form `NAME@VERSION[/PATH]`.

@@ -292,7 +292,7 @@ impl Deployment<'_> {
         let is_being_created = set.jobs.len() < set.replicas as usize;
         if set.ready > 0 || is_loading(set, self.view.state) {
             Verdict::Loading(waiting)
-        } else if !is_being_created && self.may_free_room(name) {
+        } else if set.shortage.is_some() && !is_being_created && self.may_free_room(name) {
             Verdict::Pending(format!(
                 "{waiting} If the serving revision holds the room, set deploymentStrategy.type to \
                  Recreate."

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::serving::{Location, SERVICES};
+use muster_kinds::serving::{Location, ObservedVersion, SERVICES};
 use muster_kinds::{ResourceStatus as _, UnreadableStatus};
 use muster_model::StorageUri;
 use muster_state::State;
 use serde_json::Value;
 
 use super::service::PrivateStatus;
-use crate::models::versions::ModelUse;
+use crate::models::versions::{Model, ModelUse};
 
 /// Returns the versions and aliases that the manifests of services name, and the versions of their
 /// revisions, except one that was only kept for going back.
@@ -42,6 +42,30 @@ pub fn model_uses(state: &State, namespace: &str) -> Result<Vec<ModelUse>, Unrea
         }
     }
     Ok(uses.into_iter().collect())
+}
+
+/// Returns the present numbers of the versions and aliases that a manifest names.
+pub(super) fn observe_versions(
+    state: &State,
+    namespace: &str,
+    manifest: &Value,
+) -> Vec<ObservedVersion> {
+    let mut texts = Vec::new();
+    collect_texts(&manifest["spec"], &mut texts);
+    let mut named = BTreeSet::new();
+    for text in texts {
+        if let Ok(StorageUri::Version { model, version, .. }) = StorageUri::parse(text) {
+            named.insert((model, version));
+        }
+    }
+
+    let mut observed = Vec::new();
+    for (model, version) in named {
+        let stored = Model::read(state, namespace, model).ok();
+        let number = stored.and_then(|stored| Some(stored.spec.find(version)?.number));
+        observed.push(ObservedVersion { model: model.into(), version: version.into(), number });
+    }
+    observed
 }
 
 /// An address may be in any component, canary or variable, also in one that cannot be rendered.

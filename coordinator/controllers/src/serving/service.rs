@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::component::{self, Deployment, WantedSet, notice};
+use super::model_uses::observe_versions;
 use super::rollout::Rollout;
 use super::routes::{self, component_route};
 use super::verdict::Verdict;
@@ -78,6 +79,7 @@ impl Controller for InferenceServices {
             address: url.clone().map(|url| Address { url }),
             url,
             deployment_mode: service.mode().as_str().to_owned(),
+            observed_versions: observe_versions(view.state, &view.key.namespace, &manifest),
             ..ServiceStatus::default()
         };
 

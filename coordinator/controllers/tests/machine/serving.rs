@@ -1,5 +1,6 @@
 //! InferenceServices and InferenceGraphs on a node whose servers are played by the test.
 
+mod aliases;
 mod pins;
 mod revisions;
 
@@ -487,6 +488,16 @@ fn an_update_without_room_waits_unless_its_strategy_frees_some() {
         assert_eq!(world.traffic(), "b 100");
         let waiting = world.condition(ConditionType::LatestDeploymentReady);
         assert_eq!(waiting, (ConditionStatus::Unknown, "Pending".into()));
+        let message = |world: &World| {
+            let conditions = world.status().conditions;
+            conditions.get(ConditionType::LatestDeploymentReady).unwrap().message.clone()
+        };
+        assert!(message(world).ends_with("is being scheduled."), "{}", message(world));
+        world.member.clock_offset += 10_000;
+        world.run();
+        assert!(message(world).contains("waits for a node"), "{}", message(world));
+        assert!(message(world).ends_with("to Recreate."), "{}", message(world));
+
         world.apply(with(pair("c"), "deploymentStrategy", json!({"type": "Recreate"})));
         assert_eq!((world.traffic(), world.replicas()), ("c 100".into(), "c c".into()));
     });
