@@ -67,6 +67,25 @@ struct Assignment {
     copy: Option<NodeCopy>,
 }
 
+/// Slows down the rounds while copies fail, because each moves them on and so writes a status.
+#[derive(Default)]
+struct Backoff {
+    pause: Duration,
+}
+
+impl Backoff {
+    /// Returns how long to wait after a round in which some copy was not confirmed.
+    fn next_pause(&mut self, assignments: &[Assignment]) -> Duration {
+        let copies = || assignments.iter().filter_map(|assignment| assignment.copy.as_ref());
+        let has = |state| copies().any(|copy| copy.state == state);
+        if has(CopyState::Copying) || !has(CopyState::Failed) {
+            return RETRY_INTERVAL;
+        }
+        self.pause = (self.pause * 2).clamp(RETRY_INTERVAL, CHECK_INTERVAL);
+        self.pause
+    }
+}
+
 /// Assigns copies to nodes while this member leads, until the driver stops.
 pub(crate) async fn keep_copies(
     driver: Driver,
@@ -74,6 +93,7 @@ pub(crate) async fn keep_copies(
 ) -> Result<Infallible, DriverError> {
     let mut inputs = Inputs::default();
     let mut next_round = Instant::now() + CHECK_INTERVAL;
+    let mut backoff = Backoff::default();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -84,6 +104,9 @@ pub(crate) async fn keep_copies(
         if current == inputs && Instant::now() < next_round {
             continue;
         }
+        if current != inputs {
+            backoff = Backoff::default();
+        }
         inputs = current;
 
         let keepers = keepers(&state);
@@ -91,7 +114,14 @@ pub(crate) async fn keep_copies(
         let answers = agents.ask_each(questions(&assignments, &keepers), ANSWER_TIMEOUT).await;
         let is_complete = apply_answers(&mut assignments, &keepers, &answers);
         let is_recorded = record(&driver, &state, &assignments).await;
-        let pause = if is_complete && is_recorded { CHECK_INTERVAL } else { RETRY_INTERVAL };
+        let pause = if !is_recorded {
+            RETRY_INTERVAL
+        } else if is_complete {
+            backoff = Backoff::default();
+            CHECK_INTERVAL
+        } else {
+            backoff.next_pause(&assignments)
+        };
         next_round = Instant::now() + pause;
     }
 }
@@ -229,6 +259,17 @@ mod tests {
             copy.map(|(node, state)| NodeCopy { node: node.into(), state, message: String::new() });
         let folder = Digest::of(&bytes.to_be_bytes());
         Assignment { model: Model::new("team", "churn").key, folder, bytes, copy }
+    }
+
+    #[test]
+    fn failing_copies_are_retried_ever_less_often_unless_another_is_under_way() {
+        let failed = || assignment(1, Some(("a", CopyState::Failed)));
+        let mut backoff = Backoff::default();
+        let pauses: Vec<_> = (0..10).map(|_| backoff.next_pause(&[failed()]).as_secs()).collect();
+        assert_eq!(pauses, [3, 6, 12, 24, 48, 96, 192, 384, 600, 600]);
+
+        let copying = assignment(2, Some(("b", CopyState::Copying)));
+        assert_eq!(backoff.next_pause(&[failed(), copying]), RETRY_INTERVAL);
     }
 
     #[test]
