@@ -39,6 +39,8 @@ pub(crate) enum Error {
     Io(#[from] io::Error),
     #[error("it holds {found}, but {wanted}{advice}")]
     NoModel { found: String, wanted: String, advice: String },
+    #[error("it holds no file; put the model there, or correct the address")]
+    Empty,
     #[error(
         "it holds several models ({0}); name one of them in the address, or combine them in a \
          predictor: muster serve predictor.py FOLDER"
@@ -202,14 +204,17 @@ fn names(root: &Path, files: &[PathBuf]) -> String {
         inside.map_or(file.file_name().unwrap_or_default(), Path::as_os_str).display().to_string()
     };
     let shown = files.iter().take(MAX_NAMES_SHOWN).map(name).collect::<Vec<_>>().join(", ");
-    match files.len() {
-        0 => "no file".to_owned(),
-        count if count > MAX_NAMES_SHOWN => format!("{shown} and {} more", count - MAX_NAMES_SHOWN),
-        _ => shown,
+    if files.len() > MAX_NAMES_SHOWN {
+        return format!("{shown} and {} more", files.len() - MAX_NAMES_SHOWN);
     }
+    shown
 }
 
 fn no_model(root: &Path, files: &[PathBuf], wanted: Option<Format>, others: &[Candidate]) -> Error {
+    if files.is_empty() {
+        return Error::Empty;
+    }
+
     let has = |endings: &[&str]| {
         let mut found = files.iter().filter_map(|file| file.extension()?.to_str());
         found.any(|ending| endings.contains(&ending))
@@ -346,6 +351,9 @@ mod tests {
              It looks like a model of the format onnx"
         );
         assert!(choose(&[("a.pkl", ""), ("b.pkl", "")], None).contains("(a.pkl, b.pkl)"));
+        for format in [None, Some(Format::Sklearn)] {
+            assert_eq!(choose(&[], format), Error::Empty.to_string());
+        }
         assert!(choose(&[("state.pt", "")], None).ends_with("use torch.export.save()"));
     }
 }
