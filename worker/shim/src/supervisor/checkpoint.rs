@@ -14,6 +14,9 @@ const EXIT_DELAY_AFTER_SAVE: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     pub(super) fn save_and_stop(&mut self, grace: Millis) {
+        if grace == Millis(0) {
+            return self.stop(grace);
+        }
         self.training.trainers.stop();
         let saves = self.phase == Phase::Running && self.training.trainers.is_save_requested();
         // A program that saves through the barrier needs no signal, and may not survive one.

@@ -153,34 +153,30 @@ impl Supervisor {
         }
     }
 
+    /// Sends SIGTERM, and SIGKILL after the grace period. Without a grace period there is only
+    /// SIGKILL, because a handler that begins to save would destroy its last checkpoint.
     pub(super) fn stop(&mut self, grace: Millis) {
         self.dismiss_interpreters();
+        let has_started = matches!(self.phase, Phase::Running | Phase::Stopping);
         match self.phase {
-            Phase::Killing { .. } | Phase::Exited => {}
+            Phase::Killing { .. } | Phase::Exited => return,
             Phase::Preparing { .. } | Phase::Ready => {
                 self.exit_status = Some(ExitStatus::NeverStarted);
                 self.stop_requested = true;
-                self.phase = Phase::Stopping;
-                self.children.terminate(|_| true);
-                self.kill_after(grace);
-                if self.all_started_exited() {
-                    self.kill();
-                }
             }
-            Phase::Running => {
-                self.stop_requested = true;
-                self.phase = Phase::Stopping;
-                self.children.terminate(|_| true);
-                self.kill_after(grace);
-            }
+            Phase::Running => self.stop_requested = true,
             // The others get SIGTERM, too, and the grace period may become shorter.
-            Phase::Stopping => {
-                if self.exit_status.is_none() {
-                    self.stop_requested = true;
-                }
-                self.children.terminate(|_| true);
-                self.kill_after(grace);
-            }
+            Phase::Stopping => self.stop_requested |= self.exit_status.is_none(),
+        }
+
+        if grace == Millis(0) {
+            self.terminate_at = None;
+            self.killed = true;
+            return self.kill();
+        }
+        self.terminate(|_| true, grace);
+        if !has_started && self.all_started_exited() {
+            self.kill();
         }
     }
 
