@@ -22,13 +22,15 @@ use report::{Part, Report, format_bandwidth};
 use ring::{Outcome, Ring, Transport};
 
 /// The parameters of a node check.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Check {
     pub(crate) agents: Arc<AgentCalls>,
     /// The source of node names and past measurements.
     pub(crate) state: Arc<State>,
     /// The job whose nodes are checked.
     pub(crate) job: Option<JobId>,
+    /// Whether the agents use their own variables instead of the job's.
+    pub(crate) ignores_job_variables: bool,
     /// How long to wait for an unresponsive node.
     pub(crate) timeout: Millis,
     /// The minimum bus bandwidth in bytes per second. With 0, the minimum is half of the

@@ -12,6 +12,7 @@ use muster_state::{Body, Gang, Preflight, PreflightFinished, State};
 use tokio::task::JoinSet;
 
 use super::Check;
+use super::report::Report;
 
 /// The delay before a retry. Agents that do not respond may be reconnecting to a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,6 +40,7 @@ pub(crate) async fn run_preflights(
                     agents,
                     state,
                     job: Some(*job),
+                    ignores_job_variables: false,
                     timeout: Check::DEFAULT_TIMEOUT,
                     min_bandwidth: 0,
                 };
@@ -73,7 +75,19 @@ async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
         tokio::time::sleep(RETRY_INTERVAL).await;
         report = check.run(&driver, &nodes).await;
     }
-    let mut sentences = report.describe(&check);
+    let mut sentences = Vec::new();
+    let uses_gpus =
+        check.state.job(job).is_some_and(|job| job.gang.roles.iter().any(|role| role.uses_gpus()));
+    if uses_gpus {
+        for node in acquit(&driver, &check, &nodes, &mut report).await {
+            sentences.push(format!(
+                "node {} is not cordoned, because it was blamed only with the job's variables; \
+                 check the job's NCCL_*, FI_* and UCX_*",
+                check.name(node)
+            ));
+        }
+    }
+    sentences.extend(report.describe(&check));
     sentences.truncate(MAX_FINDINGS_PER_EVENT);
     let message = sentences.join("; ");
     let bad = report.bad_nodes();
@@ -92,4 +106,30 @@ async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
     while driver.submit(None, checked.clone()).await.is_err() {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Repeats a check that has blamed nodes in pairs, now with the agents' own variables, so that a
+/// job's setting cannot close a node. Removes the nodes that are not blamed again from the report,
+/// and returns them.
+async fn acquit(
+    driver: &Driver,
+    check: &Check,
+    nodes: &[NodeId],
+    report: &mut Report,
+) -> BTreeSet<NodeId> {
+    let is_faulty = |node: &NodeId| report.evidence.faulty.contains_key(node);
+    let mut suspects = report.bad_nodes();
+    suspects.retain(|node| !is_faulty(node));
+    if suspects.is_empty() {
+        return suspects;
+    }
+
+    let nodes: Vec<NodeId> = nodes.iter().copied().filter(|node| !is_faulty(node)).collect();
+    let retest = Check { ignores_job_variables: true, ..check.clone() };
+    let confirmed = retest.run(driver, &nodes).await.bad_nodes();
+    let acquitted = &suspects - &confirmed;
+    for part in &mut report.parts {
+        part.findings.nodes.retain(|node, _| !acquitted.contains(node));
+    }
+    acquitted
 }

@@ -68,7 +68,9 @@ impl<'a> Ring<'a> {
         nodes: &[NodeId],
     ) -> Self {
         let token = Uid(uuid::Uuid::new_v4().to_string());
-        let round = Round::Listen { token: token.clone(), job: check.job, extended: true };
+        // Agents of all versions leave out the job's variables in the round of 0.2.
+        let extended = !check.ignores_job_variables;
+        let round = Round::Listen { token: token.clone(), job: check.job, extended };
         let mut replies = FuturesUnordered::new();
         for node in nodes {
             replies.push(ask::<Listening>(check, *node, round.clone(), NCCL_TIMEOUT));

@@ -45,6 +45,7 @@ pub(super) async fn check(
         agents: Arc::clone(&context.calls),
         state,
         job: None,
+        ignores_job_variables: false,
         timeout: request
             .timeout_ms
             .map_or(Check::DEFAULT_TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),
