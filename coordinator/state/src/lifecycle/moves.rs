@@ -1,7 +1,7 @@
 //! Moves a gang that keeps failing on one node to another. The node may have a fault that no check
 //! finds, or the program may be wrong, so the node stays open to all other jobs.
 
-use muster_model::{Cause, JobId, NodeId, ReplicaId, Severity};
+use muster_model::{Cause, ExitStatus, JobId, NodeId, ReplicaId, Severity};
 
 use super::faults::edit_health;
 use crate::draft::Draft;
@@ -23,7 +23,8 @@ pub(super) fn after_failure(draft: &mut Draft<'_>, job: JobId, failure: &Failure
 
     let node = replica.node;
     let is_repeated = !stable && draft.expect_gang(job).health.blamed_node == Some(node);
-    let blamed_node = (failure.status.cause() == Cause::Program).then_some(node);
+    let has_not_started = matches!(failure.status, ExitStatus::StartFailed { .. });
+    let blamed_node = (has_not_started || failure.status.cause() == Cause::Program).then_some(node);
     edit_health(draft, job, |health| health.blamed_node = blamed_node);
     if is_repeated && blamed_node.is_some() {
         leave_node_of(draft, id);

@@ -61,6 +61,10 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     draft.set_status(job, Some(status));
     set_job_phase(draft, job, JobPhase::Restarting);
     let message = messages::restarting(draft, job, &failure, delay);
+    // The condition still holds if the gang has not run since its last restart.
+    let mut status = draft.expect_status(job).clone();
+    status.conditions.set_message(ConditionType::Restarting, message.clone());
+    draft.set_status(job, Some(status));
     set_condition(draft, job, ConditionType::Restarting, true, message);
     moves::announce(draft, job);
     if delay.0 == 0 {

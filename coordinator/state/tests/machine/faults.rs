@@ -204,6 +204,22 @@ fn a_gang_that_fails_twice_on_a_node_tries_one_other_and_closes_none() {
 }
 
 #[test]
+fn a_gang_that_twice_cannot_start_on_a_node_tries_another() {
+    let (mut world, job) = start("0.4.0", &[1, 1], &Shape::ddp(0));
+    let first = node_of(&world, rank(job, 0));
+    for _ in 0..2 {
+        let reason = "CUDA does not start".into();
+        world.end(rank(job, 0), ExitStatus::StartFailed { reason, permanent: false, cause: None });
+    }
+    let message = world.message(job, ConditionType::Restarting);
+    assert!(message.contains("starts again as generation 3"), "{message}");
+
+    world.advance(muster_model::Millis::from_secs(10));
+    world.settle();
+    assert_ne!(node_of(&world, rank(job, 0)), first);
+}
+
+#[test]
 fn a_gang_without_another_node_stays_where_it_fails() {
     let run_policy = RunPolicy { backoff_limit: Some(9), ..RunPolicy::default() };
     let (mut world, job) = start("0.4.0", &[1], &Shape { run_policy, ..Shape::ddp(0) });
