@@ -102,6 +102,29 @@ fn an_xid_costs_an_uncounted_restart_and_is_remembered_until_it_is_cleared() {
 
 #[test]
 #[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_rank_on_a_broken_card_gets_only_sigkill() {
+    let gpus = Gpus::new(2);
+    let instance = up(&gpus, &[]);
+    // The first fatal signal decides the status, however soon another follows.
+    let script = fail_with_xid(&gpus, 48).replace("exit 1", "exec sleep 1000");
+    run(&instance, "--name job --gpus 1", &script).ok();
+    assert_has(&instance.muster(&["describe", "job"]).ok().stdout, "signal 9 (SIGKILL)");
+}
+
+#[test]
+#[ignore = "long: a periodic check may kill the rank before it exits, so it tries again"]
+fn a_rank_that_succeeds_after_a_fatal_xid_causes_a_warning() {
+    until("a rank exits before the agent finds its XID", || {
+        let gpus = Gpus::new(2);
+        let instance = up(&gpus, &[]);
+        let script = fail_with_xid(&gpus, 48).replace("exit 1", "exit 0");
+        let outcome = run(&instance, "--gpus 1", &script).ok();
+        outcome.stderr.find("succeeded on a broken GPU (GPU 0 has reported XID 48)")
+    });
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_job_saves_before_its_card_is_drained_and_resumes_after_the_reset() {
     let gpus = Gpus::new(1);
     let mut instance = up(&gpus, &[]);
@@ -147,6 +170,17 @@ fn a_run_does_not_take_the_cores_because_of_a_broken_driver() {
         assert_has(&refused.stderr, "the GPUs cannot be used on node a");
         run(&instance, "--gpus 0", "true").ok();
     }
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_failed_rank_reveals_that_cuda_no_longer_starts() {
+    let gpus = Gpus::new(1);
+    gpus.install("libcuda.so.1");
+    let instance = up(&gpus, &[]);
+    let script = fail_with_xid(&gpus, 803).replace("xid.0", "cuda-init");
+    run(&instance, "-d --name job --gpus 1", &script).ok();
+    assert_has(&wait_for_health(&instance, 0, &["CudaFault"]), "error 803");
 }
 
 #[test]

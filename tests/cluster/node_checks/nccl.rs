@@ -137,6 +137,10 @@ fn a_faulty_gpu_is_found_on_its_own_and_a_faulty_network_in_pairs() {
     ];
     cluster.check(&[], false, &["a", "b", "c"], &faults);
     cluster.check(&["b"], false, &["b"], &faults[1..2]);
+    until("the node has an event", || {
+        let events = cluster.main().muster(&["get", "events"]).ok().stdout;
+        events.find("A check of the node has failed (GPU 1: the sums are wrong)")
+    });
     gpus(0).unset("cuda.0");
     gpus(1).unset("wrong.1");
     gpus(2).unset("launch.0");
@@ -214,6 +218,26 @@ fn a_preflight_tests_what_the_job_uses_and_keeps_it_from_wrong_sums() {
     assert!(described.contains("node b fails on its own (GPU 1: the sums"), "{described}");
     assert_eq!(cluster.cordoned(), ["b"]);
     assert!(!started.exists());
+}
+
+#[test]
+#[ignore = "long: waits for the other ranks after each of many failed all-reduces"]
+fn a_preflight_cordons_a_node_only_if_it_also_fails_without_the_jobs_variables() {
+    let node = |index: u32| {
+        let node = Node::new(2).env("NCCL_IB_GID_INDEX", index);
+        node.gpus.set("needs-gid", index);
+        node
+    };
+    let cluster = Cluster::start([node(3), node(3), node(5)]);
+    let job = |name| gpu_job(name, 3, "sleep 1000").env("NCCL_IB_GID_INDEX", "3");
+    let described = cluster.preflight("setting", job("setting"));
+    assert!(described.contains("node c is not cordoned"), "{described}");
+    assert_eq!(cluster.cordoned(), [] as [&str; 0]);
+
+    cluster.nodes[2].gpus.set("needs-gid", 7);
+    let described = cluster.preflight("network", job("network"));
+    assert!(described.contains("node c fails with nodes that pass"), "{described}");
+    assert_eq!(cluster.cordoned(), ["c"]);
 }
 
 #[test]

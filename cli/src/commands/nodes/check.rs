@@ -41,6 +41,10 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
             client.cordon_node(name, true).await?;
             print_message(format!("node/{name} cordoned"));
         }
+    } else {
+        for name in &bad {
+            print_message(format!("to keep new jobs off {name}, run `muster nodes cordon {name}`"));
+        }
     }
     Ok(if bandwidth.is_some() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_JOB_FAILED) })
 }

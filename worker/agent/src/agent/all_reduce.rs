@@ -24,6 +24,7 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
+use super::health::{Finding, NodeHealth, Source};
 use crate::machine::{GpuOffer, Machine};
 use crate::runtime::Runtime;
 use job::JobSettings;
@@ -58,6 +59,7 @@ pub(super) struct AllReduces {
     pub(super) variables: Vec<(String, String)>,
     pub(super) machine: watch::Receiver<Machine>,
     pub(super) lost_gpus: watch::Receiver<BTreeSet<u32>>,
+    pub(super) health: NodeHealth,
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) isolates_users: bool,
     pub(super) active: Mutex<BTreeMap<Uid, Active>>,
@@ -73,7 +75,7 @@ pub(super) struct Active {
 }
 
 /// The GPUs that take part in an all-reduce.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Selection {
     /// The UUID of each GPU, by its index.
     uuids: BTreeMap<u32, String>,
@@ -104,6 +106,11 @@ impl AllReduces {
             match round {
                 Round::Listen { token, job, extended } => {
                     let reply = self.listen(&token, job, extended, &spawner).await;
+                    if job.is_none()
+                        && let Ok(reply) = &reply
+                    {
+                        self.record_health(reply);
+                    }
                     send(encode(reply, extended)).await;
                     tokio::time::sleep(PLAN_TIMEOUT).await;
                     self.active.lock().retain(|key, run| *key != token || run.channel.is_none());
@@ -125,14 +132,21 @@ impl AllReduces {
         extended: bool,
         tasks: &Tasks,
     ) -> Result<Reply<Listening>, Error> {
-        // A leader of 0.2 asks before the job's replicas are prepared.
-        let settings =
-            if extended { job.map(|job| JobSettings::read(&*self.runtime, job)) } else { None };
+        let mut settings = job.map(|job| JobSettings::read(&*self.runtime, job));
+        if !extended {
+            // A leader of 0.2 asks before the job's replicas are prepared. A newer one asks this
+            // way to repeat a check without the job's variables.
+            settings.take_if(|settings| settings.gpus.is_empty());
+        }
         let mut selection = self.select_gpus(job, settings.as_ref());
-        let settings = settings.unwrap_or_default();
+        let mut settings = settings.unwrap_or_default();
+        let is_own = |name: &str, value: &str| value_of(&self.variables, name) == Some(value);
+        settings.variables.retain(|(name, value)| extended && !is_own(name, value));
+
+        let mut job_failure = None;
         loop {
             let uses_gpus = !selection.uuids.is_empty();
-            let (process, mut channel, setup) = self.start(selection, &settings, tasks)?;
+            let (process, mut channel, setup) = self.start(selection.clone(), &settings, tasks)?;
             match channel.ask(json!(setup), NCCL_TIMEOUT).await {
                 // A library that does not suit the machine may crash, which is no fault of the
                 // node.
@@ -140,13 +154,35 @@ impl AllReduces {
                     let note = format!("its GPUs are not checked: {}", Error::Crashed);
                     selection = Selection { note: Some(note), ..Selection::default() };
                 }
+                // The job's variables may be the cause, and must not close the node.
+                Ok(Reply::FaultyGpu(reason)) if !settings.variables.is_empty() => {
+                    process.stop().await;
+                    settings.variables.clear();
+                    job_failure = Some(format!("{reason}, but only with the job's variables"));
+                }
                 Ok(Reply::Ok(listening)) => {
+                    if let Some(reason) = job_failure {
+                        return Ok(Reply::WrongSums(reason));
+                    }
                     let active = Active { process, channel: Some(channel), extended };
                     self.active.lock().insert(token.clone(), active);
                     return Ok(Reply::Ok(listening));
                 }
                 failure => return failure,
             }
+        }
+    }
+
+    /// Keeps a failure of the node's own GPUs as a fault, until all of them pass a check.
+    fn record_health(&self, reply: &Reply<Listening>) {
+        match reply {
+            Reply::FaultyGpu(reason) => {
+                self.health.set(Source::AllReduce, Some(Finding::of_all_reduce(reason)));
+            }
+            Reply::Ok(listening) if listening.gpus > 0 && listening.note.is_none() => {
+                self.health.set(Source::AllReduce, None);
+            }
+            _ => {}
         }
     }
 

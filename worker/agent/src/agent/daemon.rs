@@ -252,7 +252,10 @@ impl Agent {
                     let action = self.replicas.apply_update(id, fence, update);
                     reports.extend(self.perform(action.into_iter().collect()));
                 }
-                EventKind::Notice { text } => reports.push(convert::notice(id, fence, text)),
+                EventKind::Notice { text } => {
+                    self.check_after_notice((id, fence));
+                    reports.push(convert::notice(id, fence, text));
+                }
                 EventKind::Progress { text } => {
                     let replica = Some(convert::reference(id, fence));
                     self.send(ToCoordinator::Progress(wire::Progress { replica, text })).await;
@@ -503,6 +506,7 @@ impl Agent {
                     self.runtime.remove(id, fence);
                 }
                 Action::Report(id, fence, observation) => {
+                    reports.extend(self.faults.warning((id, fence), &observation));
                     reports.push(self.faults.report((id, fence), &observation));
                 }
                 Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {

@@ -25,6 +25,8 @@ const HEALTH_CHECK: TaskKind =
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between attempts to start CUDA, while they fail.
 const CUDA_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The shortest time between the starts of CUDA that replicas cause. Each takes seconds.
+const CUDA_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is needed to detect the machine again and to judge its devices.
 pub(super) struct GpuSettings {
@@ -61,6 +63,7 @@ impl GpuWatch {
             monitor: Arc::clone(&monitor),
             gpus: xids.map_or(Gpus::Awaited, Gpus::monitored),
             cuda_due: Some(Instant::now()),
+            next_cuda_recheck: Instant::now(),
             search: BlockingCall::new(),
             xids: BlockingCall::new(),
             cards: BlockingCall::new(),
@@ -137,6 +140,8 @@ struct Checker {
     gpus: Gpus,
     /// When to try to start CUDA. `None` once it has started.
     cuda_due: Option<Instant>,
+    /// The earliest time at which a replica may cause another start of CUDA.
+    next_cuda_recheck: Instant,
     search: BlockingCall<Search>,
     xids: BlockingCall<Vec<FatalXid>>,
     cards: BlockingCall<CardFaults>,
@@ -154,6 +159,11 @@ impl Checker {
             if request.clears > previous.clears {
                 outdated.extend(self.health.current().findings.into_keys());
                 self.cuda_due = Some(Instant::now());
+            }
+            if request.cuda_checks > previous.cuda_checks && self.cuda_due.is_none() {
+                let due = self.next_cuda_recheck.max(Instant::now());
+                self.cuda_due = Some(due);
+                self.next_cuda_recheck = due + CUDA_RECHECK_INTERVAL;
             }
 
             self.check_gpus(&outdated).await;
@@ -240,7 +250,9 @@ impl Checker {
         self.health.update(|health| {
             health.findings.retain(|source, _| match source {
                 Source::Xid(card) if faults.cards.contains_key(card) => true,
-                Source::Xid(_) | Source::Card(_) | Source::Slice(_) => !outdated.contains(source),
+                Source::Xid(_) | Source::Card(_) | Source::Slice(_) | Source::AllReduce => {
+                    !outdated.contains(source)
+                }
                 _ => true,
             });
             for (source, finding) in found {

@@ -36,6 +36,8 @@ pub(super) struct Request {
     checks: u64,
     /// How many of them have asked to forget past faults.
     pub(super) clears: u64,
+    /// How many of them have asked to start CUDA again.
+    pub(super) cuda_checks: u64,
 }
 
 /// A handle to the node's [`Health`].
@@ -92,6 +94,15 @@ impl NodeHealth {
     /// Asks for a check. It has finished once [`Health::checked`] reaches the result.
     pub(super) fn request_check(&self) -> Request {
         self.requests.send_modify(|request| request.checks += 1);
+        *self.requests.borrow()
+    }
+
+    /// As [`Self::request_check`], and also asks whether CUDA still starts.
+    pub(super) fn request_cuda_check(&self) -> Request {
+        self.requests.send_modify(|request| {
+            request.checks += 1;
+            request.cuda_checks += 1;
+        });
         *self.requests.borrow()
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use muster_agent_core::Observation;
-use muster_model::{Fence, Millis, ReplicaId, Transport};
+use muster_model::{Exit, Fence, Millis, ReplicaId, Transport};
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -61,6 +61,18 @@ impl Faults {
             exited.fault = self.of_replica(key).map(|finding| finding.fault.message.clone());
         }
         report
+    }
+
+    /// Returns a warning if a replica has succeeded although one of its GPUs is broken.
+    pub(super) fn warning(&self, key: Key, observation: &Observation) -> Option<wire::Report> {
+        let Observation::Exited(exit) = observation else { return None };
+        let finding = self.of_replica(key)?;
+        if !has_succeeded(exit) || finding.effect == Effect::Drain {
+            return None;
+        }
+        let fault = &finding.fault.message;
+        let text = format!("it has succeeded on a broken GPU ({fault}); check its results");
+        Some(convert::notice(key.0, key.1, text))
     }
 
     pub(super) fn forget(&mut self, key: Key) {
@@ -120,10 +132,8 @@ impl Agent {
                 }
                 drain = self.vacate_if_broken(key);
             }
-            Observation::Exited(exit) if exit.status.is_success() && !exit.after_stop => {}
-            Observation::Exited(_) => {
-                if self.may_have_unknown_fault(key) {
-                    let request = self.gpus.health.request_check();
+            Observation::Exited(exit) => {
+                if let Some(request) = self.request_check_for(key, exit) {
                     self.faults.held_exits.insert(key, (request, observation));
                     return Vec::new();
                 }
@@ -136,11 +146,32 @@ impl Agent {
         reports
     }
 
-    fn may_have_unknown_fault(&self, key: Key) -> bool {
-        let has_gpus = self.faults.gpus.get(&key).is_some_and(|gpus| !gpus.is_empty());
+    /// Asks for a check if a fault that is not known yet may bear on an exit.
+    fn request_check_for(&self, key: Key, exit: &Exit) -> Option<Request> {
+        if self.faults.of_replica(key).is_some() {
+            return None;
+        }
+
+        let has_gpus = self.uses_real_gpus(key);
         let has_rdma = self.topology.nics.iter().any(|nic| nic.transport != Transport::Socket);
-        let has_real_gpus = has_gpus && self.gpus.monitor.get().is_some();
-        (has_real_gpus || has_rdma) && self.faults.of_replica(key).is_none()
+        if has_gpus && !exit.status.is_success() && !exit.after_stop {
+            return Some(self.gpus.health.request_cuda_check());
+        }
+        (has_gpus || (has_rdma && !has_succeeded(exit))).then(|| self.gpus.health.request_check())
+    }
+
+    /// Checks that CUDA still starts, because a replica's warning may be that of its GPU probe.
+    pub(super) fn check_after_notice(&self, key: Key) {
+        let is_preparing = !self.faults.gpus.contains_key(&key);
+        if is_preparing && self.uses_real_gpus(key) {
+            self.gpus.health.request_cuda_check();
+        }
+    }
+
+    fn uses_real_gpus(&self, key: Key) -> bool {
+        let mut live = self.replicas.live();
+        self.gpus.monitor.get().is_some()
+            && live.any(|(id, fence, spec)| (id, fence) == key && spec.role.uses_gpus())
     }
 
     /// Kills the replicas on broken GPUs, and returns the requests to drain the others.
@@ -153,7 +184,7 @@ impl Agent {
         let (id, fence) = key;
         let finding = self.faults.of_replica(key)?;
         if finding.effect != Effect::Drain {
-            // The replica would hang or fail, and its gang with it.
+            // The replica would hang or fail, and its gang with it. It must not save its state.
             self.runtime.stop(id, fence, Millis(0));
             return None;
         }
@@ -200,4 +231,8 @@ impl Agent {
             Ok::<(), Infallible>(())
         });
     }
+}
+
+fn has_succeeded(exit: &Exit) -> bool {
+    exit.status.is_success() && !exit.after_stop
 }

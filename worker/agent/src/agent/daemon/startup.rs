@@ -492,6 +492,7 @@ fn all_reduces(
         variables,
         machine: gpus.machine.clone(),
         lost_gpus: gpus.health.broken_gpus(),
+        health: gpus.health.clone(),
         runtime: Arc::clone(runtime),
         isolates_users: config.isolates_users,
         active: Mutex::default(),

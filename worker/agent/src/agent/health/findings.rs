@@ -27,6 +27,8 @@ pub(in crate::agent) enum Source {
     Cuda,
     Port(String),
     Script,
+    /// The all-reduce of a node check among the node's own GPUs.
+    AllReduce,
 }
 
 /// What a finding means for the node's GPUs, from the mildest to the worst.
@@ -123,6 +125,13 @@ impl Finding {
             message,
             "The agent tries again every 30 s.",
         )
+    }
+
+    pub(in crate::agent) fn of_all_reduce(reason: &str) -> Self {
+        let message = format!("A check of the node has failed ({reason})");
+        let remedy = "Jobs still get its GPUs unless you run `muster nodes cordon NODE`. After \
+                      the repair, run `muster nodes check NODE`.";
+        Self::new(NodeFaultKind::Gpu, Effect::None, message, remedy)
     }
 
     pub(in crate::agent) fn of_port(name: &str) -> Self {
