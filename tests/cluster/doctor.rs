@@ -46,6 +46,8 @@ fn the_doctor_finds_the_libraries_and_a_lost_card() {
     assert_eq!(statuses(&instance, "cuda"), ["Ok"]);
     assert_eq!(statuses(&instance, "nccl"), ["Ok"]);
     assert_eq!(statuses(&instance, "gpu"), ["Ok", "Ok"]);
+    gpus.set("events.0", 999);
+    assert_eq!(statuses(&instance, "xid"), ["Warning"]);
     gpus.set("cuda-init", 802);
     let cuda = findings(&instance, "cuda").remove(0);
     assert_eq!(cuda["message"], "cuInit fails with error 802");

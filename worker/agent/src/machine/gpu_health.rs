@@ -33,7 +33,7 @@ const DISPLAY_CLASS: &str = "0x03";
 /// Why a GPU cannot be used.
 #[derive(Debug, Error)]
 pub(crate) enum Fault {
-    #[error("{0}")]
+    #[error("{}", describe(.0))]
     Driver(#[from] NvmlError),
     #[error("the driver asks for a reset of the card")]
     NeedsReset,
@@ -47,6 +47,14 @@ pub(crate) enum Fault {
     FabricPending,
     #[error("it could not join the NVLink fabric: {0}")]
     FabricFailed(NvmlError),
+}
+
+fn describe(error: &NvmlError) -> String {
+    match error {
+        // The text of nvml-wrapper is misspelled.
+        NvmlError::GpuLost => "device fell off the bus or has otherwise become inaccessible".into(),
+        _ => error.to_string(),
+    }
 }
 
 /// Checks that a card answers, and that the driver asks for no recovery action.

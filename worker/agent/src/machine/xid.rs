@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nvml_wrapper::bitmasks::event::EventTypes;
 use nvml_wrapper::enums::event::XidError;
+use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::{Device, EventSet};
 use thiserror::Error;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::gpu_health::GpuMonitor;
 
@@ -61,9 +62,9 @@ pub(crate) struct XidMonitor {
 impl XidMonitor {
     pub(crate) fn new(monitor: &GpuMonitor, fatal: FatalXids) -> Self {
         let watch = |(&card, device): (&u32, &Device<'static>)| {
-            let set = device.nvml().create_event_set().ok()?;
-            let set = device.register_events(EventTypes::CRITICAL_XID_ERROR, set);
-            let set = set.inspect_err(|error| info!(card, %error, "a GPU reports no XIDs"));
+            let set = subscribe(device).inspect_err(|error| {
+                warn!(card, %error, "a GPU reports no XIDs; this is normal on WSL2 or with MIG");
+            });
             Some((card, set.ok()?))
         };
         let by_card = monitor.cards.iter().filter_map(watch).collect();
@@ -89,6 +90,12 @@ impl XidMonitor {
         }
         fatal
     }
+}
+
+/// Asks the driver to report a card's XIDs.
+pub(super) fn subscribe<'nvml>(card: &Device<'nvml>) -> Result<EventSet<'nvml>, NvmlError> {
+    let set = card.nvml().create_event_set()?;
+    card.register_events(EventTypes::CRITICAL_XID_ERROR, set).map_err(|failure| failure.error)
 }
 
 #[cfg(test)]

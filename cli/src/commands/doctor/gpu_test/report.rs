@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_client::Client;
 use muster_launch::may_be_secret;
+use muster_model::NodeFaultKind;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ use crate::args::Format;
 use crate::cluster::objects;
 use crate::commands::doctor::args::GpuTestOptions;
 use crate::exit::Failure;
-use crate::output::{TextTable, line, print_rows, print_value};
+use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 const REDACTED: &str = "(left out)";
 /// Shorter values occur in ordinary text.
@@ -87,9 +88,23 @@ impl Report {
                 };
                 let header = vec!["STEP", "STATUS", "MESSAGE"];
                 print_rows(&TextTable { header, rows: self.steps.iter().map(row).collect() });
+                self.print_faults();
             }
         }
         Ok(())
+    }
+
+    /// The steps can pass on the healthy cards of a node that has a fault.
+    fn print_faults(&self) {
+        for (name, node) in &self.nodes {
+            let conditions = node.as_ref().and_then(|node| node["conditions"].as_array());
+            for condition in conditions.into_iter().flatten() {
+                if condition["type"].as_str().and_then(NodeFaultKind::of_condition).is_some() {
+                    let message = condition["message"].as_str().unwrap_or_default();
+                    print_message(format!("warning: node {name} has a fault: {message}"));
+                }
+            }
+        }
     }
 
     pub(super) fn write(&self, options: &GpuTestOptions) -> Result<(), Failure> {

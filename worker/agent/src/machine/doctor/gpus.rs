@@ -10,9 +10,11 @@ use super::{Check, Finding};
 use crate::machine::cuda::start_cuda;
 use crate::machine::gpu::{CardGpus, init_nvml, read_cards};
 use crate::machine::gpu_health::{Fault, has_nvidia_card};
+use crate::machine::xid;
 
 const DRIVER: Check = Check("driver");
 const GPU: Check = Check("gpu");
+const XID: Check = Check("xid");
 const CUDA: Check = Check("cuda");
 const NCCL: Check = Check("nccl");
 
@@ -32,6 +34,7 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
 
     let mut findings = vec![DRIVER.ok(format!("NVIDIA driver {version}"))];
     findings.extend(cards.iter().enumerate().map(|(index, card)| check_card(index, card)));
+    findings.extend(check_xids(&cards));
     let Libraries { cuda, nccl } = Libraries::load(&[], environments);
     findings.push(match cuda {
         Ok(library) => match start_cuda(&[]) {
@@ -56,6 +59,21 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
         ),
     });
 
+    findings
+}
+
+/// Checks that the driver reports the XIDs of the usable cards.
+fn check_xids(cards: &[CardGpus]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let Ok(nvml) = init_nvml() else { return findings };
+    for (index, _) in (0..).zip(cards).filter(|(_, card)| card.is_ok()) {
+        if let Err(error) = nvml.device_by_index(index).and_then(|card| xid::subscribe(&card)) {
+            findings.push(XID.warning(
+                format!("GPU {index} reports no XIDs, so some of its faults go unnoticed: {error}"),
+                "This is normal on WSL2 or with MIG. Otherwise look for NVRM in `dmesg`.",
+            ));
+        }
+    }
     findings
 }
 
