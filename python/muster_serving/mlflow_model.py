@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import base64
+import os
 from collections.abc import Hashable
 from contextlib import suppress
 from typing import Any
@@ -34,6 +35,7 @@ from .table import MAX_EXACT_FLOAT, Columns, Layout, as_floats, is_null, read_ar
 _OUTPUT = "output-1"
 """The name that MLServer gives to an output that has none."""
 _OBJECT = np.dtype(object)
+_NUMBERS = (DataType.integer, DataType.long, DataType.float, DataType.double)
 _TEXT = pandas.Series([""]).dtype
 """The type that this version of pandas infers for text."""
 
@@ -61,6 +63,8 @@ class _Pyfunc(Model):
         follows_kserve = options.results == "kserve"
         names = list(self._types)
         self._layout = Layout(names, len(names) or None, optional, binary, follows_kserve)
+        self._trained_names = [] if self._schema else _trained_names(self._model)
+        self._is_of_0_3 = os.environ.get("MUSTER_MODEL_RESULTS") == "0.3"
 
     def predict(self, values: Values, options: Options) -> Tensors:
         if not self._schema:
@@ -70,7 +74,10 @@ class _Pyfunc(Model):
         if not all(isinstance(kind, DataType) for kind in self._types.values()):
             return self._call(_as_given(values), options)
 
-        columns = self._layout.read(values).columns
+        columns, is_named = self._layout.read(values)
+        # A matrix may have one type for all its columns, and is converted.
+        if is_named and not self._is_of_0_3:
+            self._check_numbers(columns)
         rows = values.rows if isinstance(values, Objects) else ()
         if not (options.has_instances and self._layout.optional):
             return self._call(self._frame(columns), options)
@@ -103,6 +110,12 @@ class _Pyfunc(Model):
 
     def _is_integer(self, name: str) -> bool:
         return self._types[name] in (DataType.integer, DataType.long)
+
+    def _check_numbers(self, columns: Columns) -> None:
+        """NumPy would convert text and booleans, which MLflow refuses."""
+        for name, cells in columns.items():
+            if self._types[name] in _NUMBERS and not {str, bool}.isdisjoint(map(type, cells)):
+                raise RequestError(f"column {name} must hold numbers, not text or booleans")
 
     def _tensors(self, values: Values) -> Any:
         if isinstance(values, Objects) and any(len(row) != len(values) for row in values.rows):
@@ -153,6 +166,11 @@ class _Pyfunc(Model):
         return as_floats(name, cells)
 
     def _predict_without_signature(self, values: Values, options: Options) -> Tensors:
+        if options.is_split and _is_table(values.get("")) and not self._is_of_0_3:
+            unnamed = Layout().read(values).columns.items()
+            typed = [column_types.infer(name, cells, True) for name, cells in unnamed]
+            return self._call(pandas.DataFrame(dict(enumerate(typed))), options)
+
         if isinstance(values, Objects):
             names = values.names()
         elif len(values) == 1 and not isinstance(next(iter(values.values())), list):
@@ -161,7 +179,7 @@ class _Pyfunc(Model):
             names = list(values)
         if self._layout.is_matrix(values):
             return self._call(read_array(*next(iter(values.items()))), options)
-        columns = Layout(names, keeps_lists=True).read(values).columns
+        columns = Layout(self._in_trained_order(names), keeps_lists=True).read(values).columns
 
         def predict(part: Columns) -> Tensors:
             typed = {name: column_types.infer(name, cells, True) for name, cells in part.items()}
@@ -173,6 +191,13 @@ class _Pyfunc(Model):
             )
         return predict(columns)
 
+    def _in_trained_order(self, names: list[str]) -> list[str]:
+        # LightGBM writes the spaces in names as underscores.
+        given = {**{name.replace(" ", "_"): name for name in names}, **dict(zip(names, names))}
+        if self._trained_names and all(name in given for name in self._trained_names):
+            return [given[name] for name in self._trained_names]
+        return names
+
     def _call(self, features: Any, options: Options) -> Tensors:
         # Clients also put settings of the protocol among the parameters.
         given = options.parameters
@@ -183,6 +208,25 @@ class _Pyfunc(Model):
             # The outer message starts with the whole input.
             cause = error.__context__ if isinstance(error.__context__, MlflowException) else error
             raise RequestError(f"the model cannot use this input: {summary(cause)}") from None
+
+
+def _trained_names(model: Any) -> list[str]:
+    """Returns the columns that a model of scikit-learn, XGBoost or LightGBM has recorded."""
+    try:
+        raw = model.get_raw_model()
+    except (AttributeError, NotImplementedError):
+        return []
+    for attribute in "feature_names_in_", "feature_names", "feature_name":
+        names = getattr(raw, attribute, None)
+        if names is not None:
+            return [str(name) for name in (names() if callable(names) else names)]
+    return []
+
+
+def _is_table(rows: Any) -> bool:
+    """Whether the rows are lists of plain values."""
+    first = rows[0] if isinstance(rows, list) else None
+    return isinstance(first, list) and {list, dict}.isdisjoint(map(type, first))
 
 
 def _specs(schema: Any, prefix: str, first_number: int) -> list[Spec]:

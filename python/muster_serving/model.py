@@ -53,6 +53,8 @@ class Options(NamedTuple):
     """Whether an output may hold any JSON, and not only a tensor."""
     has_instances: bool = False
     """Whether the rows are V1's `instances`, which a batcher may have joined."""
+    is_split: bool = False
+    """Whether the rows are MLflow's `dataframe_split`, which is a table even without names."""
 
 
 class Model:
@@ -114,7 +116,7 @@ def to_array(name: str, value: Any, dtype: np.dtype[Any]) -> Array:
     except (ValueError, TypeError, OverflowError):
         is_exact = False
     if not is_exact:
-        kind = "text" if dtype.kind == "O" else f"numbers of the type {dtype}"
+        kind = {"O": "text", "b": "true or false"}.get(dtype.kind, f"numbers of the type {dtype}")
         raise RequestError(f"{what} must be {kind}, in lists of equal length")
     if array.size == 0:
         raise RequestError(f"{what} is empty")

@@ -288,14 +288,22 @@ class MaskFiller(_TextModel):
         return [f"Paris is the {self._tokenizer.mask_token} of France."]
 
     def predict(self, values: Values, options: Options) -> Tensors:
-        tokens = [self._tokenize(row) for row in read_rows(values, takes_pairs=False)]
+        texts = read_rows(values, takes_pairs=False)
+        tokens = [self._tokenize(row) for row in texts]
         mask = self._tokenizer.mask_token_id
+        word = self._tokenizer.mask_token
         for index, row in enumerate(tokens):
-            if mask not in row["input_ids"]:
+            if mask in row["input_ids"]:
+                continue
+            if self._cuts and word in texts[index][0]:
                 raise RequestError(
-                    f"text {index} has no {self._tokenizer.mask_token}; to get embeddings, start "
-                    "the server with --task=text_embedding"
+                    f"text {index} is cut after {self._max_length} tokens, before its {word}; "
+                    "shorten it"
                 )
+            raise RequestError(
+                f"text {index} has no {word}; to get embeddings, start the server with "
+                "--task=text_embedding"
+            )
 
         def at_masks(batch: dict[str, Any]) -> list[Any]:
             rows = zip(self._model(**batch).logits, batch["input_ids"])

@@ -77,6 +77,7 @@ def read_options(request: dict[str, Any]) -> Options:
         signature=signature,
         parameters=parameters if isinstance(parameters, dict) else {},
         has_instances="instances" in request,
+        is_split=request.keys().isdisjoint(_INSTANCES_KEYS),
         is_v1=True,
     )
 

@@ -22,6 +22,7 @@ from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardSc
 
 from muster_serving import tabular
 from muster_serving.api import Api, Request
+from muster_serving.model import RequestError, to_array
 from muster_serving.model_version import version_of
 
 RANDOM = np.random.default_rng(0)
@@ -382,3 +383,8 @@ def test_only_the_models_own_version_is_answered(serve, tmp_path):
     assert version_of(tmp_path / "0003" / "model.onnx") == "3"
     (tmp_path / "model-settings.json").write_text('{"parameters": {"version": "v0.1.0"}}')
     assert version_of(tmp_path / "model.pkl") == "v0.1.0"
+
+
+def test_text_for_a_boolean_is_refused_with_the_values_to_send():
+    with pytest.raises(RequestError, match="input b must be true or false"):
+        to_array("b", ["false"], np.dtype(bool))

@@ -208,6 +208,19 @@ def mlflow_cases(table, target, folder):
     yield Case("mlflow-sklearn", features, model.predict(features))
 
 
+def check_mlflow_order(folder):
+    """Without a signature, the names that the estimator has recorded order the columns."""
+    features = pd.DataFrame({"b c": [1.0, 2.0, 4.0], "a": [3.0, 1.0, 2.0]})
+    model = Ridge().fit(features, [1, 2, 3])
+    path = folder / "mlflow-order"
+    mlflow.sklearn.save_model(
+        model, path, serialization_format="cloudpickle", pip_requirements=MLFLOW_PACKAGES
+    )
+    with served(path, {}, None) as client:
+        answer = client.v1({"instances": records(features[["a", "b c"]].assign(extra=1))})
+        np.testing.assert_allclose(answer, model.predict(features))
+
+
 def cells(column):
     def plain(cell):
         return cell.isoformat() if isinstance(cell, pd.Timestamp) else cell
@@ -387,6 +400,21 @@ def check_mlflow_signatures(folder):
         with served(path, {}, None) as client:
             assert client.v1({"instances": instances}) == expected
             assert client.v1({"dataframe_records": instances[-1:]}) == expected[-1:]
+            if name == "no-signature":
+                answer = client.v1({"dataframe_split": {"data": [[1, "x"]]}})
+                assert answer == model.predict(pd.DataFrame([[1, "x"]]))
+            if name == "optional":
+                check_only_numbers(client, "a")
+
+
+def check_only_numbers(client, column):
+    for wrong in "7", True:
+        try:
+            answer = client.v1({"instances": [{column: wrong}]})
+        except RefusedError as error:
+            assert f"column {column} must hold numbers" in str(error), error
+        else:
+            raise AssertionError(f"{answer} for {wrong!r}")
 
 
 def main():
@@ -403,6 +431,7 @@ def main():
                     check(case, folder, np.random.default_rng(int(seed)))
     if os.environ.get("MODELS", "") in "mlflow":
         check_mlflow_signatures(Path(sys.argv[1]))
+        check_mlflow_order(Path(sys.argv[1]))
 
 
 if __name__ == "__main__":

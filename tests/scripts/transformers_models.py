@@ -294,6 +294,7 @@ def masks():
     with served(name, "--results=kserve") as service:
         assert service.predict([text]) == [best["token_str"]]
         assert len(service.predict([text + LONG_TEXT])) == 1
+        service.refuses(PREDICT, {"instances": [LONG_TEXT + text]}, "before its [MASK]")
 
     parts = [modules.Transformer(name), modules.Pooling(768, "mean"), modules.Normalize()]
     with served(name, "--task=text_embedding") as service:
