@@ -80,7 +80,7 @@ pub(crate) fn admit(
     }
     if let Some(stored) = stored
         && findings.errors() > 0
-        && definition.tolerates_stored_errors()
+        && definition.tolerates_stored_errors(stored, manifest)
     {
         let mut earlier = Findings::default();
         definition.check_in(&JsonCursor::root(stored), context, &mut earlier);

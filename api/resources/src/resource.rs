@@ -72,7 +72,7 @@ pub(crate) trait Definition: Sync {
 
     /// Whether an update may keep what the stored object has, although [`Self::check_in`] refuses
     /// it by now. Otherwise not even a finalizer could be removed from such an object.
-    fn tolerates_stored_errors(&self) -> bool {
+    fn tolerates_stored_errors(&self, _stored: &Value, _new: &Value) -> bool {
         false
     }
 

@@ -22,7 +22,7 @@ pub enum Round {
         /// The job whose GPUs take part. Without a job, the free GPUs do.
         job: Option<JobId>,
         /// Whether the leader is of version 0.3 or later: it reads every kind of [`Reply`], and the
-        /// job's replicas are ready.
+        /// job's replicas are ready. Without it, an agent does not use the job's variables.
         #[serde(default)]
         extended: bool,
     },

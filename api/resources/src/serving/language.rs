@@ -144,6 +144,11 @@ mod tests {
         let admission = change(&new).unwrap().unwrap();
         assert!(admission.warnings().iter().any(|text| text.to_string().contains("--api-key")));
 
+        let mut with_canary = new.clone();
+        let canary = json!({"name": "next", "model": {"storageUri": "unknown://a"}});
+        with_canary["spec"]["canary"] = json!([{"trafficPercent": 10, "predictor": canary}]);
+        assert!(change(&with_canary).is_err());
+
         new["spec"]["predictor"]["model"]["args"] = json!(["--api-key=a", "--chat-template=b"]);
         let refusal = change(&new).unwrap_err().to_string();
         assert!(refusal.contains("--chat-template") && !refusal.contains("--api-key"), "{refusal}");

@@ -67,8 +67,10 @@ impl Definition for InferenceService {
         validation::check(service, &context.serving_runtimes, findings);
     }
 
-    fn tolerates_stored_errors(&self) -> bool {
-        true
+    /// Canaries are not validated while the rest has errors, so none may be added or changed.
+    fn tolerates_stored_errors(&self, stored: &Value, new: &Value) -> bool {
+        let canaries = &new["spec"]["canary"];
+        items(canaries).is_empty() || *canaries == stored["spec"]["canary"]
     }
 
     fn starts_jobs(&self) -> bool {
