@@ -57,6 +57,11 @@ pub const SERVICE_LABEL: &str = "serving.kserve.io/inferenceservice";
 pub const COMPONENT_LABEL: &str = "component";
 /// The label of a pod that holds the name of its revision.
 pub const REVISION_LABEL: &str = "serving.knative.dev/revision";
+/// Marks a Secret with the variables that `muster serve` gives to one revision. The controller
+/// deletes it when no revision needs it any more.
+pub const VARIABLES_LABEL: &str = "serving.muster.dev/variables";
+/// The variable with the default for `--results` of the built-in server.
+pub const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 /// The name of the container that runs the server.
 pub const SERVER_CONTAINER: &str = "kserve-container";
 /// The field of a service's stored status that holds its revisions. Clients do not see it.

@@ -7,6 +7,9 @@ use std::path::Path;
 
 use rustix::fs::{statvfs, syncfs};
 
+/// The limit for the bytes that [`FileSystem::spare`] leaves free.
+const MAX_RESERVED_BYTES: u64 = 2 << 30;
+
 /// The size of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileSystem {
@@ -32,6 +35,12 @@ impl FileSystem {
             capacity: stat.f_blocks.saturating_mul(stat.f_frsize),
             available: stat.f_bavail.saturating_mul(stat.f_frsize),
         })
+    }
+
+    /// The bytes that can be written while a twentieth of the capacity, or at most 2 GiB, stays
+    /// free.
+    pub fn spare(&self) -> u64 {
+        self.available.saturating_sub(MAX_RESERVED_BYTES.min(self.capacity / 20))
     }
 }
 

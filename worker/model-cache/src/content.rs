@@ -96,7 +96,7 @@ impl Files {
         let mut folder_count = 0;
         while let Some((folder, folder_name)) = folders.pop() {
             let entries = match fs::read_dir(folder) {
-                Err(error) if folder_count > 0 && is_closed(&error) => continue,
+                Err(error) if folder_count > 0 && is_denied(&error) => continue,
                 entries => entries?,
             };
             for entry in entries {
@@ -116,7 +116,7 @@ impl Files {
                         files.push(ModelFile { name, path, metadata });
                     }
                     // A link may lead nowhere, or in a circle.
-                    Err(error) if !path.is_symlink() && !is_closed(&error) => return Err(error),
+                    Err(error) if !path.is_symlink() && !is_denied(&error) => return Err(error),
                     _ => {}
                 }
                 if files.len().max(folder_count) > MAX_FILES {
@@ -177,7 +177,7 @@ impl Files {
         let mut bytes = 0;
         for (index, result) in results {
             let content = match result {
-                Err(error) if self.0.len() > 1 && is_closed(&error) => continue,
+                Err(error) if self.0.len() > 1 && is_denied(&error) => continue,
                 result => result?,
             };
             bytes += content.bytes;
@@ -204,7 +204,7 @@ impl ModelFile {
     }
 }
 
-fn is_closed(error: &io::Error) -> bool {
+fn is_denied(error: &io::Error) -> bool {
     error.kind() == ErrorKind::PermissionDenied
 }
 

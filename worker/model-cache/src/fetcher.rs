@@ -31,7 +31,7 @@ use folder::Folder;
 /// The agent notices a cancellation, and this process the agent's death, only with a report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The bytes written so far, and those expected. The process has only one task.
+/// The bytes written or hashed so far, and those expected. The process has only one task.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
 static EXPECTED_BYTES: AtomicU64 = AtomicU64::new(0);
 

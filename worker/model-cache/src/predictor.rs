@@ -5,7 +5,7 @@ use muster_model::{PodSpec, VolumeSource, without_query};
 use crate::server::option;
 
 /// What the server imports. The environment of a predictor is the user's, so these are added.
-pub(crate) const SERVER_PACKAGES: [&str; 5] = ["numpy", "orjson", "httptools", "uvloop", "h2"];
+pub(crate) const SERVER_IMPORTS: [&str; 5] = ["numpy", "orjson", "httptools", "uvloop", "h2"];
 
 /// Gives a container the environment that its arguments name, and the name of the model's address.
 /// By that name the server tells a file, which a node keeps in a folder, from a folder.

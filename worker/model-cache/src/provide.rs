@@ -29,8 +29,6 @@ use crate::task::{Destination, Task};
 /// How a user replaces the pin of a revision.
 const ROLL_OUT_ADVICE: &str = "To roll out what is there now, run `muster serve` again, or apply \
     the service with a new value in the annotation serving.muster.dev/requested-at";
-/// A download leaves a twentieth of the disk free, but no more than this.
-const MAX_RESERVED_BYTES: u64 = 2 << 30;
 
 /// Fetches the sent folder with a digest, and writes it to an empty directory.
 type UnpackFolder<'a> = dyn Fn(&LaunchSpec, &str, &Path) -> Result<(), String> + 'a;
@@ -309,8 +307,7 @@ impl<'a> Provider<'a> {
         activity: String,
         fill: impl FnOnce(&Child<'_>, Destination) -> Result<T, TaskError>,
     ) -> Result<T, TaskError> {
-        let disk = FileSystem::of(&folder)?;
-        let max_bytes = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
+        let max_bytes = FileSystem::of(&folder)?.spare();
         if let Some(confinement) = &mut confinement {
             ownership::give(&folder, &confinement.account)?;
             confinement.paths.push(folder.clone());

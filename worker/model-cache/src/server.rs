@@ -19,7 +19,7 @@ use crate::store::{Store, create_private};
 
 /// The prefix of the names under which the image map has an environment for each format.
 const ENVIRONMENT_PREFIX: &str = "muster.dev/servers";
-/// The controller sets it to `0.3` for the revisions that that version has created.
+/// The controller sets it to `0.3` for revisions that were created by version 0.3.
 const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 const SERVER_PACKAGE: &str = "muster_serving";
 const SERVER_MODULES: &str =

@@ -8,17 +8,17 @@ use crate::child::TaskError;
 use crate::provide::Node;
 use crate::store::CacheLock;
 
-/// Returns the key and a lease of the cache's entry with the files of a sent folder. Its digest
-/// already fixes them, and the coordinator has admitted only regular files.
+/// Returns a lease of the cache's entry with the files of a sent folder. Its digest already fixes
+/// them, and the coordinator has admitted only regular files.
 pub(crate) fn unpack(
     node: &Node<'_>,
     spec: &LaunchSpec,
     folder: &str,
-) -> Result<(Digest, CacheLock), TaskError> {
+) -> Result<CacheLock, TaskError> {
     let key = Digest::of(format!("{}/{folder}", spec.job.namespace).as_bytes());
     let staging = node.store.stage(key)?;
     if let Some(lease) = node.store.lease(key) {
-        return Ok((key, lease));
+        return Ok(lease);
     }
 
     (node.progress)("fetching its model from the coordinator".to_owned());
@@ -27,5 +27,5 @@ pub(crate) fn unpack(
     if node.isolates_users {
         ownership::publish(&files)?;
     }
-    Ok((key, node.store.commit(&staging, key)?))
+    Ok(node.store.commit(&staging, key)?)
 }

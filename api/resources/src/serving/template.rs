@@ -77,7 +77,7 @@ impl ReplicaTemplate {
         if is_built_in(&self.pod["spec"]["containers"][0])
             && stock::LIBRARY_RESULT_RUNTIMES.contains(&runtime.as_str())
         {
-            variables.push(("MUSTER_MODEL_RESULTS", "library".to_owned()));
+            variables.push((super::RESULTS_VARIABLE, "library".to_owned()));
         }
         variables
     }

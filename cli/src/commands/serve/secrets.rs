@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_kinds::serving::VARIABLES_LABEL;
 use muster_model::is_dns1123_subdomain;
 use muster_models::is_fetch_setting;
 use serde_json::{Value, json};
-
-/// The controller deletes a Secret with this label when no revision needs it any more.
-const VARIABLES_LABEL: &str = "serving.muster.dev/variables";
 
 /// What a service runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

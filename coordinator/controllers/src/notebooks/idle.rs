@@ -64,8 +64,7 @@ pub fn idle_notebooks(state: &State) -> impl Iterator<Item = IdleNotebook<'_>> {
 }
 
 fn holds_gpus(job: &Job) -> bool {
-    job.gang.request().iter().any(|(name, amount)| name.is_gpu() && amount > 0)
-        || job.gang.roles.iter().any(|role| role.gpu_share() > 0)
+    job.gang.roles.iter().any(|role| role.uses_gpus())
 }
 
 /// Asks the server of a ready notebook for its activity when that is due, and records the answer.

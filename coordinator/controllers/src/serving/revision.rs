@@ -1,6 +1,8 @@
 //! One version of a component, and what its replicas have shown about it.
 
-use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LABEL, Template};
+use muster_kinds::serving::{
+    GRPC_ENDPOINT, HTTP_ENDPOINT, Location, RESULTS_VARIABLE, REVISION_LABEL, Template,
+};
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
 use muster_model::{
@@ -18,7 +20,6 @@ use crate::replica_set::SetStatus;
 
 /// The annotation of a pod that holds [`Revision::secrets_version`].
 const SECRETS_ANNOTATION: &str = "serving.muster.dev/secrets-version";
-const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 
 /// A stored revision. A field that is added to it, or to anything in it, needs a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,7 +196,8 @@ impl Revision {
         pod
     }
 
-    /// Returns the defaults for the variables of the built-in server.
+    /// Returns the defaults for the variables of the built-in server. The value `0.3` also makes
+    /// the node choose the model and its packages as version 0.3 does.
     pub(super) fn server_variables(&self) -> Vec<(&'static str, String)> {
         let replica = &self.template.replica;
         let image = replica.pod["spec"]["containers"][0]["image"].as_str().unwrap_or_default();

@@ -7,7 +7,7 @@ use muster_kinds::models::MODELS;
 use muster_kinds::serving::{
     Address, CLUSTER_RUNTIMES, Component, ComponentStatus, Condition, ConditionStatus,
     ConditionType, Conditions, ROLLOUTS_FIELD, RUNTIMES, RuntimeName, SERVICES, Service,
-    ServiceStatus,
+    ServiceStatus, VARIABLES_LABEL,
 };
 use muster_model::routes::{Route, Routing, Target};
 use muster_model::{EnvSource, EnvVar, ObjectKey, Severity};
@@ -26,8 +26,6 @@ use crate::replica_set::{self, Replacement, ReplicaSet};
 
 /// The reason of a service that is ready, but some of whose replicas fail, or lack room or quota.
 const MISSING_REPLICAS: &str = "MissingReplicas";
-/// Marks a Secret with the variables that `muster serve` gives to one revision.
-const VARIABLES_LABEL: &str = "serving.muster.dev/variables";
 
 type Rollouts = BTreeMap<Component, Rollout>;
 

@@ -68,7 +68,7 @@ impl<'a> Ring<'a> {
         nodes: &[NodeId],
     ) -> Self {
         let token = Uid(uuid::Uuid::new_v4().to_string());
-        // Agents of all versions leave out the job's variables in the round of 0.2.
+        // Without `extended`, agents of all versions leave out the job's variables.
         let extended = !check.ignores_job_variables;
         let round = Round::Listen { token: token.clone(), job: check.job, extended };
         let mut replies = FuturesUnordered::new();

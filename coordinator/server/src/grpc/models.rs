@@ -50,8 +50,6 @@ struct Call<'a> {
     namespace: Namespace,
     name: String,
     id: Option<RequestId>,
-    /// The id as versions record it.
-    id_text: String,
 }
 
 /// What becomes of a changed model.
@@ -80,9 +78,7 @@ impl Models for ModelsApi {
         check_name(&request.name).map_err(version_status)?;
 
         let id = request_id(&request.request_id)?;
-        let id_text = request.request_id.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        let id_text = id_text.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-        let call = Call { api: self, caller, namespace, name: request.name, id, id_text };
+        let call = Call { api: self, caller, namespace, name: request.name, id };
         let reply = match request.change {
             Some(Change::Add(add)) => call.add(add).await?,
             Some(Change::Alias(alias)) => call.alias(&alias).await?,
@@ -135,9 +131,9 @@ impl Call<'_> {
 
     /// Returns the version that an earlier attempt of this request has added.
     fn added_before(&self, state: &State) -> Option<u32> {
-        self.id?;
+        let id = self.id?.to_string();
         let versions = self.read(state).ok()?.spec.versions;
-        Some(versions.iter().find(|version| version.request == self.id_text)?.number)
+        Some(versions.iter().find(|version| version.request == id)?.number)
     }
 
     async fn add(&self, add: wire::AddModelVersion) -> Result<wire::ChangeModelReply, Status> {
@@ -170,7 +166,7 @@ impl Call<'_> {
             added: rfc3339(Clock.now()),
             added_by: self.caller.user_name().map(|user| user.to_string()),
             description: add.description,
-            request: self.id_text.clone(),
+            request: self.id.map(|id| id.to_string()).unwrap_or_default(),
             origin,
         };
 

@@ -26,8 +26,6 @@ use crate::grpc::FileSource;
 
 /// The part of the store's file system that the versions of all models may take.
 const MODELS_PERCENT: u64 = 25;
-/// A version leaves a twentieth of the disk free, but no more than this.
-const MAX_RESERVED_BYTES: u64 = 2 << 30;
 /// The folder of a checkpoint that has the manifest of each shard.
 const MANIFESTS_FOLDER: &str = ".muster";
 /// The limit for the manifests of a checkpoint, which its job can replace and are read into memory.
@@ -112,9 +110,8 @@ impl<'a> Importer<'a> {
         let disk = FileSystem::of(store.root())?;
         let limit = disk.capacity / 100 * MODELS_PERCENT;
         let allowance = limit.saturating_sub(super::stored_bytes(state));
-        let spare = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
         let writer = Arc::new(FolderWriter::new(store)?);
-        let receiver = Receiver { writer, max_bytes: allowance.min(spare) };
+        let receiver = Receiver { writer, max_bytes: allowance.min(disk.spare()) };
         Ok(Self { context, state, store, allowance, receiver })
     }
 

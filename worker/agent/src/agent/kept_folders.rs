@@ -12,9 +12,6 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::sent_folders::SentFolders;
 
-/// A copy leaves a twentieth of the disk free, but no more than this.
-const MAX_RESERVED_BYTES: u64 = 2 << 30;
-
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("it needs {}, and the disk has {} to spare", human_size(*.needed), human_size(*.spare))]
@@ -93,8 +90,7 @@ impl KeptFolders {
         let checked = store.clone();
         let checking = spawn_blocking(move || {
             let is_missing = !checked.missing(folder)?.is_empty();
-            let disk = FileSystem::of(checked.root())?;
-            let spare = disk.available.saturating_sub(MAX_RESERVED_BYTES.min(disk.capacity / 20));
+            let spare = FileSystem::of(checked.root())?.spare();
             if is_missing && bytes > spare {
                 return Err(Error::NoRoom { needed: bytes, spare });
             }

@@ -61,8 +61,8 @@ impl Folder {
         File::create(self.add(name)?).map_err(|source| Error::File { path: name.into(), source })
     }
 
-    /// Opens a file at its end, and keeps at most `limit` of the bytes that it has. Returns their
-    /// number.
+    /// Keeps at most `limit` of a file's bytes, and returns the file with their number. Reading
+    /// starts at its beginning, and writing appends.
     pub(super) fn continue_file(&self, name: &Path, limit: u64) -> Result<(File, u64), Error> {
         let opened = File::options().read(true).append(true).create(true).open(self.add(name)?);
         let file = opened.map_err(|source| Error::File { path: name.into(), source })?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::pickle::Modules;
 use super::transformers::{self, Transformers};
 use crate::format::Format;
-use crate::predictor::SERVER_PACKAGES;
+use crate::predictor::SERVER_IMPORTS;
 use crate::server::package_name;
 
 /// Libraries write their version near the beginning or the end of a file.
@@ -41,7 +41,7 @@ impl Libraries {
         let mut found = Self::default();
         match format {
             Format::Sklearn => found = Self::of_pickle(&ends(file)?, file.parent()),
-            Format::Python => found.packages = SERVER_PACKAGES.map(str::to_owned).into(),
+            Format::Python => found.packages = SERVER_IMPORTS.map(str::to_owned).into(),
             Format::Xgboost => {
                 let bytes = ends(file)?;
                 let is_binary = !bytes.starts_with(b"{") && bytes.first() != Some(&0x80);

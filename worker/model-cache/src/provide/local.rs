@@ -66,7 +66,7 @@ impl Provider<'_> {
             }
             ModelLocation::Version { folder, path } => {
                 let unpacked = crate::versions::unpack(self.node, spec, folder);
-                let cached = unpacked.and_then(|(_, lease)| Ok(self.hold(lease)?));
+                let cached = unpacked.and_then(|lease| Ok(self.hold(lease)?));
                 let unusable = |source| Error::Unusable { uri: model.uri.clone(), source };
                 let root = cached.map_err(unusable)?.path;
                 self.provided.has_grown = true;

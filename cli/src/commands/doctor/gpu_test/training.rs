@@ -12,7 +12,7 @@ use muster_launch::training::{Cluster, Request, build};
 
 use super::layout::Layout;
 use crate::args::Global;
-use crate::cluster::folder;
+use crate::cluster::{folder, nodes};
 use crate::commands::doctor::args::{Backend, GpuTestOptions};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -47,9 +47,14 @@ pub(super) async fn prepare(
     fs::write(&script, SCRIPT)?;
 
     let is_shared = folder::is_shared(client, &global.namespace, directory.path()).await?;
+    let mut known = KnownNames::default();
+    if cluster_nodes.is_empty() {
+        known.gpu_vendor = nodes::gpu_vendor(client).await?;
+    }
+
     let flags = &program(options, layout);
     let request = Request { flags, workdir: Some(directory.path()), deletes_itself: false };
-    let cluster = Cluster { nodes: cluster_nodes, known: &KnownNames::default(), is_shared };
+    let cluster = Cluster { nodes: cluster_nodes, known: &known, is_shared };
     let mut training = build(request, cluster, &|message| print_message(message))?;
 
     // Even a node that shares the directory gets a copy, because that is deleted with the job.
