@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from .api import Api
+from .arguments import warn_of_ignored
 from .listener import serve
 from .model import summary
 from .model_version import version_of
@@ -40,7 +41,11 @@ _VARIABLES = {
 
 
 def _parse() -> tuple[argparse.Namespace, list[str]]:
+    # The controller sets it to "0.3" for a revision that version 0.3 has created.
+    default_results = os.environ.get("MUSTER_MODEL_RESULTS", "kserve")
+
     parser = argparse.ArgumentParser("muster_serving", allow_abbrev=False)
+    parser.set_defaults(is_of_0_3=default_results == "0.3")
     # The agent appends the format that it has found, so earlier values may be anything.
     parser.add_argument("--format", required=True)
     parser.add_argument("--model_name", required=True)
@@ -51,7 +56,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument(
         "--results",
         choices=["kserve", "library"],
-        default=os.environ.get("MUSTER_MODEL_RESULTS", "kserve"),
+        default=default_results,
         help="whose result to give where KServe's server and the model's library differ",
     )
     parser.add_argument("--predictor_host")
@@ -64,7 +69,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS, "python"):
         parser.error(f"unknown format {options.format}")
     if options.results == "0.3":
-        # A revision that version 0.3 has created keeps the form of its answers.
+        # Such a revision keeps the form of its answers.
         options.results = "library" if options.format == "huggingface" else "kserve"
     return options, rest
 
@@ -104,7 +109,7 @@ def main() -> None:
         traceback.print_exc()
         sys.exit(_explain(error, options, library))
 
-    model.chosen = {**options.chosen, "library": _release(library), **getattr(model, "chosen", {})}
+    model.chosen = {**options.chosen, "library": _release(library), **model.chosen}
     model.version = version_of(options.model_dir)
     serve(Api(options.model_name, model, options.max_body_bytes), options.http_port)
 
@@ -115,21 +120,23 @@ def _load(module_name: str, options: argparse.Namespace, rest: list[str]) -> Any
     if hasattr(module, "add_arguments"):
         module.add_arguments(parser)
     _, options.rest = parser.parse_known_args(rest, options)
-    if options.rest and options.format != "alibi":
-        print(f"warning: these arguments have no effect: {' '.join(options.rest)}", file=sys.stderr)
+    if options.format != "alibi":
+        warn_of_ignored(options.rest)
     return module.load(options)
 
 
+def _version(library: str) -> str:
+    return getattr(sys.modules.get(library), "__version__", "")
+
+
 def _release(library: str) -> str:
-    version = getattr(sys.modules.get(library), "__version__", "")
-    return f"{library} {version}".rstrip()
+    return f"{library} {_version(library)}".rstrip()
 
 
 def _explain(error: Exception, options: argparse.Namespace, library: str) -> str:
-    version = getattr(sys.modules.get(library), "__version__", "")
     name = options.chosen.get("file", "the model")
-    text = f"cannot load {name} with {library} {version}".rstrip()
-    if options.saved_with and not version.startswith(options.saved_with):
+    text = f"cannot load {name} with {_release(library)}"
+    if options.saved_with and not _version(library).startswith(options.saved_with):
         text += f" (it was saved with {options.saved_with})"
     text += f": {type(error).__name__}: {summary(error)}"
     if isinstance(error, ModuleNotFoundError):

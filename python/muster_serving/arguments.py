@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -34,3 +35,8 @@ def split(words: Sequence[str]) -> list[Argument]:
 def values_of(arguments: Sequence[Argument], *names: str) -> list[str]:
     """Returns the values of the last option that has one of these names."""
     return next((item.values for item in reversed(arguments) if item.name in names), [])
+
+
+def warn_of_ignored(words: Sequence[str]) -> None:
+    if words:
+        print(f"warning: these arguments have no effect: {' '.join(words)}", file=sys.stderr)

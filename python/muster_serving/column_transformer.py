@@ -1,4 +1,4 @@
-"""A shorter way through a pipeline that starts with a ColumnTransformer.
+"""A fast path for a pipeline that starts with a ColumnTransformer.
 
 For a few rows, most of the time goes into building a DataFrame, cutting it up and checking the
 pieces. The fitted transformers give the same numbers for arrays.

@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from .model import Array, RequestError, Tensors
+from .model import Array, RequestError, Tensors, object_array
 from .table import MAX_EXACT_FLOAT, Columns, as_floats, is_null
 
 _DATE = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:?\d\d)?)?")
@@ -36,11 +36,8 @@ def infer(name: str, cells: list[Any], keeps_integers: bool) -> Array:
 
 
 def objects(cells: list[Any], null: Any) -> Array:
-    """Returns one dimension, even if the values are lists."""
-    array = np.empty(len(cells), dtype=object)
-    for row, cell in enumerate(cells):
-        array[row] = null if is_null(cell) else cell
-    return array
+    """Returns the cells with `null` for each missing value."""
+    return object_array([null if is_null(cell) else cell for cell in cells])
 
 
 def are_dates(cells: list[Any]) -> bool:

@@ -23,7 +23,7 @@ _FLOAT, _OBJECT = np.dtype(np.float64), np.dtype(object)
 _METHODS = ("predict", "predict_proba", "predict_log_proba", "decision_function", "transform")
 _INPUT_ERRORS = (TypeError, ValueError, AttributeError, LookupError)
 _MAX_BLANK_DATES = 8
-"""Of the columns that hold only nulls, so many are tried as dates."""
+"""The number of columns with only nulls that are tried as dates."""
 _Forms = Callable[[list[Exception]], Iterable[Any]]
 """Yields forms of one input. The list grows by the model's error for each."""
 
@@ -78,14 +78,14 @@ class Estimator(Model):
         if schema.width is None:
             return self._predict_without_columns(self._layout.unnest(values), options)
         if schema.takes_numbers:
-            # After an error, the general way decides, and gives the message.
+            # After an error, the request is read by columns, which gives the message.
             with suppress(RequestError, *_INPUT_ERRORS):
                 return self._call(self._layout.read_numbers(values), options)
 
         columns, is_named = self._layout.read(values)
         if not schema.names:
             columns = dict(zip(schema.columns, columns.values()))
-        # Lists with text have always reached the model with the types of their JSON.
+        # As in version 0.3, lists with text reach the model with the types of their JSON.
         has_types = not is_named and has_text(columns)
         return self._predict_table(columns, bool(schema.names), options, has_types)
 

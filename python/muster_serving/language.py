@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from . import vllm_command
-from .arguments import Argument, split, values_of
+from .arguments import Argument, split, values_of, warn_of_ignored
 from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, VllmAdapter
 from .listener import socket_path
 from .model import summary
@@ -34,7 +34,7 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
         if options.format == "vllm":
             main = _prepare_vllm(options, folder, given)
         else:
-            refuse_vllm_options(rest)
+            refuse_vllm_options(rest, options.is_of_0_3)
             main = _prepare_transformers(options, folder, given)
     except Exception as error:
         traceback.print_exc()
@@ -43,10 +43,10 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
     main()
 
 
-def refuse_vllm_options(words: list[str]) -> None:
-    """Admission knows neither the format of `muster serve`, nor whether a GPU means vLLM."""
+def refuse_vllm_options(words: list[str], is_of_0_3: bool) -> None:
+    """Repeats the check of admission, which cannot always tell which server will run."""
     # A revision of 0.3 ran with a warning, and must survive the upgrade.
-    if os.environ.get("MUSTER_MODEL_RESULTS") == "0.3":
+    if is_of_0_3:
         return
 
     refused = Path(__file__).with_name("vllm_options.txt").read_text().splitlines()
@@ -69,7 +69,7 @@ def _prepare_vllm(options: argparse.Namespace, folder: Folder, given: list[Argum
     if not values_of(given, "tokenizer") and not values_of(given, "tokenizer-mode", "config"):
         folder.check_tokenizer_files()
     command = vllm_command.build(options.model_name, folder, given, torch.cuda.device_count())
-    _warn(command.ignored)
+    warn_of_ignored(command.ignored)
     if values_of(given, "api-key") or os.environ.get("VLLM_API_KEY"):
         print(
             "warning: the gateway does not pass on the header Authorization, so vLLM will refuse "
@@ -116,7 +116,7 @@ def _prepare_transformers(
             words += [f"--{name}", *argument.values]
         elif name not in ("task", "served-model-name"):
             ignored.append(f"--{name}")
-    _warn(ignored)
+    warn_of_ignored(ignored)
 
     loaded = folder.with_adapter()
     names = [options.model_name, *values_of(given, "served-model-name")]
@@ -138,11 +138,6 @@ def _prepare_transformers(
 
 def _address(options: argparse.Namespace) -> list[str]:
     return ["--host", "127.0.0.1", "--port", str(options.http_port)]
-
-
-def _warn(ignored: list[str]) -> None:
-    if ignored:
-        print(f"warning: these arguments have no effect: {' '.join(ignored)}", file=sys.stderr)
 
 
 def _publish(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import base64
-import os
 from collections.abc import Hashable
 from contextlib import suppress
 from typing import Any
@@ -27,6 +26,7 @@ from .model import (
     Values,
     as_text,
     conform,
+    object_array,
     summary,
     to_array,
 )
@@ -64,7 +64,7 @@ class _Pyfunc(Model):
         names = list(self._types)
         self._layout = Layout(names, len(names) or None, optional, binary, follows_kserve)
         self._trained_names = [] if self._schema else _trained_names(self._model)
-        self._is_of_0_3 = os.environ.get("MUSTER_MODEL_RESULTS") == "0.3"
+        self._is_of_0_3 = options.is_of_0_3
 
     def predict(self, values: Values, options: Options) -> Tensors:
         if not self._schema:
@@ -288,10 +288,7 @@ def _list_array(items: list[Any]) -> Array:
         numbers = np.asarray(items)
         if numbers.dtype.kind in "biuf":
             return numbers
-    array = np.empty(len(items), dtype=object)
-    for index, item in enumerate(items):
-        array[index] = item
-    return array
+    return object_array(items)
 
 
 def _iso(cell: Any) -> Any:

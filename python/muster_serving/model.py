@@ -149,6 +149,14 @@ def conform(values: Values, specs: Sequence[Spec]) -> Tensors:
     return tensors
 
 
+def object_array(rows: Sequence[Any]) -> Array:
+    """Returns one dimension, even if the rows are lists."""
+    array = np.empty(len(rows), dtype=object)
+    for index, row in enumerate(rows):
+        array[index] = row
+    return array
+
+
 def as_text(array: Array) -> Array:
     """Decodes the bytes among the objects of an array."""
     items = [item.decode() if isinstance(item, bytes) else item for item in array.flat]

@@ -12,8 +12,18 @@ import numpy as np
 import transformers
 
 from . import json_body
-from .model import Model, Options, RequestError, Spec, Tensors, Values, match_names, to_array
-from .text_model import OUTPUT, device, objects, read_rows
+from .model import (
+    Model,
+    Options,
+    RequestError,
+    Spec,
+    Tensors,
+    Values,
+    match_names,
+    object_array,
+    to_array,
+)
+from .text_model import OUTPUT, device, read_rows
 from .transformers_folder import Folder
 
 TASKS = {
@@ -128,7 +138,7 @@ class Pipeline(Model):
         results = [self._pipeline(row, **settings) for row in self._read(values)]
         if not options.is_v1:
             results = [json_body.dump(result) for result in results]
-        return {OUTPUT: objects(results)}
+        return {OUTPUT: object_array(results)}
 
     def _read(self, values: Values) -> Any:
         """Decodes the rows. A pipeline would take a string as an address or a path, and open it."""

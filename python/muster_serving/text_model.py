@@ -13,7 +13,7 @@ import torch
 import transformers
 
 from . import openai_api
-from .model import Array, Model, Options, RequestError, Spec, Tensors, Values
+from .model import Array, Model, Options, RequestError, Spec, Tensors, Values, object_array
 from .transformers_folder import Folder
 
 Row = tuple[str, ...]
@@ -83,14 +83,6 @@ def batches(keys: Sequence[Any], size: int = _BATCH_SIZE) -> Iterator[list[int]]
 def batch_size(config: Any) -> int:
     """A decoder without a padding token refuses to classify several rows at once."""
     return 1 if getattr(config, "pad_token_id", 0) is None else _BATCH_SIZE
-
-
-def objects(rows: Sequence[Any]) -> Array:
-    """Keeps each row as one item, also if it is a list."""
-    array = np.empty(len(rows), dtype=object)
-    for index, row in enumerate(rows):
-        array[index] = row
-    return array
 
 
 def _padded(rows: Sequence[Array], filler: int | str) -> Array:
@@ -241,7 +233,7 @@ class Classifier(_TextModel):
 
         scores = self._scores(logits)
         if self._is_kserve:
-            return {OUTPUT: objects([self._by_class(row, options) for row in scores])}
+            return {OUTPUT: object_array([self._by_class(row, options) for row in scores])}
         return {OUTPUT: scores}
 
 
@@ -263,12 +255,15 @@ class TokenClassifier(_TextModel):
 
         if self._wants_scores() and self._is_kserve:
             scores = [[self._by_class(token, options) for token in row] for row in results]
-            output = objects(scores) if options.is_v1 else _padded(list(map(objects, scores)), "{}")
+            if options.is_v1:
+                output = object_array(scores)
+            else:
+                output = _padded(list(map(object_array, scores)), "{}")
         elif self._wants_scores():
-            output = objects(results) if options.is_v1 else _padded(results, 0)
+            output = object_array(results) if options.is_v1 else _padded(results, 0)
         elif options.is_v1:
             # KServe puts the classes of each row into one more list.
-            output = objects([[row] for row in results] if self._is_kserve else results)
+            output = object_array([[row] for row in results] if self._is_kserve else results)
         else:
             output = _padded(results, _NO_CLASS)
             output = output[:, np.newaxis] if self._is_kserve else output
@@ -311,14 +306,14 @@ class MaskFiller(_TextModel):
 
         logits = self._run(tokens, at_masks)
         if not self._wants_scores():
-            return {OUTPUT: objects(list(map(self._fill, tokens, logits)))}
+            return {OUTPUT: object_array(list(map(self._fill, tokens, logits)))}
 
         scores = [self._scores(row) for row in logits]
         if not self._is_kserve:
-            return {OUTPUT: objects(scores) if options.is_v1 else _padded(scores, 0)}
+            return {OUTPUT: object_array(scores) if options.is_v1 else _padded(scores, 0)}
         rows = [[self._by_token(mask, options) for mask in row] for row in scores]
         if options.is_v1:
-            return {OUTPUT: objects(rows)}
+            return {OUTPUT: object_array(rows)}
         return {OUTPUT: _padded([np.array(row, dtype=object) for row in rows], "{}")}
 
     def _fill(self, tokens: Any, logits: Any) -> Any:
@@ -382,7 +377,7 @@ class Translator(_TextModel):
         tokens = [self._tokenize(row) for row in read_rows(values, takes_pairs=False)]
         results = self._run(tokens, lambda batch: self._model.generate(**batch, **self._limit))
         texts = [self._tokenizer.decode(ids, skip_special_tokens=True) for ids in results]
-        return {OUTPUT: objects(texts)}
+        return {OUTPUT: object_array(texts)}
 
     def _complete(self, prompt: str, settings: dict[str, Any]) -> openai_api.Completion:
         tokens = self._tokenize((prompt,))

@@ -61,7 +61,7 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         }
         ("serving.kserve.io", "ClusterStorageContainer") => {
             "nodes fetch models themselves; for another source, use an init container \
-             (docs/model-servers.md)"
+             (docs/model-sources.md)"
         }
         ("serving.kserve.io", kind) if kind.starts_with("LocalModel") => {
             "remove it; every node caches the models that it has fetched"
