@@ -15,6 +15,7 @@ from .arguments import warn_of_ignored
 from .listener import serve
 from .model import summary
 from .model_version import version_of
+from .revision import RESULTS_VARIABLE
 
 # The module that loads each format, and the package whose version matters.
 _FORMATS = {
@@ -41,11 +42,7 @@ _VARIABLES = {
 
 
 def _parse() -> tuple[argparse.Namespace, list[str]]:
-    # The controller sets it to "0.3" for a revision that version 0.3 has created.
-    default_results = os.environ.get("MUSTER_MODEL_RESULTS", "kserve")
-
     parser = argparse.ArgumentParser("muster_serving", allow_abbrev=False)
-    parser.set_defaults(is_of_0_3=default_results == "0.3")
     # The agent appends the format that it has found, so earlier values may be anything.
     parser.add_argument("--format", required=True)
     parser.add_argument("--model_name", required=True)
@@ -56,7 +53,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument(
         "--results",
         choices=["kserve", "library"],
-        default=default_results,
+        default=os.environ.get(RESULTS_VARIABLE, "kserve"),
         help="whose result to give where KServe's server and the model's library differ",
     )
     parser.add_argument("--predictor_host")
@@ -69,7 +66,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS, "python"):
         parser.error(f"unknown format {options.format}")
     if options.results == "0.3":
-        # Such a revision keeps the form of its answers.
+        # A revision that version 0.3 has created keeps the form of its answers.
         options.results = "library" if options.format == "huggingface" else "kserve"
     return options, rest
 

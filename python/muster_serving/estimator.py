@@ -15,6 +15,7 @@ from . import column_types
 from .column_transformer import Shortcut
 from .estimator_schema import Schema, is_instance
 from .model import Array, Model, Objects, Options, RequestError, Spec, Tensors, Values, summary
+from .revision import is_of_0_3
 from .table import Columns, Layout, as_floats, as_matrix, has_text, is_null, read_array, unordered
 from .whole_numbers import WholeNumbers
 
@@ -276,8 +277,9 @@ class Estimator(Model):
             return self._predict_table(columns, True, options)
 
     def _predict_objects(self, values: Objects, options: Options) -> Tensors:
-        if self._layout.order:
-            columns = Layout(self._layout.order, keeps_lists=True).read(values).columns
+        if self._layout.order or is_of_0_3():
+            order = self._layout.order or values.names()
+            columns = Layout(order, keeps_lists=True).read(values).columns
             return self._predict_table(columns, True, options)
 
         later = {name: index for index, name in enumerate(self._schema.later_names)}

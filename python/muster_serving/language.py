@@ -17,6 +17,7 @@ from .arguments import Argument, split, values_of, warn_of_ignored
 from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, VllmAdapter
 from .listener import socket_path
 from .model import summary
+from .revision import is_of_0_3
 from .transformers_folder import Folder
 
 DTYPES = {"half": "float16", "float": "float32"}
@@ -34,7 +35,7 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
         if options.format == "vllm":
             main = _prepare_vllm(options, folder, given)
         else:
-            refuse_vllm_options(rest, options.is_of_0_3)
+            refuse_vllm_options(rest)
             main = _prepare_transformers(options, folder, given)
     except Exception as error:
         traceback.print_exc()
@@ -43,10 +44,10 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
     main()
 
 
-def refuse_vllm_options(words: list[str], is_of_0_3: bool) -> None:
+def refuse_vllm_options(words: list[str]) -> None:
     """Repeats the check of admission, which cannot always tell which server will run."""
     # A revision of 0.3 ran with a warning, and must survive the upgrade.
-    if is_of_0_3:
+    if is_of_0_3():
         return
 
     refused = Path(__file__).with_name("vllm_options.txt").read_text().splitlines()

@@ -30,6 +30,7 @@ from .model import (
     summary,
     to_array,
 )
+from .revision import is_of_0_3
 from .table import MAX_EXACT_FLOAT, Columns, Layout, as_floats, is_null, read_array
 
 _OUTPUT = "output-1"
@@ -64,7 +65,7 @@ class _Pyfunc(Model):
         names = list(self._types)
         self._layout = Layout(names, len(names) or None, optional, binary, follows_kserve)
         self._trained_names = [] if self._schema else _trained_names(self._model)
-        self._is_of_0_3 = options.is_of_0_3
+        self._is_of_0_3 = is_of_0_3()
 
     def predict(self, values: Values, options: Options) -> Tensors:
         if not self._schema:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from .model import Array, Objects, RequestError, Values
+from .revision import is_of_0_3
 from .v1 import read_objects
 
 Columns = dict[str, list[Any]]
@@ -172,7 +173,7 @@ class Layout:
         names = _by_number(values, _LIGHTGBM_NAME, 0)
         if not names and isinstance(values, Objects) and len(values) > 1:
             names = _by_number(values, _NUMBERED, 0) or _by_number(values, _NUMBERED, 1)
-            if not names:
+            if not names and not is_of_0_3():
                 raise unordered(values)
         return {name: values[name] for name in names or values}
 

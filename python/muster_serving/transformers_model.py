@@ -57,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def load(options: argparse.Namespace) -> Model:
-    language.refuse_vllm_options(options.rest, options.is_of_0_3)
+    language.refuse_vllm_options(options.rest)
     if options.return_probabilities and options.return_raw_logits:
         raise ValueError("give either --return_probabilities or --return_raw_logits")
     options.dtype = language.DTYPES.get(options.dtype, options.dtype)

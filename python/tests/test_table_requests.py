@@ -145,6 +145,21 @@ def test_a_number_for_a_text_category_is_refused_behind_a_step_that_imputes(serv
     assert "plan are text" in server.refusal([{"age": 1, "store": 10, "plan": 10115}])
 
 
+def test_a_revision_of_0_3_takes_keys_in_their_order_and_whole_numbers_as_floats(
+    serve, monkeypatch
+):
+    monkeypatch.setenv("MUSTER_MODEL_RESULTS", "0.3")
+    table = NUMBERS[["store", "age"]]
+    unrecorded = make_pipeline(Unrecorded(by_name=False), Ridge())
+    for model in Ridge(), xgboost.XGBRegressor(), unrecorded:
+        server = serve(model.fit(table.to_numpy(), TARGET))
+        assert_close(server.predict(objects(table)), model.predict(table.to_numpy()))
+
+    floats = NUMBERS.astype(float)
+    model = make_pipeline(FunctionTransformer(overflow), Ridge()).fit(floats, TARGET)
+    assert_close(serve(model).predict(objects(NUMBERS)), model.predict(floats))
+
+
 def test_a_single_key_needs_no_order(serve):
     ages = NUMBERS[["age"]]
     model = Ridge().fit(ages.to_numpy(), TARGET)

@@ -99,7 +99,6 @@ def in_process(model, arguments):
     parser = argparse.ArgumentParser()
     parser.add_argument("--results", default="library")
     parser.set_defaults(model_name="m", model_dir=folder, base_model_dir=base, rest=[])
-    parser.set_defaults(is_of_0_3=False)
     transformers_model.add_arguments(parser)
     try:
         api = Api("m", transformers_model.load(parser.parse_args(arguments)), 1 << 26)

@@ -59,6 +59,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "plain_predictor.py",
     "predictor.py",
     "protobuf.py",
+    "revision.py",
     "runner.py",
     "sentence_model.py",
     "table.py",
