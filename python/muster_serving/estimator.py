@@ -134,7 +134,9 @@ class Estimator(Model):
         self, columns: Columns, is_frame: bool, options: Options, has_types: bool = False
     ) -> Tensors:
         self._check_types(columns)
-        calls_own_code = is_frame and self._schema.has_own_code
+        # Version 0.3 gave a model all numbers as floats, except in lists with text.
+        gets_floats = is_of_0_3() and not has_types
+        calls_own_code = is_frame and self._schema.has_own_code and not gets_floats
         keeps_integers = calls_own_code or column_types.has_large_integers(columns)
 
         if self._shortcut and not keeps_integers:
@@ -268,7 +270,7 @@ class Estimator(Model):
                     raise
 
         # Own code may select columns by name or by position.
-        if isinstance(values, Objects):
+        if isinstance(values, Objects) and not is_of_0_3():
             return self._predict_objects(values, options)
         columns = Layout().read(values).columns
         try:
@@ -277,9 +279,8 @@ class Estimator(Model):
             return self._predict_table(columns, True, options)
 
     def _predict_objects(self, values: Objects, options: Options) -> Tensors:
-        if self._layout.order or is_of_0_3():
-            order = self._layout.order or values.names()
-            columns = Layout(order, keeps_lists=True).read(values).columns
+        if self._layout.order:
+            columns = Layout(self._layout.order, keeps_lists=True).read(values).columns
             return self._predict_table(columns, True, options)
 
         later = {name: index for index, name in enumerate(self._schema.later_names)}

@@ -183,7 +183,9 @@ class _Pyfunc(Model):
         columns = Layout(self._in_trained_order(names), keeps_lists=True).read(values).columns
 
         def predict(part: Columns) -> Tensors:
-            typed = {name: column_types.infer(name, cells, True) for name, cells in part.items()}
+            typed = {}
+            for name, cells in part.items():
+                typed[name] = column_types.infer(name, cells, keeps_integers=not self._is_of_0_3)
             return self._call(pandas.DataFrame(typed), options)
 
         if options.has_instances and (types := column_types.row_types(columns)):

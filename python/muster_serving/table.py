@@ -171,9 +171,9 @@ class Layout:
             )
 
         names = _by_number(values, _LIGHTGBM_NAME, 0)
-        if not names and isinstance(values, Objects) and len(values) > 1:
+        if not names and isinstance(values, Objects) and len(values) > 1 and not is_of_0_3():
             names = _by_number(values, _NUMBERED, 0) or _by_number(values, _NUMBERED, 1)
-            if not names and not is_of_0_3():
+            if not names:
                 raise unordered(values)
         return {name: values[name] for name in names or values}
 

@@ -17,7 +17,6 @@ import numpy as np
 from . import column_types
 from .estimator_schema import Schema
 from .model import RequestError, Tensors
-from .revision import is_of_0_3
 from .table import Columns
 
 Predict = Callable[[Any, Columns], Tensors]
@@ -68,8 +67,6 @@ class WholeNumbers:
         is_random = _differing_rows(from_integers, call(self._model, columns), count)
         if is_random:
             return from_integers
-        if is_of_0_3():
-            return from_floats
         raise RequestError(
             f"the model's result depends on whether the whole numbers in {', '.join(names)} are "
             f"integers or floats; set the variable {_VARIABLE} to {_FLOATS}, or to {_INTEGERS} if "
