@@ -100,9 +100,13 @@ fn a_gpu_test_that_fails_or_is_interrupted_leaves_a_report_and_no_job() {
     assert!(!text.contains("hf_not_for_reports"), "{text}");
     assert_no_job_is_left(&cluster);
 
-    let mut command = cluster.command(&[&arguments[..], &["--queue", "missing"]].concat());
+    // Without a node, the job cannot fail before the interruption.
+    for node in ["node-1", "node-2"] {
+        cluster.admin(&["nodes", "cordon", node]).ok();
+    }
+    let mut command = cluster.command(&arguments);
     let waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
-    until("the job waits for its queue", || {
+    until("the job waits for a node", || {
         run(&cluster, "get pytorchjobs").stdout.contains("gpu-test-").then_some(())
     });
     let find = "grep -l -e '--gpu-tes[t]' /proc/[0-9]*/cmdline | cut -d/ -f3";
