@@ -341,5 +341,5 @@ fn nodes_are_checked_while_agents_and_the_leader_differ_in_version() {
     cluster.check(&[], false, &["c"], &["the sums are wrong"]);
 
     let cluster = Cluster::start([Node::new(1), old(), old()]);
-    cluster.check(&[], true, &[], &["of b, c passed over NCCL on 2 GPUs", "of a passed over NCCL"]);
+    cluster.check(&[], true, &[], &["passed over NCCL on 3 GPUs"]);
 }
