@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use crate::jobs::kind::{Job, Kind};
 use crate::jobs::kubernetes::Platform;
+use crate::jobs::steps::Workflow;
 use crate::jobs::trainjob::Runtimes;
 use crate::jobs::{restart_arguments, update};
 use crate::metadata;
@@ -53,6 +54,8 @@ pub struct Admitted {
     pub manifest: Value,
     /// The gang that the job expands to.
     pub gang: GangSpec,
+    /// The gangs that run instead of `gang`, if the job has ordered steps.
+    pub workflow: Option<Workflow>,
     /// Warnings for the manifest's author.
     pub warnings: Vec<Warning>,
     /// The job's labels.
@@ -277,9 +280,13 @@ pub(crate) fn admit_job(
     findings.on_muster_only(|findings| scheduling::check(&job.metadata, findings));
 
     let mut gang = kind.expand(&job, &mut findings);
+    let mut workflow =
+        if findings.errors() == 0 { kind.workflow(&job, &mut findings) } else { None };
     let options = JobOptions::of(manifest);
     if let Some(folder) = options.folder {
-        findings.on_muster_only(|findings| annotate_folder(folder, gang.as_mut(), findings));
+        let steps = workflow.iter_mut().flat_map(|workflow| &mut workflow.gangs);
+        let gangs = gang.iter_mut().chain(steps.map(|step| &mut step.gang));
+        findings.on_muster_only(|findings| annotate_folder(folder, gangs, findings));
     }
 
     if let Some(gang) = &gang {
@@ -308,6 +315,7 @@ pub(crate) fn admit_job(
     Ok(Admitted {
         key: JobKey { namespace, kind: kind_info.job_kind(), name },
         gang,
+        workflow,
         warnings,
         submit_dir: options.submit_dir.map(str::to_owned),
         labels: metadata.labels.clone(),
@@ -318,7 +326,11 @@ pub(crate) fn admit_job(
 }
 
 /// Annotates all pods with the digest of the job's uploaded folder, or warns if none was uploaded.
-fn annotate_folder(folder: Folder<'_>, gang: Option<&mut GangSpec>, findings: &mut Findings) {
+fn annotate_folder<'g>(
+    folder: Folder<'_>,
+    gangs: impl Iterator<Item = &'g mut GangSpec>,
+    findings: &mut Findings,
+) {
     let Folder::Sent(digest) = folder else {
         let path = FieldPath::root().field("metadata").field("annotations").field(FOLDER);
         return findings.note(
@@ -326,7 +338,7 @@ fn annotate_folder(folder: Folder<'_>, gang: Option<&mut GangSpec>, findings: &m
             "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot",
         );
     };
-    for role in gang.into_iter().flat_map(|gang| &mut gang.roles) {
+    for role in gangs.flat_map(|gang| &mut gang.roles) {
         role.pod.annotations.insert(FOLDER.to_owned(), digest.to_owned());
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod roles;
 pub(crate) mod run_policy;
 pub(crate) mod schema;
 pub(crate) mod status;
+pub mod steps;
 pub(crate) mod tensorflow;
 pub(crate) mod training_runtime;
 pub(crate) mod trainjob;

@@ -39,6 +39,7 @@ pub use jobs::kubernetes::KubernetesJob;
 pub use jobs::launcher::is_launcher;
 pub use jobs::replica::{replica_labels, selector};
 pub use jobs::status::{JobView, RoleCounts, show};
+pub use jobs::steps;
 pub use jobs::trainjob::Runtimes;
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
 pub use parse::document::{

@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 use crate::jobs::replica::{self, Replica};
 use crate::jobs::run_policy::{self, Policies, PolicyFields};
 use crate::jobs::status::{self, JobView};
+use crate::jobs::steps::Workflow;
 use crate::jobs::trainjob::Runtimes;
 use crate::jobs::update;
 use crate::parse::cursor::JsonCursor;
@@ -86,6 +87,11 @@ pub(crate) trait Kind: Sync {
     /// Validates a job and expands it into a gang. The gang is used only if no errors were
     /// reported. Returns `None` if no gang can be built.
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec>;
+
+    /// Expands a valid job into several gangs. Returns `None` if it is a single gang.
+    fn workflow(&self, _job: &Job<'_>, _findings: &mut Findings) -> Option<Workflow> {
+        None
+    }
 
     /// Whether a replica carries the label `training.kubeflow.org/job-role: master`.
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool;

@@ -6,9 +6,10 @@
 //! read like any other pod template; messages call it `runtime.<job>`. The gang is built at
 //! admission, so later changes to a runtime do not affect the job.
 //!
-//! Ranks: the trainer's job first, then the others in the runtime's order. A job that others wait
-//! for with `dependsOn` and `Complete` does not become a role: its containers run as init
-//! containers of the waiting jobs.
+//! A runtime whose jobs are ordered expands into a [`Workflow`]. It also expands into a single gang,
+//! as which release 0.3 runs it: the trainer's job first, then the others in the runtime's order. A
+//! job that others wait for with `dependsOn` and `Complete` is no role of that gang: its containers
+//! run as init containers of the waiting jobs.
 
 mod blueprint;
 mod claims;
@@ -20,6 +21,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod trainer;
+mod workflow;
 
 use std::collections::BTreeMap;
 
@@ -41,6 +43,7 @@ use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::jobs::status::{JobView, STATE};
+use crate::jobs::steps::Workflow;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::pod_default;
@@ -89,10 +92,7 @@ impl Kind for TrainJob {
         let Prepared { blueprint, path_mappings, nodes } = prepare(job, findings)?;
         let trainer = job.spec.field("trainer");
         let mut step_findings = Findings::on(findings.platform());
-        let mut replica_specs = read(&blueprint, &mut step_findings);
-        for replica_spec in replica_specs.iter_mut() {
-            claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name);
-        }
+        let replica_specs = read(&blueprint, &mut step_findings);
         findings.absorb(step_findings, |path| {
             let at = path_mappings.iter().find_map(|(from, origin)| path.rebase(from, origin));
             at.unwrap_or(path)
@@ -100,27 +100,21 @@ impl Kind for TrainJob {
 
         let sizes = Sizes::of(&trainer, &replica_specs, &blueprint, nodes, findings);
         warn_about_missing_processes(&trainer, &blueprint.policy, &replica_specs, findings);
-        let injection = |replica_spec: &ReplicaSpec<'_>| {
-            let mut injection = if replica_spec.role == main_name(&blueprint) {
-                environment::for_trainer(job, &blueprint.policy, &sizes)
-            } else {
-                environment::for_other_step(replica_spec.role, &blueprint.policy, &sizes)
-            };
-            // The pods are those of Indexed Jobs.
-            injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
-            Injection { naming: Naming::ReplicatedJob, ..injection }
-        };
 
-        let success = success_role(&blueprint, &replica_specs).map(SuccessRule::All);
-        let limit = restart_limit(&blueprint);
-        let plan = Plan { rendezvous: Rendezvous::None, success, injection };
-        let mut gang = roles::assemble(job, replica_specs, plan, findings)?;
-        gang.run_policy.backoff_limit = limit;
+        let success = success_role(&blueprint, &replica_specs);
+        let mut gang = assemble(job, &blueprint, &sizes, replica_specs, success, findings)?;
+        let steps = workflow::steps(&blueprint, findings)?;
+        gang.run_policy.backoff_limit = steps.steps[blueprint.trainer()?].restart_limit;
 
         let deadline = blueprint.deadline.map(Millis::from_secs);
         gang.run_policy.active_deadline =
             gang.run_policy.active_deadline.into_iter().chain(deadline).min();
         Some(gang)
+    }
+
+    fn workflow(&self, job: &Job<'_>, findings: &mut Findings) -> Option<Workflow> {
+        let prepared = prepare(job, &mut Findings::on(findings.platform()))?;
+        workflow::build(job, &prepared, findings)
     }
 
     fn pod_templates(&self, job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
@@ -186,6 +180,8 @@ struct Prepared {
 
 fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
     let mut blueprint = runtime(job, findings)?;
+    // The rest follows the dependencies, so they must be free of cycles.
+    workflow::steps(&blueprint, findings)?;
     check_policy(job, &blueprint, findings);
     let trainer = job.spec.field("trainer");
     trainer::check(&trainer, &blueprint.policy, findings);
@@ -196,6 +192,35 @@ fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
     claims::add(&mut blueprint, job.name);
     apply_pod_defaults(job, &mut blueprint.steps, findings);
     Some(Prepared { blueprint, path_mappings, nodes })
+}
+
+/// Builds a gang from some of the runtime's jobs. `deciding` is the role that must succeed.
+fn assemble(
+    job: &Job<'_>,
+    blueprint: &Blueprint,
+    sizes: &Sizes,
+    mut replica_specs: Vec<ReplicaSpec<'_>>,
+    deciding: Option<RoleIndex>,
+    findings: &mut Findings,
+) -> Option<GangSpec> {
+    for replica_spec in &mut replica_specs {
+        claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name);
+    }
+
+    let injection = |replica_spec: &ReplicaSpec<'_>| {
+        let mut injection = if replica_spec.role == main_name(blueprint) {
+            environment::for_trainer(job, &blueprint.policy, sizes)
+        } else {
+            environment::for_other_step(replica_spec.role, &blueprint.policy, sizes)
+        };
+        // The pods are those of Indexed Jobs.
+        injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
+        Injection { naming: Naming::ReplicatedJob, ..injection }
+    };
+
+    let success = deciding.map(SuccessRule::All);
+    let plan = Plan { rendezvous: Rendezvous::None, success, injection };
+    roles::assemble(job, replica_specs, plan, findings)
 }
 
 /// Returns the pod template of a step, with the containers of the steps that it waits for as init
@@ -391,18 +416,9 @@ fn read<'b>(blueprint: &'b Blueprint, findings: &mut Findings) -> Vec<ReplicaSpe
     let mut steps: Vec<&Step> =
         blueprint.steps.iter().filter(|step| step.name == main || !is_waited_for(step)).collect();
     steps.sort_by_key(|step| step.name != main);
-    let is_mpi = matches!(blueprint.policy, Policy::Mpi { .. });
     let mut replica_specs = Vec::new();
     for step in steps {
-        let rules = PodRules {
-            main_container: (step.name == main).then_some(NODE),
-            port: None,
-            command: if is_mpi && step.name == NODE { &mpi::IDLE_COMMAND } else { &[] },
-        };
-        let mut replica_spec = replicas(step, rules, findings);
-        if is_mpi && step.name == NODE {
-            mpi::replace_sshd_with_idle(&mut replica_spec, findings);
-        }
+        let mut replica_spec = read_step(blueprint, step, findings);
         let mut dependencies = Vec::new();
         collect_dependencies(blueprint, step, &mut dependencies, 0);
         for earlier in dependencies.into_iter().rev() {
@@ -411,6 +427,25 @@ fn read<'b>(blueprint: &'b Blueprint, findings: &mut Findings) -> Vec<ReplicaSpe
         replica_specs.push(replica_spec);
     }
     replica_specs
+}
+
+/// Reads one step as a role.
+fn read_step<'b>(
+    blueprint: &Blueprint,
+    step: &'b Step,
+    findings: &mut Findings,
+) -> ReplicaSpec<'b> {
+    let is_mpi_node = matches!(blueprint.policy, Policy::Mpi { .. }) && step.name == NODE;
+    let rules = PodRules {
+        main_container: (step.name == main_name(blueprint)).then_some(NODE),
+        port: None,
+        command: if is_mpi_node { &mpi::IDLE_COMMAND } else { &[] },
+    };
+    let mut replica_spec = replicas(step, rules, findings);
+    if is_mpi_node {
+        mpi::replace_sshd_with_idle(&mut replica_spec, findings);
+    }
+    replica_spec
 }
 
 /// Collects the steps that `step` waits for, in execution order. `depth` guards against cycles.
@@ -455,15 +490,11 @@ fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> Rep
         Some(value) => check(value, &POD_TEMPLATE, template.path(), findings),
         None => findings.required(template.path(), "the runtime has no pod template for this job"),
     }
-    let spec = template.field("spec");
-    let restart = match spec.field("restartPolicy").nonempty() {
-        Some("Never") => RestartPolicy::Never,
-        _ => RestartPolicy::OnFailure,
-    };
     ReplicaSpec {
         role: &step.name,
         declared_count: Some(step.pods),
-        restart,
+        // In a Job, `Never` only means that a failed pod is replaced by a new one.
+        restart: RestartPolicy::OnFailure,
         pod: pods::read(&template, rules, findings),
         node,
     }
@@ -479,12 +510,4 @@ fn success_role(blueprint: &Blueprint, replica_specs: &[ReplicaSpec<'_>]) -> Opt
         _ => None,
     };
     named.or_else(launcher).or_else(|| roles::index_of(replica_specs, main_name(blueprint)))
-}
-
-/// Returns the gang's restart limit, from the runtime's failure policy or the trainer's
-/// `backoffLimit`.
-fn restart_limit(blueprint: &Blueprint) -> Option<u32> {
-    let trainer_limit = blueprint.trainer().and_then(|index| blueprint.steps[index].backoff_limit);
-    let limit = blueprint.max_restarts.or(trainer_limit)?;
-    u32::try_from(limit.max(0)).ok()
 }

@@ -22,7 +22,6 @@ pub(super) struct Step {
     pub(super) ancestor: String,
     /// How many pods it has.
     pub(super) pods: i64,
-    pub(super) backoff_limit: Option<i64>,
     /// The steps that must have ended before it starts.
     pub(super) after: Vec<String>,
     /// An object whose field `template` is the pod template.
@@ -74,8 +73,8 @@ pub(super) struct Blueprint {
     /// The shortest `activeDeadlineSeconds` of the runtime's jobs, because one failed job fails
     /// them all.
     pub(super) deadline: Option<u64>,
-    /// The restart limit of the whole JobSet.
-    pub(super) max_restarts: Option<i64>,
+    /// The `JobSetSpec` as it was written.
+    pub(super) job_set: Value,
     pub(super) is_deprecated: bool,
     /// The names of the volume claim templates; see [`super::claims`].
     pub(super) claims: Vec<String>,
@@ -101,7 +100,7 @@ impl Blueprint {
             policies,
             nodes: ml["numNodes"].as_i64().unwrap_or(1),
             success_role: success_role.map(str::to_owned),
-            max_restarts: set["failurePolicy"]["maxRestarts"].as_i64(),
+            job_set: set.clone(),
             is_deprecated: runtime["metadata"]["labels"]["trainer.kubeflow.org/support"]
                 == "deprecated",
             claims: claims::names(&set["volumeClaimPolicies"]),
@@ -158,7 +157,6 @@ fn step(replicated: &Value) -> Step {
         name: replicated["name"].as_str().unwrap_or_default().to_owned(),
         ancestor: ancestor.to_owned(),
         pods: pods.saturating_mul(jobs),
-        backoff_limit: job["spec"]["backoffLimit"].as_i64(),
         after: after
             .filter_map(|dependency| dependency["name"].as_str().map(str::to_owned))
             .collect(),

@@ -22,6 +22,8 @@ pub(super) struct Sizes {
     /// The total number of XGBoost workers.
     workers: i64,
     hosts: Vec<Host>,
+    /// The DNS subdomain of the pods, if it is not the name of the job.
+    subdomain: Option<String>,
 }
 
 /// A line of MPI's host file, or several.
@@ -61,7 +63,13 @@ impl Sizes {
             (None, _) => 1,
         };
 
+        let subdomain = match blueprint.job_set["network"]["subdomain"].as_str() {
+            Some(name) if !name.is_empty() && findings.is_on_kubernetes() => Some(name.to_owned()),
+            _ => None,
+        };
+
         Self {
+            subdomain,
             nodes,
             processes: processes(given.or(runtime_default), gpus, cores),
             slots,
@@ -202,7 +210,8 @@ fn for_torchrun(sizes: &Sizes) -> [(&'static str, Template); 5] {
 fn hostfile(job: &Job<'_>, sizes: &Sizes) -> Template {
     let name = job.name;
     let slots = sizes.slots;
-    let end = format!(".{name} slots={slots}\n");
+    let subdomain = sizes.subdomain.as_deref().unwrap_or(name);
+    let end = format!(".{subdomain} slots={slots}\n");
     let line = |host: &Host| match host {
         Host::Launcher => Part::Text(format!("{name}-{LAUNCHER}-0-0{end}")),
         Host::Nodes(role) => {

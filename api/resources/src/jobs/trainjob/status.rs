@@ -5,6 +5,7 @@ use muster_model::{Condition, ConditionType};
 use serde_json::{Map, Value, json};
 
 use crate::jobs::status::{JobView, RoleCounts, condition_status, insert_conditions};
+use crate::jobs::steps::{self, Activity, StepState};
 use crate::parse::rfc3339::rfc3339;
 
 /// Builds the `TrainJobStatus`.
@@ -49,23 +50,26 @@ fn condition(condition: &Condition) -> Option<Value> {
     }))
 }
 
-/// Upstream counts each job of the runtime as one `batch/v1` Job: active once its pods exist, ready
-/// while they run, and neither after it has finished.
+/// Returns the status of a job of the runtime that is a role of the gang.
 fn job_status(job: &JobView<'_>, counts: &RoleCounts) -> Value {
     let holds = |kind| job.conditions.holds(kind);
-    let is_over = holds(ConditionType::Succeeded) || holds(ConditionType::Failed);
-    let suspended = holds(ConditionType::Suspended);
-    let running = counts.active > 0 && !is_over;
-    let active = running || (counts.succeeded == 0 && !is_over && !suspended);
-    let failed = counts.failed > 0 && holds(ConditionType::Failed);
-    let succeeded = !active && !failed && counts.succeeded > 0;
-    let number = u8::from;
-    json!({
-        "name": counts.role.0,
-        "ready": number(running),
-        "succeeded": number(succeeded),
-        "failed": number(failed),
-        "active": number(active),
-        "suspended": number(suspended),
-    })
+    let activity = if holds(ConditionType::Succeeded) || holds(ConditionType::Failed) {
+        Activity::Ended
+    } else if holds(ConditionType::Suspended) {
+        Activity::Suspended
+    } else {
+        Activity::Live
+    };
+
+    let has_pods = counts.pending + counts.active > 0 && activity != Activity::Ended;
+    let state = if counts.failed > 0 && holds(ConditionType::Failed) {
+        StepState::Failed
+    } else if counts.succeeded > 0 && !has_pods {
+        StepState::Succeeded
+    } else if counts.active > 0 && counts.pending + counts.failed == 0 {
+        StepState::Ready
+    } else {
+        StepState::Active
+    };
+    steps::job_status(&counts.role.0, 1, state, activity)
 }

@@ -1,5 +1,6 @@
 mod claims;
 mod processes;
+mod workflow;
 
 use muster_model::{Condition, ConditionType, Conditions, EnvSource, Millis, Timestamp, Uid};
 use serde_json::{Value, json};
@@ -378,7 +379,7 @@ fn runtimes_say_how_often_the_gang_starts_again() {
     let of_set = ("spec.template.spec.failurePolicy.maxRestarts", json!(5));
     assert_eq!(limit(&[]), None);
     assert_eq!(limit(std::slice::from_ref(&of_job)), Some(2));
-    assert_eq!(limit(&[of_job, of_set]), Some(5));
+    assert_eq!(limit(&[of_job, of_set]), Some(17));
 }
 
 #[test]
