@@ -150,4 +150,4 @@ pub use verdict::{
     Failure, ReachedLimit, RestartHistory, RestartLimits, Streaks, repeats_at_startup, supersedes,
 };
 pub use view::{Demand, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
-pub use wait::{Shortage, Wait};
+pub use wait::{PreemptionRule, Shortage, Wait};

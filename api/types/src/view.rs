@@ -57,6 +57,8 @@ pub struct JobView {
     pub time_limit: Option<Millis>,
     /// The running time of earlier placements.
     pub earlier_run_time: Millis,
+    /// Whether the gang, or an index of the array, was preempted and has not started again.
+    pub was_preempted: bool,
     /// The set, if the job is a replica of a service. Such a job is not expected to end, and its
     /// queue does not limit its time.
     pub service_set: Option<Box<str>>,

@@ -81,6 +81,8 @@ pub enum Wait {
     },
     /// Enough GPUs are free in all, but not in the blocks that the replicas need.
     Fragmented { free_gpus: u64, shortage: Box<Wait> },
+    /// The job waits for `cause`, and a rule keeps it from preempting the jobs in its way.
+    MayNotPreempt { rule: PreemptionRule, cause: Box<Wait> },
     /// Room is held for the job while other jobs stop.
     Preempting,
     /// A queue, a priority class or a limit holds the job back.
@@ -126,6 +128,56 @@ pub enum Wait {
     NotTriedYet,
 }
 
+/// A rule that keeps a waiting job from preempting others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PreemptionRule {
+    /// A member of the coordinator is too old for preemption.
+    Upgrade,
+    /// The job's priority class never preempts.
+    PriorityClass,
+    /// The queue's `withinClusterQueue` protects its other jobs.
+    WithinQueue,
+    /// The queue's `reclaimWithinCohort` protects the borrowers.
+    Reclaim,
+    /// The job would borrow, so it cannot reclaim quota.
+    Borrowing,
+    /// The job would borrow, and no other queue has a larger share.
+    FairShare,
+    /// The other jobs are in queues that do not borrow from this job's queue.
+    OtherQueue,
+    /// The job is outside all queues, and the other jobs are not.
+    NoQueue,
+    /// The job was preempted itself, and would borrow.
+    WasPreempted,
+    /// The other jobs have not run for the minimum time.
+    MinRunTime,
+}
+
+impl fmt::Display for PreemptionRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Upgrade => "no job is preempted until all coordinators are upgraded",
+            Self::PriorityClass => "its priority class has preemptionPolicy: Never",
+            Self::WithinQueue => "its queue's withinClusterQueue is Never",
+            Self::Reclaim => {
+                "its queue's reclaimWithinCohort does not allow it to stop the jobs that borrow"
+            }
+            Self::Borrowing => "a job reclaims quota only within its queue's nominal quota",
+            Self::FairShare => {
+                "a job that borrows stops only jobs of queues with a larger share than its own"
+            }
+            Self::OtherQueue => {
+                "jobs of other queues give way only if they borrow in the same cohort"
+            }
+            Self::NoQueue => "a job outside all queues does not stop jobs in a queue",
+            Self::WasPreempted => {
+                "a job that was preempted stops others only within its queue's nominal quota"
+            }
+            Self::MinRunTime => "jobs are not stopped before they have run for minRunTime",
+        })
+    }
+}
+
 /// Limit for the missing references that a message lists.
 const MAX_LISTED_MISSING_REFS: usize = 5;
 
@@ -166,6 +218,7 @@ impl Wait {
             Self::BehindOlder { .. } => "BehindOlder",
             Self::Reserved { .. } => "Reserved",
             Self::Fragmented { shortage, .. } => shortage.name(),
+            Self::MayNotPreempt { cause, .. } => cause.name(),
             Self::Preempting => "WaitingForPreemptedWorkloads",
             Self::Queue(wait) => wait.name(),
             Self::MissingRefs { .. } => "Lacks",
@@ -278,6 +331,7 @@ impl fmt::Display for Wait {
                     "{shortage}; {free_gpus} GPUs are free, but in fragments on several nodes"
                 )
             }
+            Self::MayNotPreempt { rule, cause } => write!(f, "{cause}; it cannot preempt: {rule}"),
             Self::Preempting => {
                 f.write_str("waiting for other jobs to stop; their room is held for this job")
             }

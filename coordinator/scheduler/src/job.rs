@@ -249,6 +249,7 @@ fn position(
             seniority,
             is_preemptible,
             never_preempts: priority.is_ok_and(|priority| priority.never_preempts),
+            was_preempted: view.was_preempted,
             // An array that runs is bound to its flavors.
             array: (is_array && !view.placed.is_empty()).then_some(view.id),
         },

@@ -17,6 +17,7 @@ pub(crate) struct Class {
     pub(crate) seniority: Seniority,
     pub(crate) is_preemptible: bool,
     pub(crate) never_preempts: bool,
+    pub(crate) was_preempted: bool,
     pub(crate) array: Option<JobId>,
 }
 

@@ -17,8 +17,8 @@ use muster_model::queues::{
     ClusterQueue, Limits, Preemption, QueueName, QueueWait, SchedulerConfig, StopPolicy,
 };
 use muster_model::{
-    Admission, Demand, JobView, Millis, ResourceName, Resources, RoleView, Timestamp, UsageRate,
-    UserName, Wait,
+    Admission, JobView, Millis, ResourceName, Resources, RoleView, Timestamp, UsageRate, UserName,
+    Wait,
 };
 
 pub use tree::QueueId;
@@ -54,8 +54,8 @@ pub struct QueueAssignment {
     pub priority: i32,
     /// Whether [`Quotas::may_preempt`] can allow the job any victim.
     pub can_preempt: bool,
-    /// Whether the job is a gang that has lost a placement and waits for another.
-    pub is_requeued: bool,
+    /// See [`JobView::was_preempted`].
+    pub was_preempted: bool,
     /// Whether the job, while it waits, holds back the later jobs of its queue.
     pub is_strict_fifo: bool,
     /// Whether the job holds resources in a queue that is being drained, and must be evicted.
@@ -232,7 +232,7 @@ impl Quotas {
             },
             can_preempt: !class.is_some_and(|class| class.never_preempts)
                 && definition.is_none_or(|queue| queue.preemption != Default::default()),
-            is_requeued: job.demand == Demand::Gang && job.attempt.0 > 0,
+            was_preempted: job.was_preempted,
             is_strict_fifo: definition.is_some_and(|queue| queue.is_strict_fifo),
             is_draining: !job.placed.is_empty()
                 && stops.any(|stop| stop == StopPolicy::HoldAndDrain),

@@ -168,6 +168,7 @@ impl Run<'_> {
             is_releasing: false,
             time_limit: limits.find(|limit| limit.0 / 2 >= job.duration.0),
             earlier_run_time: Millis(0),
+            was_preempted: false,
             service_set: None,
             saving: Saving::OnRequest,
             nomination: None,
@@ -235,6 +236,7 @@ impl Run<'_> {
         view.attempt = view.attempt.next();
         view.demand = Demand::Satisfied;
         view.nomination = None;
+        view.was_preempted = false;
         view.admission = Some(placement.admission);
         let run_time = run_time(self.trace[id.0 as usize], view);
         *stop = now.plus(Millis(run_time.0.saturating_sub(view.earlier_run_time.0)));
@@ -250,6 +252,7 @@ impl Run<'_> {
         *stop = now.plus(PREEMPTION_COST);
         self.stops.insert((*stop, id));
         view.is_releasing = true;
+        view.was_preempted = true;
         self.cluster.set_job(view.clone());
     }
 

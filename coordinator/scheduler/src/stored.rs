@@ -24,6 +24,7 @@ pub(crate) struct StoredView {
     pub(crate) is_releasing: bool,
     pub(crate) time_limit: Option<Millis>,
     pub(crate) earlier_run_time: Millis,
+    pub(crate) was_preempted: bool,
     pub(crate) saving: Saving,
     pub(crate) nomination: Option<Box<Nomination>>,
 }
@@ -68,6 +69,7 @@ impl StoredView {
             is_releasing: view.is_releasing,
             time_limit: view.time_limit,
             earlier_run_time: view.earlier_run_time,
+            was_preempted: view.was_preempted,
             saving: view.saving,
             nomination: view.nomination.map(Box::new),
         }
@@ -95,6 +97,7 @@ impl StoredView {
             time_limit: self.time_limit,
             earlier_run_time: self.earlier_run_time,
             service_set: self.settings.service_set.clone(),
+            was_preempted: self.was_preempted,
             saving: self.saving,
             nomination: self.nomination.as_deref().cloned(),
         }

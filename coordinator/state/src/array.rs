@@ -160,6 +160,18 @@ impl State {
         waiting.min(parallelism.saturating_sub(count(IndexGroup::InProgress)))
     }
 
+    /// Whether an index was preempted and has not started again. A waiting index does not record
+    /// why it was interrupted, so one that was evicted counts too.
+    pub(crate) fn has_preempted_index(&self, job: JobId) -> bool {
+        let groups = [IndexGroup::Pending, IndexGroup::InProgress];
+        let replicas = groups.into_iter().flat_map(|group| self.indexes_in(job, group));
+        replicas.filter_map(|(_, replica)| replica.index.as_ref()).any(|run| match run.phase {
+            IndexPhase::Pending => run.earlier_run_time > Millis(0),
+            IndexPhase::Stopping { cause, .. } => cause == IndexStop::Preempted,
+            _ => false,
+        })
+    }
+
     pub(crate) fn array_demand(&self, id: JobId) -> Demand {
         match self.startable_indexes(id) {
             0 => Demand::Satisfied,

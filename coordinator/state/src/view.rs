@@ -193,6 +193,7 @@ impl JobViews<'_> {
             is_releasing: gang.is_releasing(),
             time_limit: state.time_limit(id),
             earlier_run_time: state.earlier_run_time(id),
+            was_preempted: gang.preemption.is_some() || state.has_preempted_index(id),
             service_set: spec.service().map(|service| service.set.as_str().into()),
             saving: state.saving(id),
             nomination: gang.nomination.as_deref().cloned(),

@@ -44,6 +44,9 @@ pub(crate) fn describe(state: &State, id: NodeId, node: &Node) -> String {
 
 /// Describes a node with a full disk if such nodes are excluded for a waiting job.
 pub(crate) fn explain_wait(state: &State, wait: &Wait) -> Option<String> {
+    if let Wait::MayNotPreempt { cause, .. } = wait {
+        return explain_wait(state, cause);
+    }
     let (Wait::NoUsableNode { excluded, .. }
     | Wait::NoMatchingNode { excluded, .. }
     | Wait::NotEnoughFree { excluded, .. }

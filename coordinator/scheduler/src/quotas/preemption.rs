@@ -37,12 +37,12 @@ impl Quotas {
         }
     }
 
-    /// The last check of a preemption, with all of its victims released. A requeued job preempts
+    /// The last check of a preemption, with all of its victims released. A preempted job preempts
     /// only within its queue's nominal quota. Otherwise a small job could reclaim quota, a large
     /// one of its queue could displace it and borrow, and two queues could do that to each other
     /// for ever.
     pub fn may_have_victims(&self, preemptor: &QuotaClaim) -> bool {
-        !(preemptor.assignment.is_requeued && self.would_borrow(preemptor))
+        !(preemptor.assignment.was_preempted && self.would_borrow(preemptor))
     }
 
     fn within_tree(

@@ -7,8 +7,8 @@ use muster_model::queues::{
     PriorityClass, Quota, ResourceGroup,
 };
 use muster_model::{
-    Attempt, JobId, Namespace, NodeId, NodeRules, PlacedReplica, PreemptionCause, Rank, RoleIndex,
-    RoleName, Saving, SchedulingPolicy, Taint, TaintEffect, TopologyRequest,
+    Attempt, Demand, JobId, Namespace, NodeId, NodeRules, PlacedReplica, PreemptionCause, Rank,
+    RoleIndex, RoleName, Saving, SchedulingPolicy, Taint, TaintEffect, TopologyRequest,
 };
 
 use super::*;
@@ -89,6 +89,7 @@ fn job(queue: &str, gpus: u32) -> JobView {
         is_releasing: false,
         time_limit: None,
         earlier_run_time: Millis(0),
+        was_preempted: false,
         service_set: None,
         saving: Saving::Unknown,
         nomination: None,

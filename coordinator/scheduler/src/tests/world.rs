@@ -95,6 +95,8 @@ struct Active {
     /// The work of the gang that is safe, or the number of indexes that have finished.
     done: u64,
     next_rank: u32,
+    /// How many indexes were preempted and have not started again.
+    preempted_indexes: usize,
     /// When the replicas that are leaving have left.
     stopped: Option<Timestamp>,
 }
@@ -193,6 +195,7 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         is_releasing: false,
         time_limit: job.time_limit,
         earlier_run_time: Millis(0),
+        was_preempted: false,
         service_set: job.service.as_deref().map(Box::from),
         saving: if job.saves { Saving::OnRequest } else { Saving::Unknown },
         nomination: None,
@@ -287,10 +290,15 @@ impl World {
             if job.submitted <= self.now && self.submitted.insert(id) {
                 let view = view(id, job);
                 self.cluster.set_job(view.clone());
-                self.active.insert(
-                    id,
-                    Active { view, resumed: None, done: 0, next_rank: 0, stopped: None },
-                );
+                let job = Active {
+                    view,
+                    resumed: None,
+                    done: 0,
+                    next_rank: 0,
+                    preempted_indexes: 0,
+                    stopped: None,
+                };
+                self.active.insert(id, job);
             }
         }
 
@@ -442,6 +450,7 @@ impl World {
                 if *sizes.end() > slots.len() as u32 { Demand::Growth } else { Demand::Satisfied };
             (view.attempt, view.admission, view.nomination) =
                 (attempt.next(), Some(admission), None);
+            view.was_preempted = false;
             job.resumed = Some(now);
         });
         self.check_capacity();
@@ -457,6 +466,9 @@ impl World {
             let Demand::Replicas(wanted) = job.view.demand else { panic!("job {id} is no array") };
             job.view.demand = Demand::Replicas(wanted.checked_sub(slots.len() as u32).unwrap());
             (job.view.admission, job.view.nomination) = (Some(admission), None);
+            let stopping = job.view.placed.iter().filter(|replica| replica.is_releasing).count();
+            job.preempted_indexes = job.preempted_indexes.saturating_sub(slots.len()).max(stopping);
+            job.view.was_preempted = job.preempted_indexes > 0;
             for slot in slots {
                 job.view.placed.push(replica(job.next_rank, slot, world.now));
                 job.next_rank += 1;
@@ -473,6 +485,8 @@ impl World {
             let now = world.now;
             job.stopped.get_or_insert(now.plus(STOP_TIME));
             job.view.is_releasing |= victim.ranks.is_empty();
+            job.view.was_preempted = true;
+            job.preempted_indexes += if is_array { victim.ranks.len() } else { 0 };
             for replica in &mut job.view.placed {
                 if victim.ranks.is_empty() || victim.ranks.contains(&replica.rank) {
                     assert!(now.since(replica.since) >= DEFAULT_MIN_RUN_TIME);

@@ -109,6 +109,7 @@ fn eviction_preemption_and_loss_affect_only_their_indexes_and_are_no_failures() 
     world.settle();
     assert_eq!(running(&world, job), [(1, 1), (2, 1)]);
 
+    advance(&mut world, 1);
     let urgent = world.submit("urgent", &Shape::ddp(0));
     let attempt = |job| world.state.gang(job).unwrap().attempt;
     let victims = vec![Victim {
@@ -127,12 +128,14 @@ fn eviction_preemption_and_loss_affect_only_their_indexes_and_are_no_failures() 
         .unwrap();
     world.obey(NodeId(1), |_| None);
     assert_eq!(running(&world, job), [(2, 1)]);
+    assert!(world.state.job_view(job).unwrap().was_preempted);
 
     world.lose(NodeId(2));
     world.remove_node(NodeId(2));
     world.register("n3", 4);
     advance(&mut world, 1);
     assert_eq!(running(&world, job), [(0, 2), (1, 2), (2, 2)]);
+    assert!(!world.state.job_view(job).unwrap().was_preempted);
     assert_eq!(world.state.status(job).unwrap().restarts, 0);
 }
 

@@ -99,6 +99,25 @@ fn a_victim_does_not_fail_whatever_its_policy_and_keeps_its_place() {
 }
 
 #[test]
+fn a_job_counts_as_preempted_until_it_starts_again_or_is_suspended() {
+    let mut world = world(&[1]);
+    let low = start(&mut world, "low", &Shape::ddp(0));
+    let high = start(&mut world, "high", &Shape::ddp(0));
+    let was_preempted = |world: &World| world.state.job_view(low).unwrap().was_preempted;
+    assert!(!was_preempted(&world));
+
+    assert!(preempt_all(&mut world, high, &[0], &[low]));
+    obey(&mut world, &[0]);
+    assert_eq!(world.gang_phase(low), GangPhase::Waiting);
+    assert!(was_preempted(&world));
+
+    world.suspend("low", true).unwrap();
+    world.suspend("low", false).unwrap();
+    assert_eq!(world.gang_phase(low), GangPhase::Waiting);
+    assert!(!was_preempted(&world));
+}
+
+#[test]
 fn nobody_is_stopped_unless_all_victims_are_and_the_preemptor_then_fits() {
     let mut world = world(&[1, 1]);
     let [first, second] = ["a", "b"].map(|name| start(&mut world, name, &Shape::ddp(0)));

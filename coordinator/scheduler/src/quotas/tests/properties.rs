@@ -128,7 +128,7 @@ fn admit(
     let victims = victims.into_iter().rev().map(|index| running.remove(index)).collect();
     quotas.charge(claim);
     running.push(QuotaClaim {
-        assignment: QueueAssignment { is_requeued: true, ..claim.assignment.clone() },
+        assignment: QueueAssignment { was_preempted: true, ..claim.assignment.clone() },
         ..claim.clone()
     });
     Some(victims)
