@@ -1,0 +1,136 @@
+//! What JobSet and the Job controller add to the pods of a TrainJob, beyond the labels that the
+//! pods also have on a Muster cluster.
+
+use muster_model::Rank;
+use serde_json::{Value, json};
+
+use crate::job::TRAIN_JOB;
+use crate::ledger::Ledger;
+use crate::plan::Plan;
+use crate::pod::{items, nonempty};
+use crate::pod_template::list;
+
+const PREFIX: &str = "jobset.sigs.k8s.io/";
+const EXCLUSIVE_TOPOLOGY: &str = "alpha.jobset.sigs.k8s.io/exclusive-topology";
+const MAX_LABEL_VALUE_LEN: usize = 63;
+
+/// Warns about the fields of a runtime's `spec` that only JobSet acts on.
+pub(crate) fn unused_fields(runtime: &Value) -> Vec<String> {
+    let is_exclusive =
+        |object: &Value| object["metadata"]["annotations"][EXCLUSIVE_TOPOLOGY].is_string();
+    let mut warnings = Vec::new();
+    for job in items(&runtime["template"]["spec"]["replicatedJobs"]) {
+        let mut warn = |field: &str, effect: &str| {
+            let name = job["name"].as_str().unwrap_or_default();
+            warnings.push(format!("runtime.{name}: {field} {effect}"));
+        };
+        if job["replicas"].as_u64().is_some_and(|replicas| replicas > 1) {
+            warn("replicas", "creates no further Jobs; all pods have the job-index 0");
+        }
+        if is_exclusive(&runtime["template"]) || is_exclusive(&job["template"]) {
+            warn(EXCLUSIVE_TOPOLOGY, "has no effect; use pod affinity or Kueue's topologies");
+        }
+        for field in ["podFailurePolicy", "successPolicy", "backoffLimitPerIndex"] {
+            if !job["template"]["spec"][field].is_null() {
+                warn(field, "has no effect; the pods of a job restart and end together");
+            }
+        }
+    }
+    warnings
+}
+
+impl Plan {
+    fn job_set(&self) -> &Value {
+        &self.runtime["template"]["spec"]
+    }
+
+    /// The name of the Service that gives the pods their DNS names.
+    pub(crate) fn subdomain(&self) -> &str {
+        nonempty(&self.job_set()["network"]["subdomain"]).unwrap_or(&self.job.name)
+    }
+
+    /// Completes the pod of a rank, whose containers have their variables already.
+    pub(crate) fn add_job_set_fields(&self, pod: &mut Value, rank: Rank, ledger: &Ledger) {
+        if self.job.kind() == TRAIN_JOB {
+            self.add_job_set_metadata(&mut pod["metadata"], rank, ledger);
+            self.add_to_init_containers(&mut pod["spec"], rank);
+        }
+    }
+
+    fn add_job_set_metadata(&self, metadata: &mut Value, rank: Rank, ledger: &Ledger) {
+        let name = &self.gang.role(self.role_of(rank)).name.0;
+        let group_of = |job: &Value| nonempty(&job["groupName"]).unwrap_or("default").to_owned();
+        let jobs: Vec<&Value> = items(&self.job_set()["replicatedJobs"]).collect();
+        let index = jobs.iter().position(|job| job["name"] == **name).unwrap_or(0);
+        let group = group_of(jobs.get(index).copied().unwrap_or(&Value::Null));
+        let members = |jobs: &[&Value]| jobs.iter().filter(|job| group_of(job) == group).count();
+
+        // A built-in runtime is not known here, and has no groups.
+        let mut fields = vec![
+            ("jobset-uid", self.job.uid.to_string()),
+            ("restart-attempt", ledger.restarts.to_string()),
+            ("global-replicas", jobs.len().max(1).to_string()),
+            ("job-global-index", index.to_string()),
+            ("group-replicas", members(&jobs).max(1).to_string()),
+            ("job-group-index", members(&jobs[..index]).to_string()),
+            ("group-name", group.clone()),
+        ];
+        fields.extend(self.coordinator().map(|host| ("coordinator", host)));
+        for (key, value) in self.labels(rank) {
+            if key.starts_with(PREFIX) {
+                metadata["annotations"][key] = json!(value);
+            }
+        }
+        for (field, value) in fields {
+            let key = format!("{PREFIX}{field}");
+            metadata["annotations"][&key] = json!(value);
+            if value.len() <= MAX_LABEL_VALUE_LEN {
+                metadata["labels"][&key] = json!(value);
+            }
+        }
+
+        metadata["labels"]["job-name"] = metadata["labels"]["batch.kubernetes.io/job-name"].clone();
+    }
+
+    /// The DNS name of the pod that the runtime names as its coordinator.
+    fn coordinator(&self) -> Option<String> {
+        let coordinator = &self.job_set()["coordinator"];
+        let name = nonempty(&coordinator["replicatedJob"])?;
+        let job = items(&self.job_set()["replicatedJobs"]).find(|job| job["name"] == name)?;
+
+        // The pods of all replicas of a job are numbered in one sequence.
+        let number = |field: &str| coordinator[field].as_u64().unwrap_or(0);
+        let pods = job["template"]["spec"]["parallelism"].as_u64().unwrap_or(1);
+        let index = number("jobIndex").saturating_mul(pods).saturating_add(number("podIndex"));
+        Some(format!("{}-{name}-0-{index}.{}", self.job.name, self.subdomain()))
+    }
+
+    /// Gives every init container the completion index, and those that `envInjection` names all
+    /// variables of the role.
+    fn add_to_init_containers(&self, spec: &mut Value, rank: Rank) {
+        let role = self.gang.role(self.role_of(rank));
+        let is_injected = |variable: &&Value| role.env.iter().any(|it| variable["name"] == it.name);
+        let variables: Vec<Value> =
+            items(&spec["containers"][0]["env"]).filter(is_injected).cloned().collect();
+        let targets = items(&self.runtime["mlPolicy"]["torch"]["envInjection"]["targets"]);
+        let named: Vec<&Value> = targets
+            .filter(|target| target["jobName"] == role.name.0)
+            .flat_map(|target| items(&target["containerNames"]))
+            .collect();
+
+        let containers = spec.get_mut("initContainers").and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            let is_named = named.contains(&&container["name"]);
+            let env = list(&mut container["env"]);
+            for variable in &variables {
+                if !is_named && variable["name"] != "JOB_COMPLETION_INDEX" {
+                    continue;
+                }
+                match env.iter().rposition(|known| known["name"] == variable["name"]) {
+                    Some(position) => env[position] = variable.clone(),
+                    None => env.push(variable.clone()),
+                }
+            }
+        }
+    }
+}

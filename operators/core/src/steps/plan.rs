@@ -1,0 +1,92 @@
+//! The plans of the gangs of a job that has steps.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use muster_kinds::steps::{Activity, StepState, Workflow};
+use muster_kinds::{Admitted, KubernetesJob};
+use muster_model::Rank;
+use serde_json::Value;
+
+use crate::ledger::Ledger;
+use crate::plan::{InvalidJob, Plan};
+use crate::pod::Pod;
+
+/// A workflow with a plan for each of its gangs.
+#[derive(Debug)]
+pub(crate) struct StepPlans {
+    pub(super) workflow: Workflow,
+    /// All are `Ok`. An [`crate::Observation`] refers to a plan in this form.
+    pub(super) plans: Vec<Result<Plan, InvalidJob>>,
+}
+
+impl StepPlans {
+    /// `whole` is the plan of the job as one gang.
+    pub(crate) fn new(
+        whole: &Plan,
+        admitted: &Admitted,
+        workflow: Workflow,
+    ) -> Result<Self, InvalidJob> {
+        let mut plans = Vec::new();
+        for (index, step) in workflow.gangs.iter().enumerate() {
+            let is_main = index == workflow.main;
+            let expanded = KubernetesJob {
+                admitted: Admitted { gang: step.gang.clone(), ..admitted.clone() },
+                templates: step.templates.clone(),
+            };
+            let has_sidecar = is_main && whole.has_sidecar;
+            let runtime = whole.runtime.clone();
+            let mut plan =
+                Plan::of_gang(&whole.job, expanded, runtime, &whole.settings, has_sidecar)?;
+
+            // The job's own plan has them.
+            plan.warnings.clear();
+            if !is_main {
+                plan.group_name = format!("{}-{}", whole.job.name, step.name());
+                plan.leader_host = whole.host(Rank(0));
+            }
+            plans.push(Ok(plan));
+        }
+        Ok(Self { workflow, plans })
+    }
+
+    pub(super) fn indexes(&self) -> Range<usize> {
+        0..self.plans.len()
+    }
+
+    pub(super) fn name(&self, gang: usize) -> &str {
+        self.workflow.gangs[gang].name()
+    }
+
+    pub(super) fn plan(&self, gang: usize) -> Option<&Plan> {
+        self.plans.get(gang)?.as_ref().ok()
+    }
+
+    /// Returns the pods of one gang. Those of no gang are left from an earlier size of the trainer.
+    pub(super) fn pods_of(&self, gang: usize, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+        let owner = |pod: &Pod| {
+            let has_pod =
+                |gang: &usize| self.plan(*gang).and_then(|plan| plan.rank_of(pod)).is_some();
+            self.indexes().find(has_pod).unwrap_or(self.workflow.main)
+        };
+        pods.iter().filter(|pod| owner(pod) == gang).cloned().collect()
+    }
+
+    pub(super) fn jobs_status(&self, states: &[StepState], activity: Activity) -> Value {
+        self.workflow.steps.jobs_status(&self.workflow.step_states(states), activity)
+    }
+}
+
+impl Plan {
+    /// Returns the plan and the ledger for the actions that follow [`crate::Action::EnterStep`],
+    /// or the job's own if `step` is `None`. `ledger` is the job's.
+    pub fn of_step<'a>(
+        &'a self,
+        step: Option<usize>,
+        ledger: &'a Ledger,
+    ) -> Option<(&'a Self, &'a Ledger)> {
+        let Some(gang) = step else { return Some((self, ledger)) };
+        let steps = self.steps.as_deref()?;
+        Some((steps.plan(gang)?, ledger.step(steps.name(gang))?))
+    }
+}
