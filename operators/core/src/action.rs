@@ -11,7 +11,7 @@ use crate::ledger::Ledger;
 use crate::nodes::Nodes;
 use crate::plan::{InvalidJob, Plan};
 use crate::pod::Pod;
-use crate::turns::{TurnPosition, Turns};
+use crate::turns::{Claim, Turns};
 
 /// What the operator knows about a job.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +39,8 @@ pub struct Observation<'a> {
 /// A request to create a pod, or an object that pods need, which cannot succeed as things are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
+    /// The gang, as in [`Action::EnterStep`]. `None` if the job has no steps.
+    pub step: Option<usize>,
     pub generation: Generation,
     pub kind: RefusalKind,
     pub message: String,
@@ -51,6 +53,8 @@ pub enum RefusalKind {
     Invalid,
     /// A quota, a permission or an object of the same name is in the way.
     Blocked,
+    /// The API server has failed, for example because an admission webhook is down.
+    Unavailable,
 }
 
 /// A JobSet, or the Job of an MPI launcher, that upstream's operator has created. Its pods belong
@@ -107,12 +111,16 @@ pub enum Action {
     /// Store the ledger, provided that the job is unchanged and no earlier action has failed. If it
     /// is not stored, the remaining actions are void.
     Record(Box<Ledger>),
+    /// The following actions concern this gang of a job with steps; see [`Plan::of_step`].
+    EnterStep(usize),
     /// Make sure that these [`Plan::dependents`] exist. If they do not, no pod is created.
     CreateDependents(Dependents),
     /// Create [`Plan::pod`].
     CreatePod(Rank),
     /// Remove the operator's scheduling gate from the pod with this uid.
     ReleasePod(Arc<Pod>),
+    /// End the containers of the pod with this uid, and keep it for its logs.
+    StopPod(Arc<Pod>),
     /// Delete the pod with this uid.
     DeletePod { pod: Arc<Pod>, grace: Grace },
     /// Delete the object at this path after its dependents, if the job controls it.
@@ -133,7 +141,7 @@ pub struct Outcome {
     /// The actions in order. Neighboring actions on pods may run concurrently.
     pub actions: Vec<Action>,
     /// The job's entry in [`Turns`].
-    pub claim: Option<TurnPosition>,
+    pub claim: Option<Claim>,
     /// When to reconcile again if nothing changes.
     pub wake: Option<Timestamp>,
 }
@@ -153,6 +161,13 @@ impl Outcome {
 
     pub(crate) fn warn(&mut self, reason: &'static str, message: String) {
         self.actions.push(Action::Warn { reason, message });
+    }
+
+    /// Stops a pod, unless it has ended or is about to.
+    pub(crate) fn stop(&mut self, pod: &Arc<Pod>) {
+        if !pod.is_over && !pod.is_stopped && !pod.is_terminating() {
+            self.actions.push(Action::StopPod(Arc::clone(pod)));
+        }
     }
 
     /// Deletes the pods that are not being deleted yet.

@@ -110,8 +110,21 @@ impl Plan {
         let own = (0..self.own_services()).map(Rank).map(|rank| {
             service(&self.pod_name(rank), selector(rank, &REPLICA_LABELS), self.service_ports(rank))
         });
-        let shared = (selection == Dependents::All && self.has_subdomain())
-            .then(|| service(&self.job.name, selector(Rank(0), &REPLICA_LABELS[..2]), Vec::new()));
+        let shared = (selection == Dependents::All && self.has_subdomain()).then(|| {
+            if self.subdomain() == self.job.name {
+                return service(
+                    &self.job.name,
+                    selector(Rank(0), &REPLICA_LABELS[..2]),
+                    Vec::new(),
+                );
+            }
+
+            // All jobs of a runtime that names a subdomain share its Service, so none owns it.
+            let selector = selector(Rank(0), &[OPERATOR_LABEL]);
+            let mut shared = service(self.subdomain(), selector, Vec::new());
+            shared.object["metadata"]["ownerReferences"] = Value::Null;
+            Dependent { if_exists: IfExists::Use, ..shared }
+        });
         own.chain(shared).collect()
     }
 

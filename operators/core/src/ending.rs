@@ -1,7 +1,7 @@
 //! What happens to a job that has ended, and to its pods.
 
 use muster_kinds::RoleCounts;
-use muster_model::{CleanPodPolicy, ConditionType};
+use muster_model::{CleanPodPolicy, ConditionType, Timestamp};
 
 use crate::action::{Action, Grace, Observation, Outcome};
 use crate::dependents::Dependents;
@@ -58,8 +58,12 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
         outcome.actions.extend(report.write());
     }
 
+    // A pod in which the kubelet restarts a failed container has the log of the failure.
+    let has_failed = matches!(end, End::Failed { .. });
+    let is_kept = |pod: &Pod| pod.is_stopped || (has_failed && pod.is_retrying());
     let is_removed = |pod: &Pod| match policy {
         CleanPodPolicy::All => true,
+        _ if is_kept(pod) => false,
         CleanPodPolicy::Running => !pod.is_over,
         // The ranks of a failed job would hold their GPUs until somebody looks.
         CleanPodPolicy::None => !pod.is_over && (pod.is_gated || !has_succeeded),
@@ -70,6 +74,11 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
         _ => Grace::Whole,
     };
     outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
+    for pod in seen.pods.iter().filter(|pod| !pod.is_over && !is_removed(pod)) {
+        if is_kept(pod) || stop_time(pod, ledger).is_some_and(|at| outcome.is_due(at, seen.now)) {
+            outcome.stop(pod);
+        }
+    }
 
     if !is_clean {
         if let Some(plan) = plan {
@@ -85,6 +94,24 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
         let phase = Phase::Ended { end: end.clone(), is_clean: true };
         outcome.actions.push(Action::Record(Box::new(Ledger { phase, ..ledger.clone() })));
     }
+}
+
+/// When to stop a pod that outlives its program, for example because of a proxy. Until then, its
+/// other containers may finish their work.
+fn stop_time(pod: &Pod, ledger: &Ledger) -> Option<Timestamp> {
+    let mut times = Vec::new();
+    for exit in &pod.exits {
+        if exit.is_init || !ledger.run.main_containers.contains(&exit.container) {
+            continue;
+        }
+        if !exit.is_previous {
+            times.push(pod.time_of(exit).max(ledger.since));
+        } else if pod.time_of(exit) > ledger.since {
+            // The kubelet restarts a program that has nobody to work with.
+            times.push(ledger.since);
+        }
+    }
+    times.into_iter().min().map(|ended| ended.plus(pod.grace))
 }
 
 /// Deletes the job when its time to live is over.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use muster_kinds::RoleCounts;
-use muster_model::Rank;
+use muster_model::{Rank, Timestamp};
 
+use crate::job::TRAIN_JOB;
 use crate::ledger::{Ledger, RankSet};
 use crate::plan::Plan;
 use crate::pod::{Pod, PodPhase};
@@ -83,6 +84,19 @@ impl<'a> Gang<'a> {
         gang.has_succeeded(succeeded as u32, |rank| self.succeeded.contains(rank))
     }
 
+    /// When the last of the deciding ranks that have succeeded and still have a pod ended.
+    pub(crate) fn finished(&self) -> Option<Timestamp> {
+        let role = self.plan.gang.success.role();
+        let main = self.plan.main_container(role);
+        let deciding =
+            self.plan.gang.ranks().filter(|(rank, rank_role, _)| {
+                *rank_role == role && self.succeeded.contains(*rank)
+            });
+        let pods = deciding.filter_map(|(rank, ..)| self.members[rank.0 as usize]);
+        let exits = pods.flat_map(|pod| &pod.exits);
+        exits.filter(|exit| exit.container == main).filter_map(|exit| exit.at).max()
+    }
+
     /// The replicas of each role, counted as upstream does.
     pub(crate) fn role_counts(&self) -> Vec<RoleCounts> {
         let roles = self.plan.gang.roles.iter();
@@ -105,6 +119,10 @@ impl<'a> Gang<'a> {
                         || (pod.is_over && pod.has_failed_container()) =>
                 {
                     counts.failed += 1
+                }
+                // A job of a runtime is ready once none of its pods is pending.
+                Some(pod) if !pod.is_ready && self.plan.job.kind() == TRAIN_JOB => {
+                    counts.pending += 1
                 }
                 Some(pod) if pod.phase == PodPhase::Running => counts.active += 1,
                 _ => counts.pending += 1,

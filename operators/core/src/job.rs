@@ -41,7 +41,7 @@ pub struct Job {
     /// What the author wrote, without the fields of the server and of the operator.
     pub(crate) manifest: Value,
     pub(crate) status: Status,
-    is_deleting: bool,
+    pub(crate) is_deleting: bool,
 }
 
 impl Job {

@@ -1,6 +1,8 @@
 //! What the operator remembers about a job. It is stored in an annotation, because the CRDs prune
 //! unknown fields of the status.
 
+use std::collections::BTreeMap;
+
 use muster_model::{Failure, Generation, Millis, Rank, RestartPolicy, Streaks, Timestamp, Uid};
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +16,9 @@ pub struct Ledger {
     /// Rises for every new set of pods. Pods that were adopted from upstream's operator are
     /// generation 0.
     pub generation: Generation,
-    /// How often the gang has been restarted after a failure or an eviction.
+    /// How often the gang or one rank has been restarted after a failure or a disruption.
     pub restarts: u32,
-    /// How many of the restarts followed an eviction.
+    /// How many of the restarts followed a disruption.
     #[serde(default)]
     pub(crate) evictions: u32,
     pub(crate) phase: Phase,
@@ -33,9 +35,15 @@ pub struct Ledger {
     pub(crate) restart_message: Option<String>,
     /// Whether the gang has given up a turn, and has not run since.
     pub(crate) has_yielded: bool,
+    /// How often the gang has freed its nodes for another one since it last ran.
+    #[serde(default)]
+    pub(crate) yields: u32,
     /// Whether upstream's operator may have left an object that runs the job.
     pub(crate) may_have_predecessor: bool,
     pub(crate) run: Run,
+    /// If the job runs as steps, the ledgers of the gangs that have begun, by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) steps: Option<BTreeMap<String, Ledger>>,
 }
 
 /// What belongs to the current generation.
@@ -53,6 +61,42 @@ pub(crate) struct Run {
     pub(crate) succeeded: RankSet,
     /// The key with which the sidecars authenticate to each other; empty without sidecars.
     pub(crate) key: String,
+    /// For each rank that was restarted alone, the time of its last failure that has been counted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) counted: BTreeMap<u32, Timestamp>,
+    /// How many ranks were restarted alone since one of them last ran for long.
+    #[serde(default)]
+    pub(crate) retries: u32,
+    /// The ranks whose pods are known to be gone, and are replaced alone.
+    #[serde(default)]
+    pub(crate) vacant: RankSet,
+    /// Whether the failure of a container beside the program counts. In a generation that version
+    /// 0.3 began, such a container may have failed long ago.
+    #[serde(default)]
+    pub(crate) watches_all_containers: bool,
+    /// The names of the programs' containers, once the job has ended and has no plan any more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) main_containers: Vec<String>,
+}
+
+impl Run {
+    /// Whether a failure of a rank at this time has been dealt with.
+    pub(crate) fn has_counted(&self, rank: Rank, at: Timestamp) -> bool {
+        self.counted.get(&rank.0).is_some_and(|last| at <= *last)
+    }
+
+    /// Whether one more failure of this rank can be remembered.
+    pub(crate) fn can_count(&self, rank: Rank) -> bool {
+        self.counted.len() < MAX_STORED_RANGES || self.counted.contains_key(&rank.0)
+    }
+}
+
+/// What starts again after a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) enum Scope {
+    #[default]
+    Gang,
+    Rank,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,9 +145,25 @@ pub(crate) struct Blame {
     /// Whether the pod was asked to stop. The other ranks then get their whole grace period too, to
     /// save a checkpoint.
     pub(crate) may_save: bool,
-    /// Whether the pod was deleted, as by a drain or a preemption. That does not count against
+    /// Whether the pod was deleted, evicted or lost with its node. That does not count against
     /// `backoffLimit`.
     pub(crate) is_eviction: bool,
+    /// When the container ended or the pod was asked to stop, if that is known.
+    #[serde(default)]
+    pub(crate) at: Option<Timestamp>,
+    /// How long the container ran.
+    #[serde(default)]
+    pub(crate) lasted: Option<Millis>,
+    #[serde(default)]
+    pub(crate) scope: Scope,
+}
+
+impl Blame {
+    /// Whether this is a disruption because of which the other ranks may have saved their state and
+    /// exited with 0 at `finished`.
+    pub(crate) fn may_explain_exit(&self, finished: Option<Timestamp>) -> bool {
+        self.is_eviction && self.at.is_some_and(|at| finished.is_none_or(|end| at <= end))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,8 +195,10 @@ impl Ledger {
             last_failure: None,
             restart_message: None,
             has_yielded: false,
+            yields: 0,
             may_have_predecessor: false,
             run: Run::default(),
+            steps: None,
         }
     }
 
@@ -146,12 +208,14 @@ impl Ledger {
         let is_usable = |ledger: &Self| {
             ledger.uid == *uid && ledger.generation.0 < u32::MAX && ledger.restarts < u32::MAX
         };
-        serde_json::from_str(text).ok().filter(is_usable)
+        let ledger: Self = serde_json::from_str(text).ok()?;
+        let mut steps = ledger.steps.iter().flat_map(BTreeMap::values);
+        (is_usable(&ledger) && steps.all(is_usable)).then_some(ledger)
     }
 
     /// The value of the annotation.
     pub fn to_annotation(&self) -> String {
-        serde_json::to_string(self).expect("a ledger has no maps")
+        serde_json::to_string(self).expect("the keys of its maps are numbers or text")
     }
 
     pub(crate) fn enter(&mut self, phase: Phase, now: Timestamp) {

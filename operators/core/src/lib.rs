@@ -11,6 +11,7 @@
 //!   to be off.
 //! - Pods are created with a scheduling gate, which is removed only once the job's pods are exactly
 //!   those of one generation.
+//!   Within a generation, only a rank that its peers can do without starts a second time.
 //! - Nothing follows from the absence of a pod until the API server has confirmed it.
 
 mod action;
@@ -19,6 +20,8 @@ mod dependents;
 mod ending;
 mod gang;
 mod job;
+mod job_set;
+mod late_runtime;
 mod ledger;
 mod mpi;
 mod nodes;
@@ -27,9 +30,11 @@ mod pod;
 mod pod_group;
 mod pod_template;
 mod reconcile;
+mod recovery;
 mod settings;
 pub mod sidecar;
 mod status;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -40,9 +45,9 @@ pub use job::{Job, kinds};
 pub use ledger::Ledger;
 pub use nodes::{NodeFault, Nodes};
 pub use plan::{InvalidJob, Plan};
-pub use pod::{GATE, OPERATOR_LABEL, Pod, controller_of, items};
+pub use pod::{GATE, OPERATOR_LABEL, Pod, STOP_DEADLINE_SECONDS, controller_of, items};
 pub use pod_group::VOLCANO;
 pub use pod_template::JOB_NAME_LABEL;
-pub use reconcile::reconcile;
 pub use settings::Settings;
-pub use turns::{TurnPosition, Turns};
+pub use steps::reconcile;
+pub use turns::{Claim, Shortage, TurnPosition, Turns};

@@ -213,6 +213,8 @@ impl Plan {
         }
 
         match transport {
+            // A worker that is replaced alone gets another address.
+            Transport::Ssh { .. } if self.restart_choice() == Some(false) => {}
             // DNS may still have the addresses of the previous generation, and mpirun does not try
             // again.
             Transport::Ssh { .. } => {

@@ -2,19 +2,22 @@
 //! places them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use muster_kinds::{KubernetesJob, Rejection, Runtimes, Warning, WarningKind};
-use muster_model::annotations::{self, SIDECAR};
+use muster_model::annotations::{self, RESTART_GANG, SIDECAR};
 use muster_model::{GangSpec, JobKey, Peer, PortSpec, Rank, RoleIndex, RoleSpec};
 use serde_json::Value;
 
 use crate::action::Grace;
 use crate::job::{Job, TRAIN_JOB};
+use crate::job_set;
 use crate::mpi::Transport;
 use crate::pod::{Pod, items, nonempty};
 use crate::pod_group::Placement;
 use crate::pod_template;
 use crate::settings::Settings;
+use crate::steps::StepPlans;
 
 /// In a gang of up to this size every replica has its own Service, as upstream. In a larger one
 /// only rank 0 does.
@@ -33,12 +36,15 @@ const KUBERNETES_FIELDS: [&str; 2] = ["spec.runPolicy.schedulingPolicy.", "spec.
 pub struct InvalidJob {
     /// Lists all invalid fields.
     pub message: String,
+    /// Whether the only problem is that the runtime of a TrainJob does not exist.
+    pub(crate) lacks_runtime: bool,
 }
 
 impl InvalidJob {
     /// The message is one line, because `kubectl get events` shows no more.
     fn of(job: &Job, problems: Vec<String>) -> Self {
-        Self { message: format!("{} is invalid: {}", job.subject(), problems.join("; ")) }
+        let message = format!("{} is invalid: {}", job.subject(), problems.join("; "));
+        Self { message, lacks_runtime: false }
     }
 }
 
@@ -61,6 +67,12 @@ pub struct Plan {
     pub(crate) warnings: Vec<String>,
     /// The addresses of all replicas by role; empty if no template lists them.
     pub(crate) peers: Vec<Vec<Peer>>,
+    /// The gangs that run instead of `gang`, if the job has steps.
+    pub(crate) steps: Option<Arc<StepPlans>>,
+    /// The name of the gang's PodGroup.
+    pub(crate) group_name: String,
+    /// The DNS name of rank 0. In a job with steps, it is the trainer's for all gangs.
+    pub(crate) leader_host: String,
     ranks: BTreeMap<String, Rank>,
 }
 
@@ -79,15 +91,38 @@ impl Plan {
         let may_have_sidecar = wants_sidecar && settings.sidecar_image.is_some();
         let runtime_spec =
             runtime.as_ref().map(|runtime| runtime["spec"].clone()).unwrap_or_default();
-        let KubernetesJob { admitted, templates } = job
+        let may_lack_runtime = runtime.is_none() && job.runtime_path().is_some();
+        let mut expanded = job
             .resource
             .admit_on_kubernetes(&job.manifest, Runtimes::with(runtime), may_have_sidecar)
             .map_err(|rejection| match rejection {
-                Rejection::Invalid { errors, .. } => {
-                    InvalidJob::of(job, errors.iter().map(ToString::to_string).collect())
-                }
+                Rejection::Invalid { errors, .. } => InvalidJob {
+                    lacks_runtime: may_lack_runtime
+                        && errors.iter().all(|error| error.path.as_str() == "spec.runtimeRef.name"),
+                    ..InvalidJob::of(job, errors.iter().map(ToString::to_string).collect())
+                },
                 other => InvalidJob::of(job, vec![other.to_string()]),
             })?;
+
+        let Some(workflow) = expanded.admitted.workflow.take() else {
+            return Self::of_gang(job, expanded, runtime_spec, settings, may_have_sidecar);
+        };
+        let admitted = expanded.admitted.clone();
+        let mut plan = Self::of_gang(job, expanded, runtime_spec, settings, may_have_sidecar)?;
+        plan.steps = Some(Arc::new(StepPlans::new(&plan, &admitted, workflow)?));
+        Ok(plan)
+    }
+
+    /// Makes the plan of one gang of a job.
+    pub(crate) fn of_gang(
+        job: &Job,
+        expanded: KubernetesJob,
+        runtime_spec: Value,
+        settings: &Settings,
+        may_have_sidecar: bool,
+    ) -> Result<Self, InvalidJob> {
+        let choice = annotations::of_manifest(&job.manifest).remove(SIDECAR);
+        let KubernetesJob { admitted, templates } = expanded;
         let key = admitted.key;
         let gang = admitted.gang;
         let roles = gang.roles.iter().zip(&templates);
@@ -107,6 +142,7 @@ impl Plan {
         let mut warnings: Vec<String> =
             applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
         warnings.extend(placement.unused_fields(job));
+        warnings.extend(job_set::unused_fields(&runtime_spec));
         let has_sidecar = may_have_sidecar && transport.is_none();
         if choice.as_deref() == Some("true") && !has_sidecar {
             let reason = match transport {
@@ -129,8 +165,18 @@ impl Plan {
             has_sidecar,
             warnings,
             peers: Vec::new(),
+            steps: None,
+            group_name: job.name.clone(),
+            leader_host: String::new(),
             ranks,
         };
+        plan.leader_host = plan.host(Rank(0));
+        if plan.has_sidecar && plan.restart_choice() == Some(false) {
+            plan.warnings.push(format!(
+                "metadata.annotations[{RESTART_GANG}]: has no effect; ranks with the sidecar \
+                 restart together"
+            ));
+        }
         if plan.gang.mentions_peers() {
             let mut peers = vec![Vec::new(); plan.gang.roles.len()];
             for (rank, role, _) in plan.gang.ranks() {
@@ -200,7 +246,7 @@ impl Plan {
         let pod = self.pod_name(rank);
         let JobKey { namespace, name, .. } = &self.key;
         match self.job.kind() {
-            TRAIN_JOB => format!("{pod}.{name}"),
+            TRAIN_JOB => format!("{pod}.{}", self.subdomain()),
             _ if rank.0 >= self.own_services() => format!("{pod}.{name}.{namespace}.svc"),
             "TFJob" => format!("{pod}.{namespace}.svc"),
             _ => pod,

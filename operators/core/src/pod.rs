@@ -1,7 +1,7 @@
 //! The few facts about a pod that decisions depend on. The cache holds nothing else.
 
 use muster_model::annotations::GENERATION;
-use muster_model::{ExitStatus, Generation, Timestamp, Uid};
+use muster_model::{ExitStatus, Generation, Millis, Timestamp, Uid};
 use serde_json::Value;
 
 use crate::sidecar;
@@ -17,6 +17,14 @@ const MAX_LOG_CHARS: usize = 600;
 
 /// Reasons for which a container waits without a problem.
 const NORMAL_WAITS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+
+/// The reasons of pods that have failed with their node. Not all get `DisruptionTarget`.
+const NODE_REASONS: [&str; 4] = ["Terminated", "Shutdown", "NodeShutdown", "NodeLost"];
+
+const DEFAULT_GRACE_SECONDS: u64 = 30;
+
+/// The `activeDeadlineSeconds` with which a pod is stopped and keeps its logs.
+pub const STOP_DEADLINE_SECONDS: u64 = 1;
 
 /// A pod that a job controls.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +47,12 @@ pub struct Pod {
     pub(crate) is_over: bool,
     /// Why Kubernetes stops or has stopped it, such as an eviction.
     pub(crate) disruption: Option<String>,
+    /// When a disruption began for which the pod is not to blame, as it is for exceeding a limit.
+    pub(crate) disrupted: Option<Timestamp>,
+    /// Whether its kubelet has been told to end its containers.
+    pub(crate) is_stopped: bool,
+    pub(crate) grace: Millis,
+    pub(crate) priority: i32,
     pub(crate) hindrance: Option<Box<Hindrance>>,
     pub(crate) exits: Vec<ContainerExit>,
 }
@@ -69,6 +83,31 @@ pub(crate) struct ContainerExit {
     /// The termination message, or else the last lines of the log.
     pub(crate) message: Option<String>,
     pub(crate) at: Option<Timestamp>,
+    pub(crate) lasted: Option<Millis>,
+    pub(crate) restart: ContainerRestart,
+}
+
+/// When the kubelet starts a container again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ContainerRestart {
+    Never,
+    OnFailure,
+    Always,
+}
+
+impl ContainerRestart {
+    /// The policy of the container with this status: its own, or else that of its pod.
+    fn of(spec: &Value, status: &Value, is_init: bool) -> Self {
+        let mut containers = items(&spec[if is_init { "initContainers" } else { "containers" }]);
+        let container = containers.find(|container| container["name"] == status["name"]);
+        let own = container.and_then(|container| container["restartPolicy"].as_str());
+        match own.or(spec["restartPolicy"].as_str()) {
+            Some("Never") => Self::Never,
+            Some("OnFailure") => Self::OnFailure,
+            _ if is_init && own.is_none() => Self::OnFailure,
+            _ => Self::Always,
+        }
+    }
 }
 
 impl ContainerExit {
@@ -115,12 +154,20 @@ impl Pod {
         };
 
         let mut containers = items(&status["containerStatuses"]).peekable();
-        let have_ended = containers.peek().is_some()
-            && containers.all(|container| container["state"]["terminated"].is_object());
+        let have_ended =
+            containers.peek().is_some() && containers.all(|container| has_ended(spec, container));
+        let created = time(&metadata["creationTimestamp"]).unwrap_or_default();
         let grace = metadata["deletionGracePeriodSeconds"].as_u64().unwrap_or(0);
         let disruption = condition("DisruptionTarget", "True").or_else(|| {
             (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status)
         });
+        let is_blameless = |cause: &&Value| {
+            cause["type"] == "DisruptionTarget"
+                || NODE_REASONS.iter().any(|reason| cause["reason"] == *reason)
+        };
+        let disrupted = disruption
+            .filter(is_blameless)
+            .map(|cause| time(&cause["lastTransitionTime"]).unwrap_or(created));
 
         // A pod with a nominated node is waiting for the victims of its preemption.
         let unschedulable = condition("PodScheduled", "False").filter(|known| {
@@ -134,21 +181,26 @@ impl Pod {
             owner: Uid(controller_of(object)?.to_owned()),
             node: nonempty(&spec["nodeName"]).map(str::to_owned),
             generation: generation.filter(|number| *number < u32::MAX).map(Generation),
-            created: time(&metadata["creationTimestamp"]).unwrap_or_default(),
+            created,
             deleted: time(&metadata["deletionTimestamp"])
                 .map(|end| Timestamp(end.0.saturating_sub(grace.saturating_mul(1000)))),
             phase,
             address: nonempty(&status["podIP"]).map(str::to_owned),
             is_gated: items(&spec["schedulingGates"]).any(|gate| gate["name"] == GATE),
             is_ready: condition("Ready", "True").is_some(),
-            is_over: matches!(phase, PodPhase::Succeeded | PodPhase::Failed)
-                || (have_ended && spec["restartPolicy"] == "Never"),
+            is_over: matches!(phase, PodPhase::Succeeded | PodPhase::Failed) || have_ended,
             disruption: disruption.map(explanation),
+            disrupted,
+            is_stopped: spec["activeDeadlineSeconds"] == STOP_DEADLINE_SECONDS,
+            grace: Millis::from_secs(
+                spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(DEFAULT_GRACE_SECONDS),
+            ),
+            priority: spec["priority"].as_i64().and_then(|n| n.try_into().ok()).unwrap_or(0),
             hindrance: unschedulable
                 .map(|condition| Hindrance::Unschedulable { message: explanation(condition) })
                 .or_else(|| waiting_container(status))
                 .map(Box::new),
-            exits: exits(status),
+            exits: exits(spec, status),
         })
     }
 
@@ -160,6 +212,17 @@ impl Pod {
     /// Whether one of its containers has failed.
     pub fn has_failed_container(&self) -> bool {
         self.exits.iter().any(|exit| !exit.status.is_success())
+    }
+
+    /// The time by which an exit is told from earlier ones.
+    pub(crate) fn time_of(&self, exit: &ContainerExit) -> Timestamp {
+        exit.at.unwrap_or(self.created)
+    }
+
+    /// Whether the kubelet restarts a container of this pod that has failed.
+    pub(crate) fn is_retrying(&self) -> bool {
+        let is_retried = |exit: &ContainerExit| exit.restart == ContainerRestart::OnFailure;
+        !self.is_over && self.exits.iter().any(|exit| is_retried(exit) && !exit.status.is_success())
     }
 
     pub(crate) fn has_exited_with_zero(&self, container: &str) -> bool {
@@ -195,7 +258,18 @@ fn waiting_container(status: &Value) -> Option<Hindrance> {
     Some(Hindrance::ContainerWaits { message: explanation(state) })
 }
 
-fn exits(status: &Value) -> Vec<ContainerExit> {
+/// Whether the container with this status has ended for good.
+fn has_ended(spec: &Value, container: &Value) -> bool {
+    let ended = &container["state"]["terminated"];
+    ended.is_object()
+        && match ContainerRestart::of(spec, container, false) {
+            ContainerRestart::Never => true,
+            ContainerRestart::OnFailure => ended["exitCode"] == 0,
+            ContainerRestart::Always => false,
+        }
+}
+
+fn exits(spec: &Value, status: &Value) -> Vec<ContainerExit> {
     let mut exits = Vec::new();
     for (list, is_init) in [("containerStatuses", false), ("initContainerStatuses", true)] {
         for container in items(&status[list]) {
@@ -207,13 +281,17 @@ fn exits(status: &Value) -> Vec<ContainerExit> {
                 let status = exit_status(ended);
                 let is_sidecar = is_init && container["name"] == sidecar::CONTAINER;
                 let message = if status.is_success() { None } else { nonempty(&ended["message"]) };
+                let finished = time(&ended["finishedAt"]);
+                let started = time(&ended["startedAt"]).filter(|started| started.0 > 0);
                 exits.push(ContainerExit {
                     container: container["name"].as_str().unwrap_or_default().to_owned(),
                     is_init,
                     is_previous,
                     message: message.map(if is_sidecar { first_lines } else { last_lines }),
                     status,
-                    at: time(&ended["finishedAt"]),
+                    at: finished,
+                    lasted: finished.zip(started).map(|(end, start)| end.since(start)),
+                    restart: ContainerRestart::of(spec, container, is_init),
                 });
             }
         }

@@ -18,8 +18,8 @@ const DEFAULT_SCHEDULER: &str = "default-scheduler";
 /// How a gang gets its nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// The operator releases one gang at a time.
-    InTurns,
+    /// The scheduler knows nothing of gangs, so the operator keeps them from blocking each other.
+    Operator,
     /// Kueue, another scheduler or the job's author decides.
     External,
     Volcano,
@@ -56,7 +56,7 @@ impl Placement {
             None if own_scheduler.is_some() || has_queue || specs().any(is_directed) => {
                 Self::External
             }
-            None => Self::InTurns,
+            None => Self::Operator,
         }
     }
 
@@ -71,7 +71,7 @@ impl Placement {
                 &["minAvailable", "minResources", "scheduleTimeoutSeconds"],
                 "the PodGroup of scheduler-plugins has no such field",
             ),
-            Self::InTurns | Self::External => {
+            Self::Operator | Self::External => {
                 (&[], "the job has no PodGroup; see the operator's --gang-scheduler-name")
             }
         };
@@ -85,17 +85,17 @@ impl Placement {
     }
 
     /// Makes a pod a member of the job's PodGroup.
-    pub(crate) fn add_to(&self, pod: &mut Value, job: &Job, role: &RoleSpec) {
+    pub(crate) fn add_to(&self, pod: &mut Value, group: &str, role: &RoleSpec) {
         let scheduler = match self {
-            Self::InTurns | Self::External => None,
+            Self::Operator | Self::External => None,
             Self::Volcano => {
                 let annotations = &mut pod["metadata"]["annotations"];
-                annotations["scheduling.k8s.io/group-name"] = json!(job.name);
+                annotations["scheduling.k8s.io/group-name"] = json!(group);
                 annotations["volcano.sh/task-spec"] = json!(role.name.lower());
                 Some(VOLCANO)
             }
             Self::Coscheduling { scheduler } => {
-                pod["metadata"]["labels"]["scheduling.x-k8s.io/pod-group"] = json!(job.name);
+                pod["metadata"]["labels"]["scheduling.x-k8s.io/pod-group"] = json!(group);
                 scheduler.as_deref()
             }
         };
@@ -113,7 +113,7 @@ impl Plan {
     /// The job's PodGroup, if it has one.
     pub(crate) fn pod_group(&self) -> Option<Dependent> {
         let api_version = match self.placement {
-            Placement::InTurns | Placement::External => return None,
+            Placement::Operator | Placement::External => return None,
             Placement::Volcano => "scheduling.volcano.sh/v1beta1",
             Placement::Coscheduling { .. } => "scheduling.x-k8s.io/v1alpha1",
         };
@@ -153,7 +153,7 @@ impl Plan {
         }
 
         let object = json!({"apiVersion": api_version, "kind": "PodGroup", "spec": spec});
-        Some(Dependent::new(&self.job, &self.job.name, object, if_exists))
+        Some(Dependent::new(&self.job, &self.group_name, object, if_exists))
     }
 
     /// The sum of the requests of the first `count` ranks.

@@ -76,8 +76,7 @@ impl Plan {
         let Some((role, index)) = self.gang.place(rank) else { return Value::Null };
         let replica = Replica { rank, role, index, ledger };
         let mut spec = self.templates[role.0]["spec"].clone();
-        // A container that the kubelet restarted alone would find no peers to meet.
-        spec["restartPolicy"] = json!("Never");
+        spec["restartPolicy"] = json!(self.pod_restart_policy(rank));
         // Kubernetes allows no gate on a pod that names its node.
         if nonempty(&spec["nodeName"]).is_none() {
             list(&mut spec["schedulingGates"]).push(json!({"name": GATE}));
@@ -93,7 +92,8 @@ impl Plan {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod"});
         pod["metadata"] = self.metadata(&replica);
         pod["spec"] = spec;
-        self.placement.add_to(&mut pod, &self.job, self.gang.role(role));
+        self.add_job_set_fields(&mut pod, rank, ledger);
+        self.placement.add_to(&mut pod, &self.group_name, self.gang.role(role));
         self.add_sidecar(&mut pod, &replica);
         pod
     }
@@ -134,9 +134,9 @@ impl Plan {
         }
         if self.has_subdomain() {
             spec["hostname"] = json!(self.pod_name(rank));
-            spec["subdomain"] = json!(self.job.name);
+            spec["subdomain"] = json!(self.subdomain());
             let domain = &self.settings.cluster_domain;
-            let search = format!("{}.{}.svc.{domain}", self.job.name, self.job.namespace);
+            let search = format!("{}.{}.svc.{domain}", self.subdomain(), self.job.namespace);
             list(&mut spec["dnsConfig"]["searches"]).push(search.into());
         }
     }
@@ -204,7 +204,7 @@ impl Plan {
             Variable::LeaderHost if name == "PADDLE_MASTER" && replica.rank == Rank(0) => {
                 "$(POD_IP_DUMMY)".to_owned()
             }
-            Variable::LeaderAddress | Variable::LeaderHost => self.host(Rank(0)),
+            Variable::LeaderAddress | Variable::LeaderHost => self.leader_host.clone(),
             Variable::NodeAddress => self.host(replica.rank),
             Variable::StorePort | Variable::FreePort => self.leader_port().to_string(),
             Variable::RestartCount => replica.ledger.generation.0.saturating_sub(1).to_string(),

@@ -2,26 +2,26 @@
 //! phase calls for.
 
 mod act;
+mod placing;
+mod retry;
 
-use muster_model::{ConditionType, Millis, Rank, RestartLimits, Timestamp, Verdict};
+use muster_model::{ConditionType, Millis, Rank, RestartLimits, RoleIndex, Timestamp, Verdict};
 
 use crate::action::{Action, Grace, Observation, Outcome, Predecessor, Refusal, RefusalKind};
 use crate::blame::{Inquiry, first_cause};
 use crate::ending;
 use crate::gang::{Gang, is_current};
-use crate::ledger::{Blame, End, Ledger, Phase, Run, Stop};
+use crate::ledger::{Blame, End, Ledger, Phase, Run, Scope, Stop};
 use crate::nodes::NodeFault;
 use crate::plan::Plan;
 use crate::pod::{Pod, PodPhase};
-use crate::pod_group::Placement;
-use crate::turns::TurnPosition;
 
 /// How long a job that is about to fail waits for its ranks to stop, since one of them may turn out
 /// to be the cause.
 const MAX_VERDICT_DELAY: Millis = Millis(10_000);
 
-/// Decides what to do about a job.
-pub fn reconcile(seen: &Observation<'_>) -> Outcome {
+/// Decides what to do about a job that is one gang, or about one gang of a job with steps.
+pub(crate) fn reconcile(seen: &Observation<'_>) -> Outcome {
     let mut outcome = Outcome::default();
     let job = seen.job;
     if !job.is_managed() {
@@ -140,6 +140,7 @@ impl<'a> Reconciler<'a> {
             is_adopted,
             sizes: self.plan.sizes(),
             key,
+            watches_all_containers: !is_adopted,
             ..Run::default()
         };
     }
@@ -188,6 +189,9 @@ impl<'a> Reconciler<'a> {
     fn end(&mut self, end: End) -> Next {
         self.events.push(ending::announce(self.seen, &end));
         self.ledger.restart_message = None;
+        let roles = (0..self.plan.gang.roles.len()).map(RoleIndex);
+        self.ledger.run.main_containers =
+            roles.map(|role| self.plan.main_container(role).to_owned()).collect();
         Next::Enter(Phase::Ended { end, is_clean: false })
     }
 
@@ -245,6 +249,9 @@ impl<'a> Reconciler<'a> {
 
         let gang = self.gang();
         if !is_resized {
+            if let Some(blame) = self.interruption(&gang) {
+                return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
+            }
             self.ledger.run.succeeded = gang.succeeded.stored();
             if gang.has_succeeded() {
                 return self.end(End::Succeeded);
@@ -258,26 +265,45 @@ impl<'a> Reconciler<'a> {
             return Next::Stay;
         }
 
-        let mut failures = self.own_failures(&gang);
+        let (of_ranks, mut failures): (Vec<_>, Vec<_>) =
+            self.own_failures(&gang).into_iter().partition(|blame| blame.scope == Scope::Rank);
         failures.extend(self.losses(&gang));
         let is_creating = self.ledger.phase == Phase::Creating;
-        if let Some(rank) =
-            gang.missing().find(|rank| !is_creating && !self.is_created_later(*rank))
-        {
+        let is_lost = |rank: &Rank| !self.is_created_later(*rank) && !self.is_alone(*rank);
+        if !is_creating && let Some(rank) = gang.missing().find(is_lost) {
             if !self.seen.pods_are_current {
                 return Next::Unknown;
             }
-            failures.push(Blame { is_eviction: true, ..self.inquiry().loss(rank, "was deleted") });
+            failures.push(self.inquiry().loss(rank, "was deleted"));
         }
 
         if let Some(blame) = first_cause(failures) {
             return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
+        }
+        let next = self.retry(&gang, of_ranks);
+        if !matches!(next, Next::Stay) {
+            return next;
         }
         if is_creating {
             return self.while_creating(&gang);
         }
 
         self.while_released(&gang)
+    }
+
+    /// The disruption that came before the deciding ranks exited with 0. Ranks often save and stop
+    /// together when one of them is told to, which is no success.
+    fn interruption(&self, gang: &Gang<'a>) -> Option<Blame> {
+        if !gang.has_succeeded() {
+            return None;
+        }
+
+        let finished = gang.finished();
+        let inquiry = self.inquiry();
+        gang.unfinished().find_map(|(rank, pod)| {
+            let pod = pod.filter(|pod| pod.node.is_some() && !self.is_alone(rank))?;
+            Some(inquiry.stop_notice(rank, pod)).filter(|blame| blame.may_explain_exit(finished))
+        })
     }
 
     /// Whether a deciding rank has exited with 0, and its kubelet has yet to report the pod's
@@ -314,28 +340,12 @@ impl<'a> Reconciler<'a> {
         (self.ledger.generation.0 == 1).then(|| End::Invalid { message: refusal.message.clone() })
     }
 
-    /// Whether the gang does not fit, and loses nothing if its pods are deleted.
-    fn can_yield(&self, gang: &Gang<'a>) -> bool {
-        let run = &self.ledger.run;
-        run.opened.is_none() && !run.is_adopted && gang.pods().any(|pod| pod.is_unschedulable())
-    }
-
-    fn takes_turns(&self) -> bool {
-        self.plan.placement == Placement::InTurns && self.plan.gang.size() > 1
-    }
-
-    fn waiting_claim(&self) -> TurnPosition {
-        TurnPosition::Waiting { has_yielded: self.ledger.has_yielded, since: self.ledger.since }
-    }
-
     fn while_creating(&mut self, gang: &Gang<'a>) -> Next {
         if gang.missing().any(|rank| !self.is_created_later(rank)) {
             return self.while_incomplete(gang);
         }
         let is_gated = gang.pods().any(|pod| pod.is_gated);
-        let must_wait = self.takes_turns()
-            && !self.seen.turns.is_next(&self.seen.job.uid, self.waiting_claim());
-        if is_gated && (must_wait || !gang.strays.is_empty()) {
+        if is_gated && (self.awaits_turn() || !gang.strays.is_empty()) {
             return Next::Stay;
         }
         Next::Enter(if self.plan.has_late_launcher() { Phase::Launching } else { Phase::Running })
@@ -356,7 +366,7 @@ impl<'a> Reconciler<'a> {
         if let Some(end) = self.invalid_pod() {
             return self.end(end);
         }
-        if self.refusal().is_none() {
+        if self.refusal().is_none_or(|refusal| refusal.kind == RefusalKind::Unavailable) {
             return Next::Stay;
         }
         // Two gangs that each hold half of a quota would wait for each other. They return at
@@ -370,14 +380,9 @@ impl<'a> Reconciler<'a> {
         Next::Stay
     }
 
-    fn is_placing(&self, gang: &Gang<'a>) -> bool {
-        let needed = self.plan.gang.sizes().start() - u32::from(self.is_created_later(Rank(0)));
-        self.takes_turns() && gang.count(|pod| pod.node.is_some()) < needed
-    }
-
     fn while_released(&mut self, gang: &Gang<'a>) -> Next {
         if self.ledger.phase == Phase::Launching {
-            if gang.missing().next().is_none() {
+            if gang.missing().next().is_none() && !self.has_failed_launcher(gang) {
                 return Next::Enter(Phase::Running);
             }
             if let Some(end) = self.invalid_pod() {
@@ -385,18 +390,9 @@ impl<'a> Reconciler<'a> {
             }
         }
 
-        let is_in_the_way = self.is_placing(gang)
-            && self.can_yield(gang)
-            && self.seen.turns.has_other_claim(&self.seen.job.uid);
-        if is_in_the_way
-            && self.is_due(self.ledger.since.plus(self.plan.settings.placement_timeout))
-        {
-            let message =
-                "The gang does not fit, so it frees its nodes and waits behind the other gangs."
-                    .to_owned();
-            self.events.push(Action::Warn { reason: "Requeued", message });
-            self.ledger.has_yielded = true;
-            return Next::Enter(Phase::Stopping(Stop::Requeued { delay: Millis(0) }));
+        let next = self.give_way(gang);
+        if !matches!(next, Next::Stay) {
+            return next;
         }
 
         let is_running = self.ledger.phase == Phase::Running
@@ -405,6 +401,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.run.opened = Some(self.seen.now);
             self.ledger.restart_message = None;
             self.ledger.has_yielded = false;
+            self.ledger.yields = 0;
             self.announce(ConditionType::Running, true, "is running");
         }
 
@@ -423,17 +420,47 @@ impl<'a> Reconciler<'a> {
             .collect()
     }
 
-    /// The first rank that was stopped from outside, or whose node is lost.
+    /// The first rank that the others need and that was stopped from outside, or whose node is
+    /// lost.
     fn losses(&mut self, gang: &Gang<'a>) -> Option<Blame> {
         for (rank, pod) in gang.unfinished() {
             let Some(pod) = pod.filter(|pod| !pod.is_gated) else { continue };
-            if self.is_node_lost(pod) {
-                let node = pod.node.as_deref().unwrap_or_default();
-                return Some(self.inquiry().loss(rank, &format!("was lost with its node {node}")));
+            if self.is_alone(rank) || self.is_failed_launcher(rank, pod) {
+                continue;
+            }
+            if let Some(blame) = self.node_loss(rank, pod) {
+                return Some(blame);
             }
             let inquiry = self.inquiry();
             if let Some(blame) = inquiry.disruption(rank, pod)
                 && inquiry.own_failure(rank, pod).is_none()
+            {
+                return Some(blame);
+            }
+        }
+        None
+    }
+
+    fn node_loss(&mut self, rank: Rank, pod: &Pod) -> Option<Blame> {
+        let node = pod.node.as_deref()?;
+        self.is_node_lost(pod)
+            .then(|| self.inquiry().loss(rank, &format!("was lost with its node {node}")))
+    }
+
+    /// A disruption that has become known while the gang is being stopped. The peers of a rank
+    /// notice its loss before Kubernetes reports it.
+    fn late_disruption(&mut self, gang: &Gang<'a>) -> Option<Blame> {
+        let departed = self.seen.departed.iter().filter(|pod| is_current(pod, &self.ledger));
+        let pods: Vec<_> = gang.pods().chain(departed).collect();
+        for pod in pods {
+            let Some(rank) = self.plan.rank_of(pod).filter(|rank| !self.is_alone(*rank)) else {
+                continue;
+            };
+            if pod.disrupted.is_some() {
+                return Some(self.inquiry().stop_notice(rank, pod));
+            }
+            if !pod.is_over
+                && let Some(blame) = self.node_loss(rank, pod)
             {
                 return Some(blame);
             }
@@ -469,14 +496,19 @@ impl<'a> Reconciler<'a> {
         let is_resized = self.ledger.run.sizes != self.plan.sizes();
         // The deciding ranks may have finished before they were deleted. Another rank's failure
         // does not undo that.
-        if !is_resized && gang.has_succeeded() {
+        if !is_resized && gang.has_succeeded() && !earlier.may_explain_exit(gang.finished()) {
             self.ledger.run.succeeded = gang.succeeded.stored();
             return self.end(End::Succeeded);
         }
 
         // Kubelets report in any order, so the cause may become known after its victims.
         let failures = std::iter::once(earlier.clone()).chain(self.own_failures(&gang));
-        let blame = first_cause(failures).unwrap_or(earlier);
+        let mut blame = first_cause(failures).unwrap_or(earlier);
+        if !blame.is_eviction
+            && let Some(disruption) = self.late_disruption(&gang)
+        {
+            blame = disruption;
+        }
         let judgement = self.inquiry().judge(&blame);
         let rank = Some(blame.failure.rank);
         let is_eviction = blame.is_eviction;

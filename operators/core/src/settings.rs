@@ -18,6 +18,8 @@ pub struct Settings {
     pub cluster_domain: String,
     /// The grace period of the pods of a failed generation, unless their template names one.
     pub restart_grace_seconds: u32,
+    /// Whether gangs without a gang scheduler are released one at a time.
+    pub takes_turns: bool,
     /// How long a gang that does not fit may keep others waiting.
     pub placement_timeout: Millis,
     /// How long a node may be not ready before its ranks count as lost.
@@ -34,6 +36,7 @@ impl Default for Settings {
             kubectl_image: "kubeflow/kubectl-delivery:latest".to_owned(),
             cluster_domain: "cluster.local".to_owned(),
             restart_grace_seconds: 3,
+            takes_turns: false,
             placement_timeout: Millis::from_secs(30),
             node_timeout: Millis::from_secs(60),
         }

@@ -1,17 +1,22 @@
 //! Reads the status of a job, and derives the next one from the ledger.
 
-use muster_kinds::{JobView, RoleCounts, show};
+use muster_kinds::{JobView, RoleCounts, rfc3339, show};
 use muster_model::{
     Condition, ConditionType, Conditions, JobKey, JobKind, JobName, Namespace, Timestamp,
 };
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::job::Job;
+use crate::job::{Job, TRAIN_JOB};
 use crate::ledger::{End, Ledger, Phase};
 use crate::pod::{items, time};
+use crate::pod_template::list;
 
 const MAX_MESSAGE_CHARS: usize = 8192;
+
+/// The type of the condition that says why a TrainJob has no pods. It is removed afterwards,
+/// because the SDK reports a job as running only if it has no conditions.
+const WAITING: &str = "Waiting";
 
 /// A job's status, written by this operator or by upstream's.
 #[derive(Debug, Clone, PartialEq)]
@@ -31,6 +36,35 @@ impl Status {
             completed: time(&status["completionTime"]),
         }
     }
+
+    /// The action that stores `status`, unless it is stored already.
+    pub(crate) fn replace_with(&self, status: Value) -> Option<Action> {
+        let is_urgent = status["conditions"] != self.stored["conditions"];
+        (status != self.stored).then_some(Action::WriteStatus { status, is_urgent })
+    }
+
+    /// Says in the next `status` of a TrainJob what the job waits for.
+    pub(crate) fn add_waiting_condition(
+        &self,
+        status: &mut Value,
+        reason: &str,
+        message: &str,
+        now: Timestamp,
+    ) {
+        let since = waiting_condition(&self.stored).and_then(|it| time(&it["lastTransitionTime"]));
+        list(&mut status["conditions"]).push(json!({
+            "type": WAITING,
+            "status": "True",
+            "reason": reason,
+            "message": message.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
+            "lastTransitionTime": rfc3339(since.unwrap_or(now)),
+        }));
+    }
+}
+
+/// The condition that [`Status::add_waiting_condition`] has added to a status.
+pub(crate) fn waiting_condition(status: &Value) -> Option<&Value> {
+    items(&status["conditions"]).find(|condition| condition["type"] == WAITING)
 }
 
 fn read_condition(condition: &Value) -> Option<Condition> {
@@ -71,6 +105,12 @@ impl Report<'_> {
     /// The action that stores the status, unless it is unchanged.
     pub(crate) fn write(self) -> Option<Action> {
         let job = self.job;
+        job.status.replace_with(self.render()?)
+    }
+
+    /// The job's next status.
+    pub(crate) fn render(self) -> Option<Value> {
+        let job = self.job;
         let conditions = self.conditions();
         // An invalid job may have any name. The key is used only in the selectors of roles, which
         // it does not have.
@@ -101,9 +141,14 @@ impl Report<'_> {
             roles: self.roles,
         };
 
-        let status = show(&view)["status"].take();
-        let is_urgent = status["conditions"] != job.status.stored["conditions"];
-        (status != job.status.stored).then_some(Action::WriteStatus { status, is_urgent })
+        let mut status = show(&view)["status"].take();
+        if let Some(obstacle) = self.obstacle
+            && job.kind() == TRAIN_JOB
+            && !self.is_suspended
+        {
+            job.status.add_waiting_condition(&mut status, "PodsBlocked", obstacle, self.now);
+        }
+        Some(status)
     }
 
     fn conditions(&self) -> Conditions {

@@ -3,8 +3,11 @@
 mod cluster;
 mod lifecycle;
 mod operator;
+mod placing;
 mod pods;
+mod restarts;
 mod simulation;
+mod steps;
 
 use serde_json::{Value, json};
 
@@ -23,6 +26,21 @@ fn manifest(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
 fn pytorch(name: &str, workers: u32) -> Value {
     let specs = json!({"Master": replicas(1, "pytorch"), "Worker": replicas(workers, "pytorch")});
     manifest("kubeflow.org/v1", "PyTorchJob", name, json!({"pytorchReplicaSpecs": specs}))
+}
+
+/// An elastic PyTorchJob of three Workers, of which two are enough.
+fn elastic(name: &str) -> Value {
+    let spec = json!({
+        "elasticPolicy": {"minReplicas": 2, "maxReplicas": 3, "rdzvBackend": "c10d"},
+        "pytorchReplicaSpecs": {"Worker": replicas(3, "pytorch")},
+    });
+    manifest("kubeflow.org/v1", "PyTorchJob", name, spec)
+}
+
+/// A PyTorchJob of one rank.
+fn single(name: &str) -> Value {
+    let spec = json!({"pytorchReplicaSpecs": {"Master": replicas(1, "pytorch")}});
+    manifest("kubeflow.org/v1", "PyTorchJob", name, spec)
 }
 
 fn mpi(version: &str, name: &str, workers: u32) -> Value {

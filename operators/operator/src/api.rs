@@ -44,6 +44,11 @@ impl ApiError {
         matches!(self, Self::Status { code, .. } if *code == expected)
     }
 
+    /// Whether the API server itself has failed, as it does when an admission webhook is down.
+    pub(crate) fn is_server_error(&self) -> bool {
+        matches!(self, Self::Status { code: 500.., .. })
+    }
+
     /// Whether the object was removed or changed since the operator saw it.
     pub(crate) fn is_outdated(&self) -> bool {
         self.is(Self::NOT_FOUND) || self.is(Self::CONFLICT)

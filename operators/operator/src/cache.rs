@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_kinds::Resource;
 use muster_model::{Millis, Timestamp, Uid};
-use muster_operator_core::{Job, NodeFault, Nodes, Pod, TurnPosition, Turns};
+use muster_operator_core::{Claim, Job, NodeFault, Nodes, Pod, TurnPosition, Turns};
 use serde_json::Value;
 
 use crate::queue::Queue;
@@ -88,7 +88,7 @@ impl Cache {
         self.pods.get(job).into_iter().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    pub(crate) fn set_claim(&mut self, job: &Uid, claim: Option<TurnPosition>) {
+    pub(crate) fn set_claim(&mut self, job: &Uid, claim: Option<Claim>) {
         for concerned in self.turns.set(job, claim) {
             self.queue.push(&concerned);
         }
@@ -125,7 +125,7 @@ impl Cache {
             );
             // The gang may have the turn from an earlier leader. Its reconciliation will tell.
             if self.pods_of(&uid).iter().any(|pod| pod.awaits_node()) {
-                self.set_claim(&uid, Some(TurnPosition::Placing));
+                self.set_claim(&uid, Some(Claim::Turn(TurnPosition::Placing)));
             }
         }
         self.queue.push(&uid);

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use muster_kinds::Resource;
 use muster_model::{Millis, Timestamp, Uid};
-use muster_operator_core::{OPERATOR_LABEL, Settings, TurnPosition, api_path};
+use muster_operator_core::{Claim, OPERATOR_LABEL, Settings, api_path};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -186,8 +186,8 @@ impl<'a> Controller<'a> {
         }
     }
 
-    /// Sets a job's place in line, and wakes the jobs whose turn that may make it.
-    pub(crate) fn set_claim(&self, job: &Uid, claim: Option<TurnPosition>) {
+    /// Sets a job's claim, and wakes the jobs that may have to start or give way because of it.
+    pub(crate) fn set_claim(&self, job: &Uid, claim: Option<Claim>) {
         self.change(|cache| cache.set_claim(job, claim));
     }
 }

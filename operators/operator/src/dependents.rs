@@ -16,6 +16,8 @@ pub(crate) enum CreateError {
     Invalid(String),
     /// Somebody has to change a quota, a permission or another object.
     Blocked(String),
+    /// The API server or one of its webhooks has failed.
+    Unavailable(String),
 }
 
 impl CreateError {
@@ -29,6 +31,8 @@ impl CreateError {
             Self::Blocked(format!(
                 "{kind} {name} cannot be created, because the cluster has no CRD for it."
             ))
+        } else if error.is_server_error() {
+            Self::Unavailable(sentence)
         } else {
             Self::Temporary(error)
         }

@@ -10,7 +10,7 @@ use muster_model::annotations::OPERATOR_STATE;
 use muster_model::{ConditionType, Generation, JobKind, Rank, Severity, Uid};
 use muster_operator_core::{
     Action, Dependents, GATE, Grace, Job, Ledger, NodeFault, OPERATOR_LABEL, Plan, Pod, Refusal,
-    RefusalKind, api_path, controller_of,
+    RefusalKind, STOP_DEADLINE_SECONDS, api_path, controller_of,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -33,8 +33,9 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Identifies a request for a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum PodRequest {
-    Create(Generation, Rank),
+    Create(Option<usize>, Generation, Rank),
     Release(Uid),
+    Stop(Uid),
     Delete(Uid),
     Force(Uid),
 }
@@ -52,6 +53,8 @@ pub(crate) struct Execution<'a> {
     /// Follows the job's own writes.
     pub(crate) job: Job,
     pub(crate) plan: Option<&'a Plan>,
+    /// The gang that the current action concerns, if the job has steps.
+    pub(crate) step: Option<usize>,
     pub(crate) pods: &'a [Arc<Pod>],
     pub(crate) memo: &'a mut Memo,
     pub(crate) wake: Option<Instant>,
@@ -71,14 +74,20 @@ impl Execution<'_> {
                     self.record(ledger).await?;
                     Ok(())
                 }
+                Action::EnterStep(step) => {
+                    self.step = Some(*step);
+                    are_dependents_missing = false;
+                    Ok(())
+                }
                 Action::CreateDependents(selection) => self
                     .create_dependents(*selection)
                     .await
                     .inspect_err(|_| are_dependents_missing = true),
                 Action::CreatePod(_) if are_dependents_missing => Ok(()),
-                Action::CreatePod(_) | Action::ReleasePod(_) | Action::DeletePod { .. } => {
-                    self.change_pods(batch, &earlier).await
-                }
+                Action::CreatePod(_)
+                | Action::ReleasePod(_)
+                | Action::StopPod(_)
+                | Action::DeletePod { .. } => self.change_pods(batch, &earlier).await,
                 Action::DeleteObject { path } => self.delete_object(path).await,
                 Action::DeleteJob => self.delete_job().await,
                 Action::WriteStatus { status, is_urgent } => {
@@ -117,8 +126,18 @@ impl Execution<'_> {
         self.wake = Some(self.wake.map_or(at, |earlier| earlier.min(at)));
     }
 
+    /// The plan and the ledger of the gang that the current action concerns.
+    fn gang(&self) -> Option<(&Plan, &Ledger)> {
+        self.plan?.of_step(self.step, self.job.ledger.as_ref()?)
+    }
+
     fn generation(&self) -> Generation {
-        self.job.ledger.as_ref().map(|ledger| ledger.generation).unwrap_or_default()
+        self.gang().map(|(_, ledger)| ledger.generation).unwrap_or_default()
+    }
+
+    /// Whether the last attempt to create the pods of the current gang was refused.
+    fn is_refused(&self) -> bool {
+        self.memo.refusal.as_ref().is_some_and(|refusal| refusal.step == self.step)
     }
 
     fn update_job(&mut self, answer: &Answer) -> Result<(), ApiError> {
@@ -189,15 +208,20 @@ impl Execution<'_> {
             CreateError::Temporary(error) => return error,
             CreateError::Invalid(message) => (RefusalKind::Invalid, message),
             CreateError::Blocked(message) => (RefusalKind::Blocked, message),
+            CreateError::Unavailable(message) => (RefusalKind::Unavailable, message),
         };
-        self.memo.refusal =
-            Some(Refusal { generation: self.generation(), kind, message: message.clone() });
+        self.memo.refusal = Some(Refusal {
+            step: self.step,
+            generation: self.generation(),
+            kind,
+            message: message.clone(),
+        });
         ApiError::Status { code: ApiError::CONFLICT, message }
     }
 
     async fn create_dependents(&mut self, selection: Dependents) -> Result<(), ApiError> {
-        let wanted = Some((selection, self.generation()));
-        let Some(plan) = self.plan else {
+        let wanted = Some((selection, self.step, self.generation()));
+        let Some((plan, _)) = self.gang() else {
             return Ok(());
         };
         if self.memo.prepared == wanted {
@@ -212,8 +236,11 @@ impl Execution<'_> {
 
     fn request_of(&self, action: &Action) -> Option<PodRequest> {
         match action {
-            Action::CreatePod(rank) => Some(PodRequest::Create(self.generation(), *rank)),
+            Action::CreatePod(rank) => {
+                Some(PodRequest::Create(self.step, self.generation(), *rank))
+            }
             Action::ReleasePod(pod) => Some(PodRequest::Release(pod.uid.clone())),
+            Action::StopPod(pod) => Some(PodRequest::Stop(pod.uid.clone())),
             Action::DeletePod { pod, grace: Grace::Force } => {
                 Some(PodRequest::Force(pod.uid.clone()))
             }
@@ -245,7 +272,7 @@ impl Execution<'_> {
         let is_deletion = |action: &Action| matches!(action, Action::DeletePod { .. });
 
         // While creations are refused, one request finds out whether they still are.
-        let is_refused = self.memo.refusal.is_some() && matches!(batch[0], Action::CreatePod(_));
+        let is_refused = self.is_refused() && matches!(batch[0], Action::CreatePod(_));
         let limit = usize::from(self.controller.options.max_requests);
         let this = &*self;
         let has_failed = &has_failed;
@@ -268,11 +295,12 @@ impl Execution<'_> {
         }
 
         let mut first_error = None;
-        let mut has_created = false;
+        let mut has_progressed = false;
         for (request, result) in results {
             match result {
                 Ok(()) => {
-                    has_created |= matches!(request, PodRequest::Create(..));
+                    has_progressed |=
+                        matches!(request, PodRequest::Create(..) | PodRequest::Release(_));
                     self.controller.metrics.count_pod_request(&request);
                     self.memo.sent.insert(request, Instant::now());
                     self.wake_at(start + CACHE_TIMEOUT);
@@ -283,7 +311,7 @@ impl Execution<'_> {
 
         match first_error {
             Some(error) => return Err(self.note(error)),
-            None if has_created => self.memo.refusal = None,
+            None if has_progressed && self.is_refused() => self.memo.refusal = None,
             None => {}
         }
 
@@ -299,6 +327,18 @@ impl Execution<'_> {
                 let gates = json!([{"name": GATE, "$patch": "delete"}]);
                 let patch =
                     json!({"metadata": {"uid": pod.uid}, "spec": {"schedulingGates": gates}});
+                match api.patch(&path(pod), Patch::Strategic, &patch).await {
+                    Err(error) if error.is_server_error() => {
+                        let message = format!("Pod {} cannot be released: {error}", pod.name);
+                        return Err(CreateError::Unavailable(message));
+                    }
+                    Err(error) if !error.is(ApiError::NOT_FOUND) => Err(error),
+                    _ => Ok(()),
+                }
+            }
+            Action::StopPod(pod) => {
+                let spec = json!({"activeDeadlineSeconds": STOP_DEADLINE_SECONDS});
+                let patch = json!({"metadata": {"uid": pod.uid}, "spec": spec});
                 match api.patch(&path(pod), Patch::Strategic, &patch).await {
                     Err(error) if !error.is(ApiError::NOT_FOUND) => Err(error),
                     _ => Ok(()),
@@ -331,11 +371,21 @@ impl Execution<'_> {
     }
 
     async fn create_pod(&self, rank: Rank) -> Result<(), CreateError> {
-        let (Some(plan), Some(ledger)) = (self.plan, &self.job.ledger) else { return Ok(()) };
+        let Some((plan, ledger)) = self.gang() else { return Ok(()) };
         let api = self.controller.api;
         let name = plan.pod_name(rank);
         let collection = api_path("v1", Some(&self.job.namespace), "pods");
-        let error = match api.create(&collection, &plan.pod(rank, ledger, self.pods)).await {
+        let pod = plan.pod(rank, ledger, self.pods);
+        // Whether the cluster has restart policies for containers shows in its answer.
+        let result = match plan.with_container_policies(rank, &pod) {
+            Some(preferred) => match api.create(&collection, &preferred).await {
+                Err(error) if error.is(ApiError::INVALID) => api.create(&collection, &pod).await,
+                result => result,
+            },
+            None => api.create(&collection, &pod).await,
+        };
+
+        let error = match result {
             Ok(_) => return Ok(()),
             Err(error) if error.is(ApiError::CONFLICT) => error,
             Err(error) => return Err(CreateError::of(error, "Pod", &name)),
@@ -354,5 +404,11 @@ impl Execution<'_> {
 }
 
 fn is_for_pod(action: &Action) -> bool {
-    matches!(action, Action::CreatePod(_) | Action::ReleasePod(_) | Action::DeletePod { .. })
+    matches!(
+        action,
+        Action::CreatePod(_)
+            | Action::ReleasePod(_)
+            | Action::StopPod(_)
+            | Action::DeletePod { .. }
+    )
 }

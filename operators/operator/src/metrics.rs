@@ -104,6 +104,7 @@ impl Metrics {
         let action = match request {
             PodRequest::Create(..) => "create",
             PodRequest::Release(_) => "release",
+            PodRequest::Stop(_) => "stop",
             PodRequest::Delete(_) => "delete",
             PodRequest::Force(_) => "force",
         };

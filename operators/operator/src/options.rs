@@ -44,6 +44,9 @@ pub(crate) struct Options {
         value_parser = value_parser!(u32).range(1..),
     )]
     restart_grace_seconds: u32,
+    /// Release one gang at a time, unless Kueue or a gang scheduler places it.
+    #[arg(long)]
+    take_turns: bool,
     /// How long a gang that does not fit may keep other gangs waiting.
     #[arg(
         long,
@@ -110,6 +113,7 @@ impl Options {
             kubectl_image: self.mpi_kubectl_delivery_image.clone(),
             cluster_domain: self.cluster_domain.clone(),
             restart_grace_seconds: self.restart_grace_seconds,
+            takes_turns: self.take_turns,
             placement_timeout: Millis::from_secs(self.placement_timeout_seconds),
             node_timeout: Millis::from_secs(self.node_timeout_seconds),
         }

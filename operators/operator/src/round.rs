@@ -28,8 +28,8 @@ pub(crate) struct Memo {
     plan: Option<Arc<Result<Plan, InvalidJob>>>,
     backoff: Backoff,
     pub(crate) refusal: Option<Refusal>,
-    /// The dependents that were last made sure of, and for which generation.
-    pub(crate) prepared: Option<(Dependents, Generation)>,
+    /// The dependents that were last made sure of, and for which step and generation.
+    pub(crate) prepared: Option<(Dependents, Option<usize>, Generation)>,
     /// The successful requests whose effect the cache does not show yet.
     pub(crate) sent: HashMap<PodRequest, Instant>,
     pub(crate) status: Option<WrittenStatus>,
@@ -143,13 +143,14 @@ async fn decide_and_act(
     }
 
     // No other job is decided between the decision and this claim, so two cannot both take the
-    // turn.
+    // turn, or give way to each other.
     controller.set_claim(&job.uid, outcome.claim);
     let wake = outcome
         .wake
         .map(|at| Instant::now() + Duration::from_millis(at.since(now()).0 + 1).min(MAX_SLEEP));
     let plan = plan.as_deref().and_then(|plan| plan.as_ref().ok());
-    let execution = Execution { controller, job: job.clone(), plan, pods: &pods, memo, wake };
+    let execution =
+        Execution { controller, job: job.clone(), plan, step: None, pods: &pods, memo, wake };
     execution.run(outcome.actions).await
 }
 

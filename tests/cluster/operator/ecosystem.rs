@@ -130,6 +130,7 @@ fn kueue_with_a_train_job(cluster: &Kubernetes) {
 
 /// Two gangs each need a whole node. Without a gang scheduler, neither may get half of it.
 fn gangs_take_turns(cluster: &Kubernetes) {
+    cluster.install_chart(&["extraArgs={--take-turns}"]);
     cluster.add_simulated_nodes(1);
     let names = ["left", "right"];
     for name in names {

@@ -300,6 +300,13 @@ keys! {
         description: "[Start only after](job-scheduling.md#dependencies) these jobs have \
             succeeded. `failure:JOB` waits for a failure, and `any:JOB` for any end.",
     }
+    NOTIFY = "muster.dev/notify" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::List("webhooks"),
+        default: "",
+        description: "The [webhooks](notifications.md) to call when the job ends. `failure:NAME` \
+            is called only for a failure, and `success:NAME` only for a success.",
+    }
     PREEMPTIBLE = "muster.dev/preemptible" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PipelineRun, Scope::PodTemplate],
         value_type: ValueType::Flag,
@@ -320,6 +327,13 @@ keys! {
         default: "the operator's `--sidecar-by-default`",
         description: "Add the [sidecar](kubernetes-operator.md) to the pods, for checkpoints and \
             `muster.step`.",
+    }
+    RESTART_GANG = "muster.dev/restart-gang" {
+        scopes: &[Scope::KubernetesJob],
+        value_type: ValueType::Flag,
+        default: "the smallest restart that is correct",
+        description: "Whether a [failure](kubernetes-operator.md#failures) replaces all pods. With \
+            `false`, each pod restarts alone, as under upstream's operators.",
     }
     OPERATOR_STATE = "muster.dev/operator-state" {
         scopes: &[Scope::KubernetesJob],

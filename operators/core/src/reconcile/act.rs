@@ -12,7 +12,6 @@ use crate::ledger::{End, Phase, Stop};
 use crate::nodes::OUT_OF_SERVICE;
 use crate::pod::{Hindrance, Pod};
 use crate::status::Report;
-use crate::turns::TurnPosition;
 
 /// How often a predecessor is read. It is not watched, because it exists only after a take-over.
 const PREDECESSOR_INTERVAL: Millis = Millis(3_000);
@@ -73,7 +72,7 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    /// Creates and releases pods. Returns what keeps them from being created.
+    /// Creates, replaces and releases pods. Returns what keeps them from starting.
     fn start(&mut self, gang: &Gang<'a>) -> Option<String> {
         let plan = self.plan;
         let is_creating = self.ledger.phase == Phase::Creating;
@@ -84,21 +83,16 @@ impl<'a> Reconciler<'a> {
             .filter(|rank| are_workers_ready || !self.is_created_later(*rank))
             .collect();
 
-        if !is_creating && self.is_placing(gang) {
-            // A gang that will not yield must not keep the turn for ever.
-            let is_active = self.can_yield(gang) || gang.pods().any(|pod| pod.is_gated);
-            if is_active || !self.is_due(self.ledger.since.plus(plan.settings.placement_timeout)) {
-                self.outcome.claim = Some(TurnPosition::Placing);
-            }
-        }
-
+        self.outcome.claim = self.claim(gang);
         if !gang.strays.is_empty() {
             self.outcome.delete(gang.strays.iter().copied(), |pod| plan.short_grace(pod));
             return self.held_by_node();
         }
 
-        if is_creating && wanted.is_empty() {
-            self.outcome.claim = Some(self.waiting_claim());
+        self.discard_failed_pods(gang);
+        let mut obstacle = None;
+        if is_creating && wanted.is_empty() && self.awaits_turn() {
+            obstacle = Some("The gang waits for its turn behind other gangs.".to_owned());
         }
         if !is_creating {
             // The launcher is released only once the ledger says that it exists.
@@ -108,14 +102,19 @@ impl<'a> Reconciler<'a> {
                 .filter_map(|(_, pod)| pod.filter(|pod| pod.is_gated))
                 .map(|pod| Action::ReleasePod(pod.clone()))
                 .collect();
+            let refusal = if gated.is_empty() { None } else { self.report_refusal() };
             self.outcome.actions.extend(gated);
-            self.warn_about_hindrance(gang);
+            self.warn_about_other_containers(gang);
+            obstacle = refusal.or(self.warn_about_hindrance(gang));
+            if gang.pods().any(|pod| pod.is_terminating()) {
+                obstacle = self.held_by_node().or(obstacle);
+            }
         }
 
         let vacant = wanted.into_iter().filter(|rank| gang.is_vacant(*rank));
         let mut creations: Vec<Action> = vacant.map(Action::CreatePod).collect();
         if creations.is_empty() {
-            return None;
+            return obstacle;
         }
 
         let dependents = if plan.has_late_subdomain() && creations.len() > 1 {
@@ -127,23 +126,26 @@ impl<'a> Reconciler<'a> {
         };
         self.outcome.actions.push(Action::CreateDependents(dependents));
         self.outcome.actions.extend(creations);
+        self.report_refusal().or(obstacle)
+    }
 
+    fn report_refusal(&mut self) -> Option<String> {
         let message = self.refusal()?.message.clone();
         self.outcome.warn("FailedCreatePod", message.clone());
         Some(message)
     }
 
-    fn warn_about_hindrance(&mut self, gang: &Gang<'a>) {
-        let Some((pod, hindrance)) =
-            gang.pods().find_map(|pod| Some((pod, pod.hindrance.as_deref()?)))
-        else {
-            return;
-        };
-        let (reason, message) = match hindrance {
+    /// Returns the warning if it is that a pod has no node.
+    fn warn_about_hindrance(&mut self, gang: &Gang<'a>) -> Option<String> {
+        let (pod, hindrance) =
+            gang.pods().find_map(|pod| Some((pod, pod.hindrance.as_deref()?)))?;
+        let (reason, cause) = match hindrance {
             Hindrance::Unschedulable { message } => ("Unschedulable", message),
             Hindrance::ContainerWaits { message } => ("ContainerWaiting", message),
         };
-        self.outcome.warn(reason, format!("Pod {} does not start. {message}", pod.name));
+        let message = format!("Pod {} does not start. {cause}", pod.name);
+        self.outcome.warn(reason, message.clone());
+        pod.is_unschedulable().then_some(message)
     }
 
     /// Deletes the pods. Returns what keeps them from going away.
@@ -156,7 +158,12 @@ impl<'a> Reconciler<'a> {
             Stop::Suspended | Stop::Resized => (false, true),
             Stop::Requeued { .. } => (false, false),
         };
-        let pods = self.seen.pods.iter().filter(|pod| !(keeps_logs && pod.is_over));
+        let (kept, pods): (Vec<_>, Vec<_>) =
+            self.seen.pods.iter().partition(|pod| keeps_logs && (pod.is_over || pod.is_retrying()));
+        for pod in kept {
+            self.outcome.stop(pod);
+        }
+
         let grace = |pod: &Pod| if may_save { Grace::Whole } else { plan.short_grace(pod) };
         self.outcome.delete(pods, grace);
         self.held_by_node()
@@ -170,7 +177,7 @@ impl<'a> Reconciler<'a> {
         })?;
         let node = pod.node.as_deref()?;
         let message = format!(
-            "Pod {} may still run on node {node}, which is not ready, so the gang does not start \
+            "Pod {} may still run on node {node}, which is not ready, so its rank does not start \
              again yet. If the node is off, delete it or run `kubectl taint node {node} \
              {OUT_OF_SERVICE}=nodeshutdown:NoExecute`.",
             pod.name

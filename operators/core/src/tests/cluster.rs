@@ -28,6 +28,7 @@ struct Process {
     job: Value,
     generation: Value,
     node: String,
+    started: Timestamp,
 }
 
 pub(super) struct Cluster {
@@ -42,6 +43,11 @@ pub(super) struct Cluster {
     pub(super) capacity: usize,
     /// Whether pods lose their scheduling gates when they are created.
     pub(super) drops_gates: bool,
+    /// The pods whose peers can go on without them, if that is to be checked. No other program may
+    /// start twice in one pod.
+    pub(super) independent_pods: Option<Vec<&'static str>>,
+    /// How often a kubelet has restarted a program.
+    pub(super) restarts_in_place: usize,
     /// By the uid of the pod.
     processes: BTreeMap<String, Process>,
 }
@@ -56,6 +62,8 @@ impl Cluster {
             quota: usize::MAX,
             capacity: usize::MAX,
             drops_gates: false,
+            independent_pods: None,
+            restarts_in_place: 0,
             processes: BTreeMap::new(),
         }
     }
@@ -176,7 +184,15 @@ impl Cluster {
         if pod.is_terminating() {
             self.processes.remove(&pod.uid.0);
             self.remove_pod(name);
+        } else if pod.is_stopped && !pod.is_over {
+            self.kill(name, json!({"reason": "DeadlineExceeded"}));
         } else if !has_started {
+            self.start(&pod);
+        } else if self.pods[name]["status"]["containerStatuses"][0]["state"]["waiting"].is_object()
+        {
+            let is_allowed = self.independent_pods.as_ref().is_none_or(|pods| pods.contains(&name));
+            assert!(is_allowed, "{name} joins the peers of its previous run");
+            self.restarts_in_place += 1;
             self.start(&pod);
         } else if !pod.is_over && !self.processes.contains_key(&pod.uid.0) {
             // The node was off.
@@ -205,9 +221,13 @@ impl Cluster {
         let metadata = &self.pods[&pod.name]["metadata"];
         let process = Process {
             pod: pod.name.clone(),
-            job: metadata["labels"][JOB_NAME_LABEL].clone(),
+            job: json!([
+                metadata["labels"][JOB_NAME_LABEL],
+                metadata["labels"]["jobset.sigs.k8s.io/replicatedjob-name"],
+            ]),
             generation: metadata["annotations"][GENERATION].clone(),
             node: pod.node.clone().unwrap(),
+            started: self.now,
         };
         for other in self.processes.values().filter(|other| other.job == process.job) {
             assert_ne!(other.pod, process.pod, "a rank runs twice");
@@ -219,20 +239,66 @@ impl Cluster {
         self.processes.insert(pod.uid.0.clone(), process);
         let ready = json!([{"type": "Ready", "status": "True"}]);
         self.edit_pod(&pod.name, |pod| {
+            let mut containers = pod["status"]["containerStatuses"].take();
+            if let Some(main) = containers.get_mut(0) {
+                main["state"] = json!({"running": {}});
+            }
             pod["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "conditions": ready});
+            pod["status"]["containerStatuses"] = containers;
         });
     }
 
-    /// Ends the program of a pod.
+    /// Ends the program of a pod. The kubelet restarts it later if the pod's policy says so.
     pub(super) fn exit(&mut self, name: &str, code: u8, log: &str) {
-        let uid = self.current().pods[name].uid.clone();
-        self.processes.remove(&uid.0);
-        let ended = json!({"exitCode": code, "message": log, "finishedAt": rfc3339(self.now)});
+        let pod = Arc::clone(&self.current().pods[name]);
+        let started = self.processes.remove(&pod.uid.0).map(|process| rfc3339(process.started));
+        let ended = json!({"terminated": {
+            "exitCode": code, "message": log, "startedAt": started, "finishedAt": rfc3339(self.now),
+        }});
+        let is_restarted = code != 0
+            && !pod.is_terminating()
+            && self.pods[name]["spec"]["restartPolicy"] == "OnFailure";
+
         self.edit_pod(name, |pod| {
-            let container = json!({"name": pod["spec"]["containers"][0]["name"], "state": {"terminated": ended}});
-            let phase = if code == 0 { "Succeeded" } else { "Failed" };
+            let mut container = json!({"name": pod["spec"]["containers"][0]["name"]});
+            let mut phase = if code == 0 { "Succeeded" } else { "Failed" };
+            if is_restarted {
+                phase = "Running";
+                container["state"] = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+                container["lastState"] = ended;
+            } else {
+                container["state"] = ended;
+            }
             pod["status"] = json!({"phase": phase, "containerStatuses": [container]});
         });
+    }
+
+    /// Lets the kubelet end a pod for good, with these further fields in its status.
+    pub(super) fn kill(&mut self, name: &str, mut status: Value) {
+        let uid = self.current().pods[name].uid.clone();
+        self.processes.remove(&uid.0);
+        let ended = json!({"terminated": {"exitCode": 137, "finishedAt": rfc3339(self.now)}});
+        self.edit_pod(name, |pod| {
+            let main = &pod["spec"]["containers"][0]["name"];
+            status["phase"] = json!("Failed");
+            status["containerStatuses"] = json!([{"name": main, "state": ended}]);
+            pod["status"] = status;
+        });
+    }
+
+    /// The conditions of a pod that Kubernetes begins to disrupt now.
+    pub(super) fn disruption(&self) -> Value {
+        json!([{
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "TerminationByKubelet",
+            "lastTransitionTime": rfc3339(self.now),
+        }])
+    }
+
+    /// Ends a pod as the shutdown of its node does.
+    pub(super) fn shut_down(&mut self, name: &str) {
+        self.kill(name, json!({"reason": "Terminated", "conditions": self.disruption()}));
     }
 
     /// The last condition of a job.

@@ -152,9 +152,10 @@ fn a_suspended_job_has_no_pods_and_resumes_with_its_new_template() {
 }
 
 #[test]
-fn a_gang_that_does_not_fit_gives_way_to_one_that_does() {
+fn with_turns_a_gang_that_does_not_fit_gives_way_to_one_that_does() {
     let mut cluster = Cluster::new();
     let mut operator = Operator::default();
+    operator.settings.takes_turns = true;
     cluster.capacity = 3;
     cluster.put_job(pytorch("big", 3));
     operator.run(&mut cluster);

@@ -7,6 +7,7 @@ use muster_model::annotations::OPERATOR_STATE;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Snapshot};
+use crate::ledger::{Ledger, Phase};
 use crate::{
     Action, Grace, InvalidJob, Job, NodeFault, Observation, Plan, Pod, Predecessor, Refusal,
     RefusalKind, Settings, Turns, reconcile,
@@ -24,6 +25,7 @@ pub(super) struct Watches {
 struct Round {
     job: Arc<Job>,
     pods: Vec<Arc<Pod>>,
+    step: Option<usize>,
     actions: VecDeque<Action>,
 }
 
@@ -32,12 +34,25 @@ pub(super) struct Operator {
     pub(super) settings: Settings,
     pub(super) watches: Watches,
     pub(super) predecessor: Option<Predecessor>,
+    /// The runtime of all TrainJobs.
+    pub(super) runtime: Option<Value>,
+    /// Whether jobs run as one gang, as in release 0.3.
+    pub(super) ignores_steps: bool,
     /// All actions so far.
     pub(super) log: Vec<Action>,
     turns: Turns,
     plans: BTreeMap<String, Result<Plan, InvalidJob>>,
     refusals: BTreeMap<String, Refusal>,
     round: Option<Round>,
+}
+
+/// A released gang gets a new pod only for a rank that its peers can do without.
+fn assert_may_be_created(cluster: &Cluster, pod: &str, ledger: &Ledger) {
+    if let Some(independent) = &cluster.independent_pods
+        && ledger.phase == Phase::Running
+    {
+        assert!(independent.contains(&pod), "{pod} joins the peers of its previous run");
+    }
 }
 
 impl Operator {
@@ -69,7 +84,13 @@ impl Operator {
     pub(super) fn decide(&mut self, cluster: &Cluster, name: &str) {
         let Some(job) = cluster.history[self.watches.jobs].jobs.get(name) else { return };
         if !matches!(self.plans.get(name), Some(Ok(plan)) if plan.is_for(job)) {
-            self.plans.insert(name.to_owned(), Plan::new(job, None, &self.settings));
+            let mut plan = Plan::new(job, self.runtime.clone(), &self.settings);
+            if let Ok(plan) = &mut plan
+                && self.ignores_steps
+            {
+                plan.steps = None;
+            }
+            self.plans.insert(name.to_owned(), plan);
         }
 
         let pods_of = |snapshot: &Snapshot| -> Vec<_> {
@@ -101,7 +122,8 @@ impl Operator {
         }
 
         self.turns.set(&job.uid, outcome.claim);
-        self.round = Some(Round { job: Arc::clone(job), pods, actions: outcome.actions.into() });
+        self.round =
+            Some(Round { job: Arc::clone(job), pods, step: None, actions: outcome.actions.into() });
     }
 
     /// Executes the next action.
@@ -131,19 +153,28 @@ impl Operator {
                 let is_written = write(&|job| job["status"] = status.clone());
                 round.actions.retain(|action| is_written || !matches!(action, Action::Record(_)));
             }
+            Action::EnterStep(step) => round.step = Some(*step),
             Action::CreatePod(rank) => {
                 let plan = self.plans[&name].as_ref().unwrap();
                 let ledger = round.job.ledger.as_ref().unwrap();
+                let step = round.step;
+                let (plan, ledger) = plan.of_step(step, ledger).unwrap();
+                assert_may_be_created(cluster, &plan.pod_name(*rank), ledger);
                 self.refusals.remove(&name);
                 if !cluster.create_pod(plan.pod(*rank, ledger, &round.pods)) {
                     let generation = ledger.generation;
                     let message = "exceeded quota".to_owned();
-                    self.refusals
-                        .insert(name, Refusal { generation, kind: RefusalKind::Blocked, message });
+                    self.refusals.insert(
+                        name,
+                        Refusal { step, generation, kind: RefusalKind::Blocked, message },
+                    );
                 }
             }
             Action::ReleasePod(pod) if cluster.has(pod) => {
                 cluster.edit_pod(&pod.name, |pod| pod["spec"]["schedulingGates"] = json!([]));
+            }
+            Action::StopPod(pod) if cluster.has(pod) => {
+                cluster.edit_pod(&pod.name, |pod| pod["spec"]["activeDeadlineSeconds"] = json!(1));
             }
             Action::DeletePod { pod, grace } if cluster.has(pod) => {
                 let fault =

@@ -1,18 +1,24 @@
 //! Random histories: two operators with stale caches that crash between any two actions, failing
 //! ranks, deleted pods, lost nodes, a tight quota, and edits. [`Cluster`] checks that no rank and
-//! no two generations ever run twice at a time. Once the faults end, every job must succeed.
+//! no two generations ever run twice at a time, and that only a rank whose peers can do without it
+//! starts again within its generation. Once the faults end, every job must succeed.
 
-use muster_model::annotations::OPERATOR_STATE;
+use muster_model::annotations::{OPERATOR_STATE, RESTART_GANG};
 use serde_json::json;
 
 use super::cluster::{Cluster, NODES};
 use super::operator::Operator;
-use super::{mpi, pytorch};
-use crate::{Grace, NodeFault};
+use super::{elastic, mpi, pytorch, single};
+use crate::{Action, Grace, NodeFault, Settings};
 
 const SEED_COUNT: u64 = 16;
-const STEPS_PER_SEED: usize = 2_000;
-const JOBS: [&str; 3] = ["a", "b", "m"];
+const STEPS_PER_SEED: usize = 3_000;
+
+/// Each pod's name begins with that of its job.
+const JOBS: [&str; 5] = ["a", "b", "m", "e", "s"];
+const LEADERS: [&str; 5] = ["a-master-0", "b-master-0", "m-launcher", "e-worker-0", "s-master-0"];
+const INDEPENDENT_PODS: [&str; 3] = ["e-worker-1", "e-worker-2", "s-master-0"];
+const PODS_OF_B: [&str; 4] = ["b-master-0", "b-worker-0", "b-worker-1", "b-worker-2"];
 
 /// SplitMix64.
 struct Random(u64);
@@ -43,13 +49,26 @@ impl Simulation {
         let mut random = Random(seed);
         let mut cluster = Cluster::new();
         // Each gang fits alone, but not always beside another.
-        cluster.capacity = 4 + random.below(7);
-        cluster.quota = 5 + random.below(10);
-        for mut job in [pytorch("a", 2), pytorch("b", 3), mpi("v2beta1", "m", 2)] {
+        cluster.capacity = 4 + random.below(12);
+        cluster.quota = 5 + random.below(15);
+
+        let mut independent_pods = INDEPENDENT_PODS.to_vec();
+        let mut b = pytorch("b", 3);
+        if seed % 4 == 1 {
+            b["metadata"]["annotations"] = json!({RESTART_GANG: "false"});
+            independent_pods.extend(PODS_OF_B);
+        }
+        cluster.independent_pods = Some(independent_pods);
+        for mut job in [pytorch("a", 2), b, mpi("v2beta1", "m", 2), elastic("e"), single("s")] {
             job["spec"]["runPolicy"] = json!({"backoffLimit": 10_000, "cleanPodPolicy": "All"});
             cluster.put_job(job);
         }
-        Self { random, cluster, operators: Default::default(), pause: 0 }
+
+        let mut operators: [Operator; 2] = Default::default();
+        for operator in &mut operators {
+            operator.settings = Settings { takes_turns: seed % 4 == 2, ..Settings::default() };
+        }
+        Self { random, cluster, operators, pause: 0 }
     }
 
     fn step(&mut self) {
@@ -82,7 +101,9 @@ impl Simulation {
         let operator = &mut operators[if *pause > 0 { 0 } else { random.below(2) }];
         match random.below(200) {
             0 => {
-                *operator = Operator::default();
+                let crashed = std::mem::take(operator);
+                operator.settings = crashed.settings;
+                operator.log = crashed.log;
                 operator.catch_up(cluster);
             }
             1 => operator.abort(),
@@ -104,7 +125,7 @@ impl Simulation {
         let node = NODES[random.below(NODES.len())];
         let pod = random.pick(&cluster.pod_names());
         let running = pod.clone().filter(|pod| cluster.is_running(pod));
-        match (random.below(14), pod, running) {
+        match (random.below(15), pod, running) {
             (0..4, _, Some(pod)) => cluster.exit(&pod, [1, 137][random.below(2)], "error"),
             (4..6, Some(pod), _) => cluster.delete_pod(&pod, Grace::Whole),
             (6, ..) => cluster.set_node(node, Some(NodeFault::NotReady { since: cluster.now })),
@@ -123,6 +144,7 @@ impl Simulation {
                     job["spec"]["pytorchReplicaSpecs"]["Worker"]["replicas"] = json!(workers)
                 });
             }
+            (13, _, Some(pod)) => cluster.shut_down(&pod),
             (11..13, ..) => *pause = random.below(400),
             _ => {}
         }
@@ -139,12 +161,13 @@ impl Simulation {
         }
         let operator = &mut self.operators[0];
         operator.abort();
-        for _ in 0..200 {
+        for _ in 0..400 {
             operator.run(cluster);
-            for (job, leader) in JOBS.into_iter().zip(["a-master-0", "b-master-0", "m-launcher"]) {
+            for (job, leader) in JOBS.into_iter().zip(LEADERS) {
                 let mut pods = cluster.pod_names();
                 pods.retain(|pod| pod.starts_with(job));
                 if cluster.state(job)["type"] == "Running"
+                    && cluster.is_running(leader)
                     && pods.iter().all(|pod| cluster.is_running(pod))
                 {
                     cluster.exit(leader, 0, "");
@@ -160,9 +183,18 @@ impl Simulation {
     }
 }
 
+fn is_launcher_retry(action: &Action) -> bool {
+    let Action::Record(ledger) = action else { return false };
+    ledger.uid.0 == "uid-m" && !ledger.run.counted.is_empty()
+}
+
 #[test]
 fn no_rank_runs_twice_and_every_job_succeeds_after_the_faults() {
     let mut restarts = 0;
+    let mut restarts_in_place = 0;
+    let mut replacements = 0;
+    let mut launcher_retries = 0;
+    let mut yields = 0;
     for seed in 0..SEED_COUNT {
         // Shown only if the test fails; the last line has the seed.
         println!("seed {seed}");
@@ -171,8 +203,18 @@ fn no_rank_runs_twice_and_every_job_succeeds_after_the_faults() {
         simulation.recover();
         let jobs = simulation.cluster.current().jobs.values();
         restarts += jobs.map(|job| u64::from(job.ledger.as_ref().unwrap().restarts)).sum::<u64>();
+
+        restarts_in_place += simulation.cluster.restarts_in_place;
+        for operator in &simulation.operators {
+            replacements += operator.warnings("PodReplaced").len();
+            yields += operator.warnings("Requeued").len();
+            launcher_retries +=
+                operator.log.iter().filter(|action| is_launcher_retry(action)).count();
+        }
     }
     assert!(restarts > SEED_COUNT, "the histories are too calm: {restarts} restarts");
+    let counts = [restarts_in_place, replacements, launcher_retries, yields];
+    assert!(!counts.contains(&0), "the histories miss a kind of recovery: {counts:?}");
 }
 
 #[test]
