@@ -25,6 +25,8 @@ pub struct Planner {
     seen: State,
     connected: BTreeSet<NodeId>,
     config: SchedulerConfig,
+    /// Whether a queue evicts its jobs, which needs a round although no job waits.
+    is_draining: bool,
     stale: Stale,
     /// The jobs that wait for slots, with what their views depend on.
     pending: BTreeMap<JobId, BTreeSet<ViewInput>>,
@@ -47,7 +49,7 @@ impl Planner {
         let warm_up_end = *self.warm_up_end.get_or_insert(now.plus(WARM_UP));
         let growing = self.growth_candidates(state);
         self.observe(state, connected);
-        if self.pending.is_empty() && growing.is_empty() && !self.is_draining() {
+        if self.pending.is_empty() && growing.is_empty() && !self.is_draining {
             return Plan::default();
         }
         self.update_cluster(&growing);
@@ -88,15 +90,6 @@ impl Planner {
         self.cluster.outlook(now)
     }
 
-    /// Whether a queue evicts its jobs, which needs a round although no job waits.
-    fn is_draining(&self) -> bool {
-        let local_queues = self.config.local_queues.values().flat_map(BTreeMap::values);
-        let policies = self.config.queues.values().map(|queue| queue.stop);
-        policies
-            .chain(local_queues.map(|queue| queue.stop))
-            .any(|stop| stop == StopPolicy::HoldAndDrain)
-    }
-
     /// Whether a node counts as ready, but its agent has no session.
     fn awaits_sessions(&self) -> bool {
         let mut nodes = self.seen.tables().nodes.iter();
@@ -134,8 +127,12 @@ impl Planner {
         jobs.extend(new.timelines.changed_since(&old.timelines));
         jobs.extend(new.replicas.changed_since(&old.replicas).map(|id| id.job));
 
-        let changed_nodes: Vec<NodeId> = new.nodes.changed_since(&old.nodes).copied().collect();
+        let changed_nodes: BTreeSet<NodeId> =
+            new.nodes.changed_since(&old.nodes).copied().collect();
         let has_new_storage = new.storages.changed_since(&old.storages).next().is_some();
+        if !changed_nodes.is_empty() || has_new_storage {
+            jobs.extend(self.jobs_of_claims(state.claims_affected_by(&previous, &changed_nodes)));
+        }
         if !changed_nodes.is_empty() || has_new_storage || self.connected != *connected {
             jobs.extend(self.dependents.get(&ViewInput::Nodes).into_iter().flatten());
         }
@@ -156,11 +153,16 @@ impl Planner {
         }
 
         let mut affects_all = previous.meta().level != state.meta().level;
+        let mut has_new_config = false;
         for key in new.objects.changed_since(&old.objects) {
             let json = new.objects.get(key).map(|object| object.json.as_str());
-            self.stale.config |= update_config(&mut self.config, key, json);
+            has_new_config |= update_config(&mut self.config, key, json);
             affects_all |= key.resource == ISOLATION_POLICIES;
             jobs.extend(self.dependents.get(&ViewInput::Object(key.clone())).into_iter().flatten());
+        }
+        if has_new_config {
+            self.stale.config = true;
+            self.is_draining = drains_a_queue(&self.config);
         }
         if affects_all {
             let active = new.gangs.iter().filter(|(_, gang)| gang.phase != GangPhase::Released);
@@ -174,6 +176,19 @@ impl Planner {
         for job in jobs {
             self.observe_job(state, job);
         }
+    }
+
+    /// The pending jobs of the claims that `selects` accepts by their namespace and name.
+    fn jobs_of_claims(&self, selects: impl Fn(&str, &str) -> bool) -> BTreeSet<JobId> {
+        let mut jobs = BTreeSet::new();
+        for (input, dependents) in &self.dependents {
+            if let ViewInput::Claim { namespace, name } = input
+                && selects(namespace, name)
+            {
+                jobs.extend(dependents);
+            }
+        }
+        jobs
     }
 
     fn observe_job(&mut self, state: &State, job: JobId) {
@@ -228,4 +243,12 @@ impl Planner {
             self.cluster.set_job(job);
         }
     }
+}
+
+fn drains_a_queue(config: &SchedulerConfig) -> bool {
+    let local_queues = config.local_queues.values().flat_map(BTreeMap::values);
+    let policies = config.queues.values().map(|queue| queue.stop);
+    policies
+        .chain(local_queues.map(|queue| queue.stop))
+        .any(|stop| stop == StopPolicy::HoldAndDrain)
 }

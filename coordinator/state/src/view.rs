@@ -23,7 +23,7 @@ use crate::training::LocalCheckpoints;
 pub enum ViewInput {
     /// An object that the job's pods refer to.
     Object(ObjectKey),
-    /// The copies of a claim.
+    /// The copies of a claim, and their nodes. See [`State::claims_affected_by`].
     Claim { namespace: String, name: String },
     /// Any node.
     Nodes,
@@ -80,8 +80,7 @@ impl State {
         // trainings may have checkpoints on the nodes' own disks.
         let depends_on_nodes = gang.is_under_repair()
             || gang.nomination.is_some()
-            || self.tables().trainings.get(&id).is_some()
-            || self.places_claims(job);
+            || self.tables().trainings.get(&id).is_some();
         let claims = job.gang.roles.iter().flat_map(|role| role.pod.claims().into_keys());
         let namespace = job.key.namespace.as_str();
         let claims = claims.flat_map(|name| {

@@ -12,7 +12,7 @@ use crate::record::Node;
 use crate::state::State;
 
 /// The facts about all nodes that the placement of every claim depends on.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Sites {
     /// The nodes that keep their claims on shared storage.
     pub(super) sharing: BTreeSet<NodeId>,
@@ -193,6 +193,35 @@ impl<'s> Claim<'s> {
 }
 
 impl State {
+    /// Returns a test of whether the changes of `nodes` since `previous` can affect where the jobs
+    /// of a claim may run. The test takes the namespace and the name of the claim.
+    pub fn claims_affected_by<'s>(
+        &'s self,
+        previous: &State,
+        nodes: &'s BTreeSet<NodeId>,
+    ) -> impl Fn(&str, &str) -> bool + use<'s> {
+        let sites = Sites::of(self);
+        // Any claim may be on a node whose agent does not report claims.
+        let is_still_managed = |id: &NodeId| {
+            let versions = previous.node(*id).zip(self.node(*id));
+            versions.is_some_and(|(old, new)| {
+                old.name == new.name && old.manages_data() && new.manages_data()
+            })
+        };
+        let affects_all = sites != Sites::of(previous) || !nodes.iter().all(is_still_managed);
+        // A claim that all nodes see limits no job.
+        let affects_shared =
+            sites.sharing.len() < self.tables().nodes.len() && !sites.sharing.is_disjoint(nodes);
+
+        move |namespace, name| {
+            affects_all
+                || self.copies_of_claim(namespace, name).any(|(key, record)| match key.place {
+                    Place::Node(node) if !sites.sharing.contains(&node) => nodes.contains(&node),
+                    _ => affects_shared || record.phase == DataPhase::Discarded,
+                })
+        }
+    }
+
     /// Whether a claim is meant to be a separate directory on each node.
     pub fn is_per_node(&self, namespace: &str, name: &str) -> bool {
         let object = self.tables().objects.get(&claim_object(namespace, name));

@@ -491,6 +491,32 @@ fn nothing_is_recorded_while_a_member_is_older() {
     assert!(world.state.tables().data.is_empty());
 }
 
+#[test]
+fn a_change_of_a_node_affects_a_claim_only_if_the_node_can_see_it() {
+    let (mut world, nodes) = listed_world(&[1, 1, 1]);
+    let first = submit(&mut world, "first", &Shape::ddp(0));
+    settle(&mut world);
+    let home = nodes_of(&world, first)[0];
+    let other = nodes.iter().copied().find(|node| *node != home).unwrap();
+    let waiting = submit(&mut world, "waiting", &Shape::ddp(0));
+
+    let mut is_affected = |node: NodeId, change: fn(&mut World, NodeId)| {
+        let before = world.state.clone();
+        change(&mut world, node);
+        let changed = BTreeSet::from([node]);
+        let affects = world.state.claims_affected_by(&before, &changed);
+        let is_affected = affects(&key(node).namespace, CLAIM);
+        assert!(is_affected || before.job_view(waiting) == world.state.job_view(waiting));
+        is_affected
+    };
+    let cordon = |world: &mut World, node| drop(world.cordon(node, true).unwrap());
+    assert!(!is_affected(other, cordon));
+    assert!(!is_affected(other, World::lose));
+    assert!(is_affected(home, cordon));
+    assert!(is_affected(other, |world, node| register(world, node, "0.3.0")));
+    assert!(is_affected(other, World::remove_node));
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Submit { replicas: u32 },
