@@ -58,6 +58,16 @@ pub struct SchedulerConfig {
     pub limits: Limits,
     /// Whether a job without a queue waits, instead of running outside all quotas.
     pub requires_queue: bool,
+    pub long_jobs: Option<LongJobs>,
+}
+
+/// A limit for the GPUs that all long jobs of the cluster hold together. Preemptible jobs and the
+/// replicas of services do not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LongJobs {
+    /// A job is long if it has more than this time left when it starts, or no time limit.
+    pub longer_than: Millis,
+    pub max_gpus: u32,
 }
 
 /// A place in a tree of cohorts: what ClusterQueues and Cohorts have in common.

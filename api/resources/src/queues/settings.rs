@@ -2,7 +2,7 @@
 
 use muster_apimachinery::ResourceInfo;
 use muster_model::annotations::{ValueType, duration};
-use muster_model::queues::{Limits, SchedulerConfig};
+use muster_model::queues::{Limits, LongJobs, SchedulerConfig};
 use muster_model::{Millis, ResourceName};
 
 use super::{limits, member};
@@ -24,10 +24,14 @@ static SPEC: Object = Object {
         used("maxGPUsPerUser", Int32),
         used("maxRunningJobsPerUser", Int32),
         used("maxWaitingJobsPerUser", Int32),
+        used("longJobs", Obj(&LONG_JOBS)),
         used("keepPerFreeGPU", Obj(&HEADROOM)),
         used("requireQueue", Flag),
     ],
 };
+
+static LONG_JOBS: Object =
+    Object { name: "LongJobs", fields: &[used("longerThan", Text), used("maxGPUs", Int32)] };
 
 static HEADROOM: Object =
     Object { name: "GPUHeadroom", fields: &[used("cpu", Quantity), used("memory", Quantity)] };
@@ -91,6 +95,21 @@ pub(super) fn read(
     config.gpu_headroom =
         [ResourceName::cpu(), ResourceName::memory()].into_iter().filter_map(kept).collect();
     config.requires_queue = spec.field("requireQueue").flag();
+    config.long_jobs = long_jobs(&spec.field("longJobs"), findings);
+}
+
+fn long_jobs(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<LongJobs> {
+    let threshold = field.field("longerThan");
+    let limit = field.field("maxGPUs");
+    match (threshold.text(), limit.int()) {
+        (Some(_), None) => findings.required(limit.path(), "set how many GPUs long jobs may hold"),
+        (None, Some(_)) => findings.required(threshold.path(), "set a run time, such as 1d"),
+        _ => {}
+    }
+
+    let longer_than = time(&threshold, findings);
+    let max_gpus = count(&limit, findings);
+    Some(LongJobs { longer_than: longer_than?, max_gpus: max_gpus? })
 }
 
 fn time(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<Millis> {

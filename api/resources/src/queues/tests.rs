@@ -110,6 +110,8 @@ fn other_objects_are_validated() {
         ("WorkloadPriorityClass", "value: 2147483648", &["32-bit"]),
         ("WorkloadPriorityClass", "value: -2147483648", &[]),
         ("SchedulerConfig", "spec: {maxRunTime: '90'}", &["named default", "with a unit"]),
+        ("SchedulerConfig", "spec: {longJobs: {maxGPUs: 8}}", &["named default", "longerThan"]),
+        ("SchedulerConfig", "spec: {longJobs: {longerThan: 1d}}", &["named default", "maxGPUs"]),
     ] {
         assert_findings(&object(kind, fields), expected);
     }

@@ -83,6 +83,13 @@ pub enum QueueWait {
         queue: Option<QueueName>,
         max: u32,
     },
+    /// The job would take the cluster's long jobs above their limit of GPUs.
+    LongJobs {
+        longer_than: Millis,
+        needs: u64,
+        used: u64,
+        max: u32,
+    },
 }
 
 /// Why a ClusterQueue admits no job.
@@ -116,6 +123,7 @@ impl QueueWait {
             Self::ExceedsQuota { .. } => "ExceedsMaxQuota",
             Self::QuotaInUse { .. } => "WaitingForQuota",
             Self::UserGpus { .. } | Self::UserJobs { .. } => "UserLimit",
+            Self::LongJobs { .. } => "LongJobLimit",
         }
     }
 }
@@ -227,8 +235,6 @@ impl fmt::Display for QueueWait {
                 show_amount(resource, *available),
             ),
             Self::UserGpus { queue, needs, used, max } => {
-                let gpus =
-                    |amount: &u64| show_amount(&ResourceName::nvidia_gpu(), (*amount).into());
                 write!(f, "each user may hold {max} GPUs in {}; ", scope(queue.as_ref()))?;
                 if *needs > u64::from(*max) * 1000 {
                     write!(f, "this job needs {}: request fewer", gpus(needs))
@@ -241,8 +247,19 @@ impl fmt::Display for QueueWait {
                 "its user has reached the limit of {max} running jobs in {}",
                 scope(queue.as_ref())
             ),
+            Self::LongJobs { longer_than, needs, used, max } => write!(
+                f,
+                "jobs that may run for more than {longer_than} can hold {max} GPUs together; they \
+                 hold {}, and this job needs {}: set a shorter time limit, or make it preemptible",
+                gpus(used),
+                gpus(needs)
+            ),
         }
     }
+}
+
+fn gpus(thousandths: &u64) -> String {
+    show_amount(&ResourceName::nvidia_gpu(), (*thousandths).into())
 }
 
 /// Formats thousandths of a resource's base unit. Only shared GPUs have fractions.
