@@ -48,13 +48,15 @@ impl ArrayIndexes {
         None
     }
 
+    /// The indexes in the order of the list.
+    pub fn iter(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().flat_map(|range| (range.first..=range.last).step_by(range.step as usize))
+    }
+
     /// The first index that is listed twice.
     pub fn first_duplicate(&self) -> Option<u32> {
         let mut seen = BTreeSet::new();
-        let ranges = self.0.iter();
-        ranges
-            .flat_map(|range| (range.first..=range.last).step_by(range.step as usize))
-            .find(|index| !seen.insert(*index))
+        self.iter().find(|index| !seen.insert(*index))
     }
 }
 

@@ -45,6 +45,7 @@ mod probe;
 mod progress;
 mod quantity;
 pub mod queues;
+mod rank_set;
 mod reason;
 mod resources;
 mod restart;
@@ -116,11 +117,12 @@ pub use node_rules::{
 pub use origin::{COMMIT_VARIABLE, DIRTY_VARIABLE, JobOrigin};
 pub use outputs::StepOutputs;
 pub use phase::{AfterStop, GangPhase, GangStage, JobPhase, ReplicaPhase};
-pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, Slot, Victim};
+pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, RoleFlavors, Slot, Victim};
 pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, Verdict};
 pub use probe::{Check, Probe, ProbeKind, Probes};
 pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
+pub use rank_set::RankSet;
 pub use reason::Reason;
 pub use resources::{
     GpuVendor, ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis,
@@ -149,5 +151,5 @@ pub use user::UserName;
 pub use verdict::{
     Failure, ReachedLimit, RestartHistory, RestartLimits, Streaks, repeats_at_startup, supersedes,
 };
-pub use view::{Demand, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
+pub use view::{Demand, Indexes, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
 pub use wait::{PreemptionRule, Shortage, Wait};

@@ -31,6 +31,8 @@ pub enum Action {
     Evict { job: JobId, attempt: Attempt },
     /// Stops the victims, all or none, and holds their room for the job.
     Preempt { job: JobId, attempt: Attempt, victims: Vec<Victim>, nomination: Nomination },
+    /// Raises the time limit under which a job runs in a queue. `None` removes the limit.
+    RaiseTimeLimit { job: JobId, attempt: Attempt, queue: Option<QueueName>, limit: Option<Millis> },
 }
 
 /// Where the replicas of a job go.
@@ -75,6 +77,31 @@ pub struct Admission {
     /// The tolerations that the flavors add to the job's own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
+    /// The flavors of each role in rank order, if they differ. They take precedence over `flavors`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub role_flavors: Vec<RoleFlavors>,
+}
+
+/// The flavors of one role. A rank identifies it, because the scheduler may see a role in parts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoleFlavors {
+    pub first_rank: Rank,
+    pub flavors: BTreeMap<ResourceName, FlavorName>,
+}
+
+impl Admission {
+    /// The flavor under which each resource of a rank is charged.
+    pub fn flavors_of(&self, rank: Rank) -> &BTreeMap<ResourceName, FlavorName> {
+        let role = self.role_flavors.iter().rfind(|role| role.first_rank <= rank);
+        role.map_or(&self.flavors, |role| &role.flavors)
+    }
+
+    /// Whether both are charged to the same queue and flavors.
+    pub fn has_same_quota(&self, other: &Self) -> bool {
+        self.queue == other.queue
+            && self.flavors == other.flavors
+            && self.role_flavors == other.role_flavors
+    }
 }
 
 /// A job that gives up resources for another one.

@@ -65,6 +65,41 @@ pub struct JobView {
     pub saving: Saving,
     /// The room that preemptions are freeing for this job.
     pub nomination: Option<Nomination>,
+    pub indexes: Indexes,
+    /// Whether all replicas need the same queue and flavors, because a member of the coordinator
+    /// cannot record others.
+    pub shares_admission: bool,
+    /// The running time that an admin has allowed the job, whatever the limits of its queue.
+    pub granted_time_limit: Option<Millis>,
+}
+
+/// What the scheduler knows about the indexes of an array. It is the default for other jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Indexes {
+    /// How many indexes have yet to start, including those that `parallelism` holds back.
+    pub waiting: u32,
+    pub parallelism: u32,
+    /// The terms of the placed indexes that do not run under [`JobView::admission`].
+    pub admissions: BTreeMap<Rank, Admission>,
+}
+
+impl JobView {
+    /// The terms under which a replica of `placed` is held.
+    pub fn admission_of(&self, rank: Rank) -> Option<&Admission> {
+        self.indexes.admissions.get(&rank).or(self.admission.as_ref())
+    }
+
+    /// Sets the terms of the indexes that are placed next. Those in `placed` keep theirs.
+    pub fn admit_indexes(&mut self, admission: Admission) {
+        let mut admissions = BTreeMap::new();
+        for replica in &self.placed {
+            if let Some(own) = self.admission_of(replica.rank).filter(|own| **own != admission) {
+                admissions.insert(replica.rank, own.clone());
+            }
+        }
+        self.indexes.admissions = admissions;
+        self.admission = Some(admission);
+    }
 }
 
 /// What a job needs from the scheduler.

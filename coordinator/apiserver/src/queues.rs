@@ -27,17 +27,20 @@ const RESOURCES_WITH_STATUS: [&str; 3] = [CLUSTER_QUEUES, LOCAL_QUEUES, COHORTS]
 #[derive(Debug, Default)]
 pub struct Overview {
     quotas: Quotas,
-    jobs: BTreeMap<JobId, CountedJob>,
+    jobs: BTreeMap<JobId, Vec<CountedJob>>,
     tallies: BTreeMap<ObjectKey, Tally>,
 }
 
-/// What a job adds to its queues.
+/// What a job adds to its queues. An array has one for its waiting indexes, and one for each
+/// admission of the others.
 #[derive(Debug, PartialEq)]
 struct CountedJob {
     /// Its ClusterQueue and its LocalQueue.
     queues: Vec<ObjectKey>,
     /// What it holds, or `None` if it waits.
     claim: Option<QuotaClaim>,
+    /// Each index of an array is admitted by itself, and so counts as a workload.
+    workloads: u64,
 }
 
 #[derive(Debug, Default)]
@@ -105,38 +108,58 @@ impl Overview {
         }
         for id in jobs {
             let new = self.counted_job(state, id);
-            if self.jobs.get(&id) == new.as_ref() {
+            if self.jobs.get(&id).map_or(new.is_empty(), |old| *old == new) {
                 continue;
             }
-            if let Some(old) = self.jobs.remove(&id) {
+            for old in self.jobs.remove(&id).into_iter().flatten() {
                 self.count(&old, false);
                 changed.extend(old.queues);
             }
-            if let Some(new) = new {
-                self.count(&new, true);
-                changed.extend(new.queues.iter().cloned());
+            for part in &new {
+                self.count(part, true);
+                changed.extend(part.queues.iter().cloned());
+            }
+            if !new.is_empty() {
                 self.jobs.insert(id, new);
             }
         }
         changed
     }
 
-    fn counted_job(&self, state: &State, id: JobId) -> Option<CountedJob> {
-        let job = state.job_view(id)?;
-        let node = job.placed.last().and_then(|replica| state.node(replica.slot.node));
-        let claim = self.quotas.held(&job, node.map(|node| node.all_labels()).as_ref());
-        let queue = claim.assignment.queue.map(|queue| self.quotas.queue_name(queue));
-        let local = self.quotas.config().local_queue(&job.policy, &job.namespace).ok().flatten();
-        let local = local.filter(|(_, local)| queue.is_none_or(|queue| *queue == local.queue));
-        let local = local.map(|(name, _)| ObjectKey {
-            resource: LOCAL_QUEUES.to_owned(),
-            namespace: job.namespace.to_string(),
-            name: name.clone(),
-        });
-        let queues: Vec<_> = queue.map(cluster_queue_key).into_iter().chain(local).collect();
-        let is_running = !job.placed.is_empty();
-        (!queues.is_empty() && (is_running || state.is_pending(id)))
-            .then(|| CountedJob { queues, claim: is_running.then_some(claim) })
+    fn counted_job(&self, state: &State, id: JobId) -> Vec<CountedJob> {
+        let Some(job) = state.job_view(id) else { return Vec::new() };
+        let config = self.quotas.config();
+        let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
+        let queues = |queue: Option<&QueueName>| -> Vec<ObjectKey> {
+            let local = local.filter(|(_, local)| queue.is_none_or(|queue| *queue == local.queue));
+            let local = local.map(|(name, _)| ObjectKey {
+                resource: LOCAL_QUEUES.to_owned(),
+                namespace: job.namespace.to_string(),
+                name: name.clone(),
+            });
+            queue.map(cluster_queue_key).into_iter().chain(local).collect()
+        };
+
+        let is_array = job.policy.array.is_some();
+        let held = self.quotas.held_claims(&job, |node| Some(state.node(node)?.all_labels()));
+        let mut parts = Vec::new();
+        for (index, claim) in held.claims.into_iter().enumerate() {
+            let workloads = match &held.by_replica[..] {
+                _ if !is_array => 1,
+                [] => job.placed.len(),
+                by_replica => by_replica.iter().filter(|other| **other == index).count(),
+            };
+            let queues = queues(claim.assignment.queue.map(|queue| self.quotas.queue_name(queue)));
+            parts.push(CountedJob { queues, claim: Some(claim), workloads: workloads as u64 });
+        }
+
+        let is_waiting = job.placed.is_empty() && state.is_pending(id);
+        let workloads = if is_array { job.indexes.waiting.into() } else { is_waiting.into() };
+        let queue = local.map(|(_, local)| &local.queue);
+        let queues = queues(queue.filter(|name| config.queues.contains_key(name)));
+        parts.push(CountedJob { queues, claim: None, workloads });
+        parts.retain(|part| part.workloads > 0 && !part.queues.is_empty());
+        parts
     }
 
     /// Adds a job to its queues, or subtracts it.
@@ -144,7 +167,7 @@ impl Overview {
         for key in &job.queues {
             let tally = self.tallies.entry(key.clone()).or_default();
             let jobs = if job.claim.is_some() { &mut tally.running } else { &mut tally.waiting };
-            *jobs = if is_added { *jobs + 1 } else { *jobs - 1 };
+            *jobs = if is_added { *jobs + job.workloads } else { *jobs - job.workloads };
             for pool in job.claim.iter().flat_map(|claim| self.quotas.amounts(claim)) {
                 let usage =
                     tally.usage.entry((pool.flavor.clone(), pool.resource.clone())).or_default();

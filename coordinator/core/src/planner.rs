@@ -32,6 +32,8 @@ pub struct Planner {
     pending: BTreeMap<JobId, BTreeSet<ViewInput>>,
     /// The inverse of `pending`.
     dependents: BTreeMap<ViewInput, BTreeSet<JobId>>,
+    /// The placed jobs whose queues may allow them more time than they were admitted with.
+    unchecked_limits: BTreeSet<JobId>,
     warm_up_end: Option<Timestamp>,
 }
 
@@ -49,8 +51,9 @@ impl Planner {
         let warm_up_end = *self.warm_up_end.get_or_insert(now.plus(WARM_UP));
         let growing = self.growth_candidates(state);
         self.observe(state, connected);
+        let raises = self.time_limit_raises();
         if self.pending.is_empty() && growing.is_empty() && !self.is_draining {
-            return Plan::default();
+            return Plan { actions: raises, wake: None };
         }
         self.update_cluster(&growing);
         let is_warming_up = now < warm_up_end && self.awaits_sessions();
@@ -66,7 +69,20 @@ impl Planner {
         }
         // Their offer ends with this round.
         self.stale.jobs.extend(growing);
+        plan.actions.extend(raises);
         plan
+    }
+
+    /// Lets running jobs follow their queues' time limits upwards.
+    fn time_limit_raises(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.unchecked_limits.retain(|job| {
+            let raises = self.seen.time_limit_raises(*job, &self.config);
+            let is_outdated = !raises.is_empty();
+            actions.extend(raises);
+            is_outdated
+        });
+        actions
     }
 
     /// Adopts the reservations of the planner that decides, so that outlooks agree with its plans.
@@ -162,6 +178,8 @@ impl Planner {
         }
         if has_new_config {
             self.stale.config = true;
+            let placed = new.gangs.iter().filter(|(_, gang)| gang.phase.is_placed());
+            self.unchecked_limits.extend(placed.map(|(id, _)| id));
             self.is_draining = drains_a_queue(&self.config);
         }
         if affects_all {
@@ -199,6 +217,11 @@ impl Planner {
                     self.dependents.remove(&input);
                 }
             }
+        }
+        if state.gang(job).is_some_and(|gang| gang.phase.is_placed()) {
+            self.unchecked_limits.insert(job);
+        } else {
+            self.unchecked_limits.remove(&job);
         }
         if state.is_pending(job) {
             let inputs = state.view_inputs(job);

@@ -149,7 +149,7 @@ impl Cluster {
             records.holdings.insert(&job, holding);
             records.users.add_running(job.user, holding.weight, holding.since);
         }
-        if let Some(held) = &job.held {
+        for held in &job.held {
             self.quotas.charge(held);
             let is_stopping = job.view.is_releasing
                 || job.view.placed.iter().all(|replica| replica.is_releasing)
@@ -180,7 +180,7 @@ impl Cluster {
             records.holdings.remove(&job, holding);
             records.users.remove_running(job.user, holding.weight, holding.since);
         }
-        if let Some(held) = &job.held {
+        for held in &job.held {
             self.quotas.release(held);
         }
         if let Some(waiter) = job.waiter() {

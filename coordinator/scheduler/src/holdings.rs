@@ -7,7 +7,7 @@ use muster_model::{Demand, JobId, Millis, NodeId, PlacedReplica, Saving, Timesta
 
 use crate::job::Job;
 use crate::nodes::FOREVER;
-use crate::quotas::QueueId;
+use crate::quotas::{QueueId, QuotaClaim};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HoldingId {
@@ -105,7 +105,7 @@ impl Holdings {
     }
 
     pub(crate) fn insert(&mut self, job: &Job, holding: Holding) {
-        let tiers = self.tiers.entry((holding.tier.grip, job.root())).or_default();
+        let tiers = self.tiers.entry((holding.tier.grip, job.root(holding.id.part))).or_default();
         tiers.entry(holding.tier).or_default().insert((holding.since, holding.id));
         self.len += 1;
         for replica in job.replicas(holding.id.part) {
@@ -115,7 +115,7 @@ impl Holdings {
     }
 
     pub(crate) fn remove(&mut self, job: &Job, holding: Holding) {
-        let key = (holding.tier.grip, job.root());
+        let key = (holding.tier.grip, job.root(holding.id.part));
         let Some(tiers) = self.tiers.get_mut(&key) else { return };
         if let Some(members) = tiers.get_mut(&holding.tier)
             && members.remove(&(holding.since, holding.id))
@@ -166,8 +166,13 @@ impl Grip {
 }
 
 impl Job {
-    fn root(&self) -> Option<QueueId> {
-        self.held.as_ref()?.assignment.root
+    fn root(&self, part: Part) -> Option<QueueId> {
+        self.held_by(part)?.assignment.root
+    }
+
+    /// The claim that includes a part. It also covers the other replicas of the same admission.
+    pub(crate) fn held_by(&self, part: Part) -> Option<&QuotaClaim> {
+        self.held.get(self.claim_of_replica.get(self.span(part).start).copied().unwrap_or(0))
     }
 
     fn span(&self, part: Part) -> Range<usize> {
@@ -192,7 +197,7 @@ impl Job {
         let view = &self.view;
         let replicas = self.replicas(part);
         let first = replicas.first()?;
-        let assignment = &self.held.as_ref()?.assignment;
+        let assignment = &self.held_by(part)?.assignment;
 
         let grip = if matches!(view.demand, Demand::Repair { .. }) {
             Grip::Changing

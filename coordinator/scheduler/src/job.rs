@@ -2,13 +2,12 @@
 
 use std::cmp::Reverse;
 
-use muster_model::queues::QueueWait;
 use muster_model::{Demand, JobView, Millis, PlacedReplica, RoleIndex, Timestamp, UsageRate, Wait};
 
 use crate::line::{Class, Entry, Position, Seniority};
 use crate::nodes::{FOREVER, Nodes, Shape};
 use crate::policy::TIME_SLICE;
-use crate::quotas::{QueueAssignment, QuotaClaim, Quotas, Request};
+use crate::quotas::{HeldClaims, QueueAssignment, QuotaClaim, Quotas, Request};
 use crate::stored::StoredView;
 use crate::users::{UserId, Users};
 
@@ -21,8 +20,10 @@ pub(crate) struct Job {
     /// The number of replicas, at the front of `view.placed`, that can only stop together.
     pub(crate) core_size: usize,
     pub(crate) is_array: bool,
-    /// What `view.placed` takes from the quotas.
-    pub(crate) held: Option<QuotaClaim>,
+    /// What `view.placed` takes from the quotas: one claim for each admission.
+    pub(crate) held: Vec<QuotaClaim>,
+    /// See [`HeldClaims::by_replica`].
+    pub(crate) claim_of_replica: Box<[usize]>,
     pub(crate) need: Need,
     /// The replicas that the gang had before it lost its placement.
     pub(crate) former: Box<[PlacedReplica]>,
@@ -63,12 +64,16 @@ impl Job {
     ) -> Self {
         let user = users.id(&view.user);
         let shape = nodes.shape(&view.roles, view.policy.topology.as_ref());
-        let last_node = view.placed.last().map(|replica| replica.slot.node);
-        let held = last_node.map(|node| quotas.held(&view, nodes.labels(node)));
+        if !matches!(view.demand, Demand::Repair { .. }) {
+            view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
+        }
+
+        let HeldClaims { claims: held, by_replica } =
+            quotas.held_claims(&view, |node| nodes.labels(node));
         let need = match &view.demand {
             Demand::Satisfied | Demand::Replicas(0) => Need::Nothing,
             Demand::Blocked(wait) => Need::Blocked(Box::new(wait.clone())),
-            Demand::Gang | Demand::Replicas(_) => match claims(&view, held.as_ref(), quotas) {
+            Demand::Gang | Demand::Replicas(_) => match quotas.claims_beside(&view, &held) {
                 Ok(mut claims) => {
                     claims.shrink_to_fit();
                     let flavored = |claim| flavored_shape(&shape, claim, nodes, quotas);
@@ -79,7 +84,7 @@ impl Job {
                 Err(wait) => Need::Blocked(Box::new(wait.into())),
             },
             Demand::Repair { .. } | Demand::Growth => {
-                let claim = held.clone().unwrap_or_else(|| match &view.admission {
+                let claim = held.first().cloned().unwrap_or_else(|| match &view.admission {
                     Some(admission) => quotas.nominated(&view, admission, &Request::default()),
                     None => quotas.held(&view, None),
                 });
@@ -88,13 +93,21 @@ impl Job {
             }
         };
 
-        if !matches!(view.demand, Demand::Repair { .. }) {
-            view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
-        }
+        let claim_of_replica = by_replica.into();
         let core_size = core_size(&view, &shape);
         let is_array = is_array(&view);
         let view = StoredView::new(view, users.settings(user));
-        Self { view, shape, user, core_size, is_array, held, need, former: Box::default() }
+        Self {
+            view,
+            shape,
+            user,
+            core_size,
+            is_array,
+            held,
+            claim_of_replica,
+            need,
+            former: Box::default(),
+        }
     }
 
     /// The view from which the job was made.
@@ -137,8 +150,8 @@ impl Job {
 
     /// The summed requests of replicas of these roles.
     pub(crate) fn request(&self, roles: impl Iterator<Item = RoleIndex>) -> Request {
-        let roles = roles.filter_map(|role| self.shape.roles().get(role.0));
-        roles.fold(Request::default(), |request, role| request.with(role, 1))
+        let roles = roles.filter_map(|index| Some((index, self.shape.roles().get(index.0)?)));
+        roles.fold(Request::default(), |request, (index, role)| request.with(index, role, 1))
     }
 }
 
@@ -191,16 +204,6 @@ fn remaining_time(
     Some(Millis(limit.0.saturating_sub(used.0)))
 }
 
-fn claims(
-    view: &JobView,
-    held: Option<&QuotaClaim>,
-    quotas: &Quotas,
-) -> Result<Vec<QuotaClaim>, QueueWait> {
-    let claims = quotas.claims(view)?;
-    // All indexes of an array run under one admission.
-    Ok(held.map_or(claims, |held| vec![quotas.part(held, &Request::of_roles(&view.roles))]))
-}
-
 /// The shape with the node rules and topology of a claim's flavors.
 pub(crate) fn flavored_shape(
     shape: &Shape,
@@ -250,7 +253,7 @@ fn position(
             is_preemptible,
             never_preempts: priority.is_ok_and(|priority| priority.never_preempts),
             was_preempted: view.was_preempted,
-            // An array that runs is bound to its flavors.
+            // Unlike the others, an array that runs already counts as a job of its user.
             array: (is_array && !view.placed.is_empty()).then_some(view.id),
         },
         is_strict_fifo: assignment.is_strict_fifo,

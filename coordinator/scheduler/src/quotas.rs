@@ -4,6 +4,7 @@
 //! claim depends only on the job and the configuration, so it can be kept until either changes.
 //! Usage is the sum of the claims that were charged. This module knows nothing of nodes.
 
+mod claims;
 mod flavors;
 mod preemption;
 #[cfg(test)]
@@ -14,13 +15,14 @@ mod usage;
 use std::collections::BTreeMap;
 
 use muster_model::queues::{
-    ClusterQueue, Limits, Preemption, QueueName, QueueWait, SchedulerConfig, StopPolicy,
+    ClusterQueue, Limits, Preemption, QueueName, QueueWait, SchedulerConfig,
 };
 use muster_model::{
-    Admission, JobView, Millis, ResourceName, Resources, RoleView, Timestamp, UsageRate, UserName,
-    Wait,
+    Millis, ResourceName, Resources, RoleIndex, RoleView, Timestamp, UsageRate, UserName, Wait,
 };
 
+pub use claims::HeldClaims;
+use flavors::Flavors;
 pub use tree::QueueId;
 use tree::{Amount, Forest, Pool, UNIT};
 pub use usage::PoolUsage;
@@ -66,9 +68,12 @@ pub struct QueueAssignment {
     pub submitted: Timestamp,
 }
 
-/// The summed requests of some replicas.
+/// The requests of some replicas of a job, summed by role.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Request {
+pub struct Request(Vec<(RoleIndex, RoleRequest)>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct RoleRequest {
     resources: Resources,
     /// Thousandths of shared GPUs.
     gpu_share: u64,
@@ -81,10 +86,11 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaClaim {
     pub assignment: QueueAssignment,
-    /// For each resource group of the queue, the index of the flavor.
-    flavors: Vec<usize>,
+    flavors: Flavors,
     amounts: Vec<(Pool, Amount)>,
     held: Held,
+    /// Whether the job's claim in another queue counts it toward the cluster's limit of jobs.
+    is_in_further_queue: bool,
 }
 
 /// Whether a claim can be charged now.
@@ -110,23 +116,35 @@ impl Fit {
     }
 }
 
+impl QuotaClaim {
+    /// What the claim takes from its user's limits in a queue, or with `None` in the cluster.
+    fn held_in(&self, scope: Option<QueueId>) -> Held {
+        let is_counted = scope.is_none() && self.is_in_further_queue;
+        Held { jobs: if is_counted { 0 } else { self.held.jobs }, ..self.held }
+    }
+}
+
 impl Request {
     /// The minimum of a gang.
     pub fn of_roles(roles: &[RoleView]) -> Self {
-        roles.iter().fold(Self::default(), |request, role| request.with(role, role.replicas))
-    }
-
-    /// The replicas of a job that hold resources.
-    pub fn of_placed(job: &JobView) -> Self {
-        job.roles.iter().enumerate().fold(Self::default(), |request, (index, role)| {
-            let placed = job.placed.iter().filter(|replica| replica.role.0 == index);
-            request.with(role, u32::try_from(placed.count()).unwrap_or(u32::MAX))
-        })
+        let add = |request: Self, (index, role): (usize, &RoleView)| {
+            request.with(RoleIndex(index), role, role.replicas)
+        };
+        roles.iter().enumerate().fold(Self::default(), add)
     }
 
     /// Adds replicas of a role.
-    #[must_use]
-    pub fn with(mut self, role: &RoleView, replicas: u32) -> Self {
+    pub fn with(mut self, index: RoleIndex, role: &RoleView, replicas: u32) -> Self {
+        match self.0.iter_mut().find(|(other, _)| *other == index) {
+            Some((_, sum)) => *sum = std::mem::take(sum).with(role, replicas),
+            None => self.0.push((index, RoleRequest::default().with(role, replicas))),
+        }
+        self
+    }
+}
+
+impl RoleRequest {
+    fn with(mut self, role: &RoleView, replicas: u32) -> Self {
         let plus = |sum: u64, each: u64| sum.saturating_add(each.saturating_mul(replicas.into()));
         for (name, amount) in role.request.iter() {
             self.resources.set(name.clone(), plus(self.resources.get(name), amount));
@@ -178,144 +196,6 @@ impl Quotas {
         &self.queues[id.0].1
     }
 
-    /// The claims of a waiting job's minimum size, one for each choice of flavors. There is at
-    /// least one.
-    ///
-    /// # Errors
-    /// Why the job cannot start until it or the configuration changes.
-    pub fn claims(&self, job: &JobView) -> Result<Vec<QuotaClaim>, QueueWait> {
-        let name = self.config.open_queue(&job.policy, &job.namespace)?;
-        self.config.priority(&job.policy, &job.namespace, &job.user)?;
-        self.config.time_limit(name, job.time_limit)?;
-        let assignment = self.assignment(job);
-        let request = Request::of_roles(&job.roles);
-        let mut claims = Vec::new();
-        let mut first_excess = None;
-        for flavors in self.flavor_choices(assignment.queue, job, &request)? {
-            let claim = self.claim(assignment.clone(), flavors, &request);
-            match self.excess(&claim) {
-                Some(excess) => first_excess = first_excess.or(Some(excess)),
-                None => claims.push(claim),
-            }
-        }
-        match first_excess {
-            Some(excess) if claims.is_empty() => Err(excess),
-            _ => Ok(claims),
-        }
-    }
-
-    /// The assignment of any job. Names that do not resolve give the defaults.
-    pub fn assignment(&self, job: &JobView) -> QueueAssignment {
-        let config = &self.config;
-        let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
-        let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
-        let local = local.map(|(_, local)| local);
-
-        // A job that started before its queue existed counts toward the queue that it would get
-        // now.
-        let admitted = admission.and_then(|admission| self.queue_id(admission.queue.as_ref()?));
-        let queue = admitted.or_else(|| self.queue_id(&local?.queue));
-        let definition = queue.map(|id| self.queue(id));
-        let class = config.priority(&job.policy, &job.namespace, &job.user).ok();
-        let admitted_priority = admission.map(|admission| admission.priority);
-        let mut stops =
-            local.map(|local| local.stop).into_iter().chain(definition.map(|queue| queue.stop));
-
-        let name = queue.map(|id| self.queue_name(id));
-        QueueAssignment {
-            queue,
-            root: queue.map(|id| self.forest.root(id)),
-            // A running job keeps its priority when its class is deleted.
-            priority: match class {
-                Some(class) if config.has_classes() => class.value,
-                _ => admitted_priority.unwrap_or(0),
-            },
-            can_preempt: !class.is_some_and(|class| class.never_preempts)
-                && definition.is_none_or(|queue| queue.preemption != Default::default()),
-            was_preempted: job.was_preempted,
-            is_strict_fifo: definition.is_some_and(|queue| queue.is_strict_fifo),
-            is_draining: !job.placed.is_empty()
-                && stops.any(|stop| stop == StopPolicy::HoldAndDrain),
-            time_limit: match admission {
-                Some(admission) => admission.time_limit,
-                None if !job.placed.is_empty() || job.service_set.is_some() => None,
-                None => config.time_limit(name, job.time_limit).ok().flatten(),
-            },
-            user: job.user.clone(),
-            submitted: job.submitted,
-        }
-    }
-
-    /// The claim of the replicas that a job holds. `node_labels` are those of its last replica's
-    /// node. They choose the flavors if the job's admission does not.
-    pub fn held(
-        &self,
-        job: &JobView,
-        node_labels: Option<&BTreeMap<String, String>>,
-    ) -> QuotaClaim {
-        let assignment = self.assignment(job);
-        let flavors = self.held_flavors(assignment.queue, job.admission.as_ref(), node_labels);
-        self.claim(assignment, flavors, &Request::of_placed(job))
-    }
-
-    /// The claim of the room that is held for a job under this admission.
-    pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> QuotaClaim {
-        let assignment = self.assignment(job);
-        let flavors = self.held_flavors(assignment.queue, Some(admission), None);
-        self.claim(assignment, flavors, request)
-    }
-
-    /// The claim of the same job and flavors at another size.
-    pub fn resized(&self, claim: &QuotaClaim, request: &Request) -> QuotaClaim {
-        self.claim(claim.assignment.clone(), claim.flavors.clone(), request)
-    }
-
-    /// The claim of replicas that a running job gains or loses. It does not count as a job.
-    pub fn part(&self, claim: &QuotaClaim, request: &Request) -> QuotaClaim {
-        let mut part = self.resized(claim, request);
-        part.held.jobs = 0;
-        part
-    }
-
-    fn claim(
-        &self,
-        assignment: QueueAssignment,
-        flavors: Vec<usize>,
-        request: &Request,
-    ) -> QuotaClaim {
-        let mut amounts = Vec::new();
-        for quotas in self.chosen(assignment.queue, &flavors) {
-            for resource in quotas.quotas.keys() {
-                let pool = self.forest.pool(resource, &quotas.flavor);
-                let amount = request.amount(resource);
-                if amount > 0 {
-                    amounts.extend(pool.map(|pool| (pool, amount)));
-                }
-            }
-        }
-        let held = Held { milli_gpus: request.milli_gpus, jobs: request.replicas.min(1) };
-        QuotaClaim { assignment, flavors, amounts, held }
-    }
-
-    /// What the state records of a claim.
-    pub fn admission(&self, claim: &QuotaClaim) -> Admission {
-        let names = |&(pool, _): &(Pool, Amount)| {
-            (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
-        };
-        let chosen = self.chosen(claim.assignment.queue, &claim.flavors);
-        let used = chosen.filter(|quotas| {
-            claim.amounts.iter().any(|(pool, _)| self.forest.flavors[pool.flavor] == quotas.flavor)
-        });
-        let flavors = used.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
-        Admission {
-            queue: claim.assignment.queue.map(|id| self.queue_name(id).clone()),
-            flavors: claim.amounts.iter().map(names).collect(),
-            priority: claim.assignment.priority,
-            time_limit: claim.assignment.time_limit,
-            tolerations: flavors.flat_map(|flavor| flavor.tolerations.clone()).collect(),
-        }
-    }
-
     /// Adds a claim to the usage, whether or not it fits.
     pub fn charge(&mut self, claim: &QuotaClaim) {
         self.change(claim, Amount::saturating_add, u64::wrapping_add);
@@ -341,7 +221,7 @@ impl Quotas {
             let users = self.users.entry(scope).or_default();
             let held = users.entry(claim.assignment.user.clone()).or_default();
             held.milli_gpus = apply_to_user(held.milli_gpus, claim.held.milli_gpus);
-            held.jobs = apply_to_user(held.jobs, claim.held.jobs);
+            held.jobs = apply_to_user(held.jobs, claim.held_in(scope).jobs);
             if *held == Held::default() {
                 users.remove(&claim.assignment.user);
             }
@@ -428,7 +308,7 @@ impl Quotas {
                 return Some(QueueWait::UserGpus { queue: queue(), needs, used, max });
             }
             let max = limits.running_jobs_per_user?;
-            (claim.held.jobs > u64::from(max).saturating_sub(jobs))
+            (claim.held_in(scope).jobs > u64::from(max).saturating_sub(jobs))
                 .then(|| QueueWait::UserJobs { queue: queue(), max })
         })
     }

@@ -172,6 +172,9 @@ impl Run<'_> {
             service_set: None,
             saving: Saving::OnRequest,
             nomination: None,
+            indexes: Default::default(),
+            shares_admission: false,
+            granted_time_limit: None,
         };
 
         // Users ask for no more than their queue allows.
@@ -218,6 +221,7 @@ impl Run<'_> {
             | Action::Extend(_)
             | Action::Grow { .. }
             | Action::Evict { .. }
+            | Action::RaiseTimeLimit { .. }
             | Action::Requeue { .. } => {}
         }
     }

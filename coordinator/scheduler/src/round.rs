@@ -318,7 +318,13 @@ impl<'c> Round<'c> {
         let mut choices = self.quotas.ranked(&waiter.claims);
         let served = self.served.get(&turn.job).copied();
         if let Some(Served { choice, .. }) = served {
-            choices = vec![(choice, self.quotas.fit(&self.claim_to_charge(job, waiter, choice)))];
+            let claims: Vec<_> = (0..waiter.claims.len())
+                .map(|choice| self.claim_to_charge(job, waiter, choice))
+                .collect();
+            choices = self.quotas.ranked(&claims);
+            if job.view.settings.shares_admission {
+                choices.retain(|(other, _)| *other == choice);
+            }
         }
 
         choices.retain(|(choice, _)| self.nodes.could_fit_empty(&waiter.shapes[*choice]));
@@ -410,7 +416,7 @@ impl<'c> Round<'c> {
         let (mut actions, later): (Vec<Action>, Vec<Action>) = std::mem::take(&mut self.actions)
             .into_iter()
             .partition(|action| matches!(action, Action::Rebind(_) | Action::Requeue { .. }));
-        let mut extensions: BTreeMap<JobId, Placement> = BTreeMap::new();
+        let mut extensions: BTreeMap<JobId, Vec<Placement>> = BTreeMap::new();
         for grant in self.grants.iter().filter(|grant| grant.is_start) {
             let view = &grant.job.view;
             let slots = grant.replicas.iter().map(|(_, slot)| *slot);
@@ -421,12 +427,17 @@ impl<'c> Round<'c> {
                 admission: self.quotas.admission(&grant.claim),
             };
             if grant.job.is_array {
-                extensions.entry(view.id).or_insert_with(placement).slots.extend(slots);
+                let next = Placement { slots: slots.collect(), ..placement() };
+                let earlier = extensions.entry(view.id).or_default();
+                match earlier.iter_mut().find(|other| other.admission == next.admission) {
+                    Some(other) => other.slots.extend(next.slots),
+                    None => earlier.push(next),
+                }
             } else {
                 actions.push(Action::Bind(Placement { slots: slots.collect(), ..placement() }));
             }
         }
-        actions.extend(extensions.into_values().map(Action::Extend));
+        actions.extend(extensions.into_values().flatten().map(Action::Extend));
         actions.extend(later);
         Plan { actions, wake: self.wake }
     }

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use muster_model::{
-    Admission, Attempt, Demand, JobId, JobView, Millis, Namespace, Nomination, PlacedReplica,
-    RoleView, Saving, SchedulingPolicy, Timestamp, UserName,
+    Admission, Attempt, Demand, Indexes, JobId, JobView, Millis, Namespace, Nomination,
+    PlacedReplica, RoleView, Saving, SchedulingPolicy, Timestamp, UserName,
 };
 
 /// How many different [`Settings`] of one user are remembered for sharing.
@@ -27,6 +27,7 @@ pub(crate) struct StoredView {
     pub(crate) was_preempted: bool,
     pub(crate) saving: Saving,
     pub(crate) nomination: Option<Box<Nomination>>,
+    pub(crate) indexes: Option<Box<Indexes>>,
 }
 
 /// What most jobs of a user have in common.
@@ -37,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) policy: SchedulingPolicy,
     pub(crate) admission: Option<Admission>,
     service_set: Option<Box<str>>,
+    pub(crate) shares_admission: bool,
+    granted_time_limit: Option<Millis>,
 }
 
 /// The settings of a user's latest jobs.
@@ -62,7 +65,15 @@ impl StoredView {
             id: view.id,
             attempt: view.attempt,
             submitted: view.submitted,
-            settings: recent.share(Settings { namespace, user, policy, admission, service_set }),
+            settings: recent.share(Settings {
+                namespace,
+                user,
+                policy,
+                admission,
+                service_set,
+                shares_admission: view.shares_admission,
+                granted_time_limit: view.granted_time_limit,
+            }),
             optional: view.optional,
             demand: view.demand,
             placed: view.placed.into(),
@@ -72,6 +83,7 @@ impl StoredView {
             was_preempted: view.was_preempted,
             saving: view.saving,
             nomination: view.nomination.map(Box::new),
+            indexes: (view.indexes != Indexes::default()).then(|| Box::new(view.indexes)),
         }
     }
 
@@ -100,6 +112,9 @@ impl StoredView {
             was_preempted: self.was_preempted,
             saving: self.saving,
             nomination: self.nomination.as_deref().cloned(),
+            indexes: self.indexes.as_deref().cloned().unwrap_or_default(),
+            shares_admission: self.settings.shares_admission,
+            granted_time_limit: self.settings.granted_time_limit,
         }
     }
 }

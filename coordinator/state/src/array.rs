@@ -2,15 +2,16 @@
 //! transitions.
 //!
 //! An index has a replica record from its first start on. Indexes start in the order of their
-//! ranks, so the number of records is the rank of the next new one. No query here reads the records
-//! of the indexes that have succeeded.
+//! ranks, except for those that are cancelled. No query here reads the records of the indexes that
+//! have succeeded.
 
 use muster_model::{
-    Demand, GangPhase, JobId, Millis, PlacedReplica, Rank, ReplicaId, RoleIndex, Timestamp,
+    Admission, Demand, GangPhase, Indexes, JobId, Millis, PlacedReplica, Rank, RankSet, ReplicaId,
+    RoleIndex, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Gang, Job, Replica, RoleTally};
+use crate::record::{Job, JobStatus, Replica};
 use crate::state::State;
 
 /// What an array remembers about one of its indexes, over all its runs.
@@ -43,6 +44,7 @@ pub enum IndexPhase {
     Succeeded,
     /// The index has failed and is not retried.
     Failed,
+    Cancelled,
 }
 
 /// Why a single index is stopped.
@@ -52,6 +54,7 @@ pub enum IndexStop {
     Preempted,
     /// The index has reached its time limit.
     Overdue,
+    Cancelled,
 }
 
 /// A group of phases by which indexes can be listed.
@@ -71,7 +74,7 @@ impl IndexPhase {
             }
             Self::Pending => Some(IndexGroup::Pending),
             Self::Failed => Some(IndexGroup::Failed),
-            Self::Succeeded => None,
+            Self::Succeeded | Self::Cancelled => None,
         }
     }
 }
@@ -93,25 +96,35 @@ impl Replica {
 }
 
 impl IndexRun {
-    /// When the index reaches its own or its queue's time limit.
-    pub(crate) fn deadline(&self, job: &Job, gang: &Gang) -> Option<Timestamp> {
-        let limit = index_time_limit(job, gang)?;
-        Some(self.since.plus(Millis(limit.0.saturating_sub(self.earlier_run_time.0))))
+    /// When the index reaches a time limit.
+    pub(crate) fn deadline(&self, limit: Option<Millis>) -> Option<Timestamp> {
+        Some(self.since.plus(Millis(limit?.0.saturating_sub(self.earlier_run_time.0))))
     }
 
     /// When the array's timer has to act on this index.
-    pub(crate) fn due(&self, job: &Job, gang: &Gang) -> Option<Timestamp> {
+    pub(crate) fn due(&self, limit: Option<Millis>) -> Option<Timestamp> {
         match self.phase {
-            IndexPhase::Active => self.deadline(job, gang),
+            IndexPhase::Active => self.deadline(limit),
             IndexPhase::Backoff { until } => Some(until),
             _ => None,
         }
     }
 }
 
-pub(crate) fn index_time_limit(job: &Job, gang: &Gang) -> Option<Millis> {
-    let of_queue = gang.admission.as_ref().and_then(|admission| admission.time_limit);
-    job.gang.scheduling.array?.time_limit.into_iter().chain(of_queue).min()
+/// The running time that an array asks for each of its indexes.
+pub(crate) fn own_index_limit(job: &Job, status: &JobStatus) -> Option<Millis> {
+    let array = job.gang.scheduling.array?;
+    status.extension.own.or(array.time_limit)
+}
+
+/// The lower of an index's own time limit and that of its admission.
+pub(crate) fn index_time_limit(
+    job: &Job,
+    status: &JobStatus,
+    admission: Option<&Admission>,
+) -> Option<Millis> {
+    let of_queue = admission.and_then(|admission| admission.time_limit);
+    own_index_limit(job, status).into_iter().chain(of_queue).min()
 }
 
 impl State {
@@ -137,27 +150,79 @@ impl State {
         replicas.filter(|(_, replica)| !replica.phase.is_exited())
     }
 
-    /// The number of an array's indexes that have started at least once.
-    pub fn started_indexes(&self, job: JobId) -> u32 {
-        let has_records = self.replica(ReplicaId { job, rank: Rank(0) }).is_some();
-        // Without records, the tally may be that of a gang that the job was before an update.
-        let gang = if has_records { self.gang(job) } else { None };
-        gang.map_or(0, |gang| gang.tally.iter().map(RoleTally::total).sum())
+    /// The rank after the last index that has started.
+    pub(crate) fn next_new_rank(&self, job: JobId) -> u32 {
+        let id = |rank| ReplicaId { job, rank: Rank(rank) };
+        let last = self.tables_of(job).replicas.range(id(0)..=id(u32::MAX)).next_back();
+        last.map_or(0, |(id, _)| id.rank.0 + 1)
+    }
+
+    /// The indexes of an array that wait for their first start.
+    pub(crate) fn unstarted_indexes(&self, id: JobId) -> RankSet {
+        let Some((job, status)) = self.job(id).zip(self.status(id)) else {
+            return RankSet::default();
+        };
+        let new = RankSet::from(self.next_new_rank(id)..job.gang.size());
+        new.union(&status.reopened_indexes).difference(&status.cancelled_indexes)
+    }
+
+    /// The indexes of an array that have neither ended nor been cancelled.
+    pub fn unfinished_indexes(&self, id: JobId) -> RankSet {
+        let groups = [IndexGroup::InProgress, IndexGroup::Pending].into_iter();
+        let started = groups.flat_map(|group| self.indexes_in(id, group)).map(|(id, _)| id.rank);
+        self.unstarted_indexes(id).union(&started.collect())
+    }
+
+    /// The indexes of an array that have failed and are not retried.
+    pub fn failed_indexes(&self, id: JobId) -> RankSet {
+        self.indexes_in(id, IndexGroup::Failed).map(|(id, _)| id.rank).collect()
+    }
+
+    pub fn succeeded_indexes(&self, id: JobId) -> RankSet {
+        let Some(status) = self.status(id) else { return RankSet::default() };
+        let others = self.unfinished_indexes(id).union(&self.failed_indexes(id));
+        RankSet::from(0..self.next_new_rank(id))
+            .difference(&others.union(&status.cancelled_indexes))
+    }
+
+    fn count_indexes(&self, id: JobId, group: IndexGroup) -> u32 {
+        self.indexes().array_ranks.get(&(id, group)).map_or(0, |ranks| ranks.len() as u32)
+    }
+
+    /// How many indexes of an active array wait for a slot or for their turn.
+    fn waiting_indexes(&self, id: JobId) -> u32 {
+        let phase = self.gang(id).map(|gang| gang.phase);
+        if !matches!(phase, Some(GangPhase::Waiting | GangPhase::Running)) {
+            return 0;
+        }
+        self.unstarted_indexes(id).len() + self.count_indexes(id, IndexGroup::Pending)
     }
 
     /// How many more indexes of an array may start now.
     pub(crate) fn startable_indexes(&self, id: JobId) -> u32 {
-        let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return 0 };
-        if !matches!(gang.phase, GangPhase::Waiting | GangPhase::Running) {
-            return 0;
+        let Some(job) = self.job(id) else { return 0 };
+        let parallelism = job.gang.parallelism.unwrap_or(job.gang.size());
+        let free = parallelism.saturating_sub(self.count_indexes(id, IndexGroup::InProgress));
+        self.waiting_indexes(id).min(free)
+    }
+
+    /// The time limit of one index, under the terms of its own admission.
+    pub(crate) fn index_time_limit(&self, job: JobId, replica: &Replica) -> Option<Millis> {
+        index_time_limit(self.job(job)?, self.status(job)?, self.gang(job)?.admission_of(replica))
+    }
+
+    pub(crate) fn indexes_view(&self, job: &Job) -> Indexes {
+        if job.gang.scheduling.array.is_none() {
+            return Indexes::default();
         }
-        let count = |group| {
-            self.indexes().array_ranks.get(&(id, group)).map_or(0, |ranks| ranks.len() as u32)
-        };
-        let size = job.gang.size();
-        let waiting = size.saturating_sub(self.started_indexes(id)) + count(IndexGroup::Pending);
-        let parallelism = job.gang.parallelism.unwrap_or(size);
-        waiting.min(parallelism.saturating_sub(count(IndexGroup::InProgress)))
+        let live = self.live_replicas_of(job.id);
+        let admissions =
+            live.filter_map(|(id, replica)| Some((id.rank, *replica.admission.clone()?)));
+        Indexes {
+            waiting: self.waiting_indexes(job.id),
+            parallelism: job.gang.parallelism.unwrap_or(job.gang.size()),
+            admissions: admissions.collect(),
+        }
     }
 
     /// Whether an index was preempted and has not started again. A waiting index does not record

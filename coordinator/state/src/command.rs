@@ -8,9 +8,9 @@ use muster_model::all_reduce::Measurement;
 use muster_model::routes::Routing;
 use muster_model::{
     Action, CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId,
-    Metric, Millis, NodeFault, NodeId, NodeName, ObjectKey, Progress, Reason, ReplicaId, RequestId,
-    Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport,
-    Uid, UserName,
+    Metric, Millis, NodeFault, NodeId, NodeName, ObjectKey, Progress, RankSet, Reason, ReplicaId,
+    RequestId, Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology,
+    TrainingReport, Uid, UserName,
 };
 
 use crate::change::Changes;
@@ -20,6 +20,7 @@ use crate::quorum::Quorum;
 use crate::quota::Quota;
 use crate::record::TokenPurpose;
 use crate::routes::{AnnounceGateway, Scale};
+use crate::run_time::TimeExtension;
 use crate::table::Index;
 
 /// A request or an observation that may change the state.
@@ -39,6 +40,10 @@ pub enum Body {
     Apply(Vec<Apply>),
     /// Deletes a job.
     DeleteJob(DeleteJob),
+    /// Cancels indexes of an array.
+    CancelIndexes(CancelIndexes),
+    /// Extends the time limit of a job, or of each index of an array.
+    ExtendTimeLimit(ExtendTimeLimit),
     /// Applies an action that the scheduler has proposed.
     Schedule(Box<Action>),
     /// An agent reports changes of its replicas.
@@ -281,6 +286,28 @@ pub struct DeleteJob {
     pub unchanged_since: Option<Index>,
     /// Overrides the termination grace period of the job's replicas.
     pub grace: Option<Millis>,
+}
+
+/// See [`Body::CancelIndexes`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CancelIndexes {
+    pub job: JobId,
+    /// Those that have already ended are ignored.
+    pub ranks: RankSet,
+    /// Overrides the termination grace period of the indexes.
+    pub grace: Option<Millis>,
+}
+
+/// See [`Body::ExtendTimeLimit`]. The API server has already checked the limits of the queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExtendTimeLimit {
+    pub job: JobId,
+    /// Precondition: the job's present extension.
+    pub based_on: TimeExtension,
+    /// The new limit of the running time over all placements.
+    pub total: Millis,
+    /// Whether an admin allows `total` beyond the maximum of the queue.
+    pub is_granted: bool,
 }
 
 /// See [`Body::PreflightFinished`].

@@ -292,8 +292,10 @@ impl State {
             .filter(|other| other.job == id.job && holds_resources(other));
         let timer = self.tables().timers.get(&TimerKey { job: id.job, kind: TimerKind::Deadline });
 
-        let index_deadline =
-            replica.index.as_ref().and_then(|index| index.deadline(job, self.gang(id.job)?));
+        let index_deadline = replica
+            .index
+            .as_ref()
+            .and_then(|index| index.deadline(self.index_time_limit(id.job, replica)));
         let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));

@@ -142,6 +142,8 @@ pub enum Feature {
     ExtendedCheckpoints,
     /// The list of a job's failed generations.
     FailureHistory,
+    /// Indexes of an array that are cancelled.
+    IndexCancellation,
     /// Finalizers that delay the deletion of a job.
     JobFinalizers,
     /// Quorums of torchft's lighthouses.
@@ -178,6 +180,8 @@ pub enum Feature {
     Scheduling,
     /// The fields of a job's scheduling policy other than its queue and its priority class.
     SchedulingRequests,
+    /// Roles and indexes of one job that have different admissions.
+    SeparateAdmissions,
     /// Replicas of services.
     Services,
     /// Replicas that use a fraction of a GPU.
@@ -186,6 +190,8 @@ pub enum Feature {
     StepOutputs,
     /// The termination message of a replica.
     TerminationMessages,
+    /// Extensions of a job's time limit.
+    TimeExtensions,
     /// Several trainings in one job, and the folder of each.
     TrainingSequences,
     /// The cause of a failed start and the rank behind an event, as data beside their messages.
@@ -236,7 +242,10 @@ impl Feature {
             | Self::NodeFaults
             | Self::EfaPorts
             | Self::Evictions
+            | Self::IndexCancellation
             | Self::RestartHistory
+            | Self::SeparateAdmissions
+            | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
         }
     }
@@ -278,6 +287,7 @@ impl fmt::Display for Feature {
             Self::Evictions => "the reason of an eviction",
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
+            Self::IndexCancellation => "cancelled indexes",
             Self::JobFinalizers => "finalizers of jobs",
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
@@ -299,10 +309,12 @@ impl fmt::Display for Feature {
                 "gates, dependencies, topology, preemptibility, and Kueue's priorities and time \
                  limits"
             }
+            Self::SeparateAdmissions => "a flavor for each role and index",
             Self::Services => "services",
             Self::SharedGpus => "shared GPUs",
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
+            Self::TimeExtensions => "extended time limits",
             Self::TrainingSequences => "several trainings in one job",
             Self::TypedCauses => "typed causes",
             Self::Usage => "usage accounting",

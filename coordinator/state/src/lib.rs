@@ -57,12 +57,13 @@ pub use array::{IndexGroup, IndexPhase, IndexRun, IndexStop};
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
-    Accepted, AddMember, AnnounceMember, Apply, Body, ChangeQuorum, Collect, Command, CordonNode,
-    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, Expire, FailJob,
-    LabelNode, MemberLeft, NodeFaults, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured,
-    Notice, PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
-    RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
-    ReportReplicas, Reported, Restore, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    Accepted, AddMember, AnnounceMember, Apply, Body, CancelIndexes, ChangeQuorum, Collect,
+    Command, CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject,
+    EvictGang, Expire, ExtendTimeLimit, FailJob, LabelNode, MemberLeft, NodeFaults, NodeMembers,
+    NodeTopology, NodeUnreachable, NodesMeasured, Notice, PinCheckpoint, Preflight,
+    PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode, RemoveCheckpoints,
+    RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas, Reported, Restore,
+    Revoke, Step, TaintNode, UpdateJob, UseToken,
 };
 pub use data::{
     DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, FoundData, Inventory,
@@ -86,7 +87,7 @@ pub use record::{
 };
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
-pub use run_time::RunTime;
+pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};

@@ -391,6 +391,7 @@ fn time_limit(draft: &Draft<'_>, job: JobId) -> (&'static str, Millis) {
         ending_limit(draft.expect_job(job), draft.expect_status(job), draft.expect_gang(job));
     let setting = match limit.map(|limit| limit.source) {
         Some(LimitSource::Queue) => "the time limit of its queue",
+        Some(LimitSource::Extension) => "its extended time limit",
         Some(LimitSource::ExecutionLimit) => "kueue.x-k8s.io/max-exec-time-seconds",
         _ => origin(draft, job).choose("activeDeadlineSeconds", "--time"),
     };

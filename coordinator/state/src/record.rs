@@ -10,8 +10,8 @@ use muster_model::{
     Admission, AfterStop, Attempt, Conditions, Content, DependencyState, EventId, EventReason,
     Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId,
     Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer, PreemptionCause,
-    Progress, Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec, Severity,
-    Slot, Taint, Timestamp, Topology, Uid, UserName,
+    Progress, Rank, RankSet, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec,
+    Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ use crate::health::{ActiveFault, GangHealth};
 use crate::level::Level;
 use crate::quota::Quota;
 use crate::restore::RestorePoint;
-use crate::run_time::RunTime;
+use crate::run_time::{RunTime, TimeExtension};
 
 /// The singleton record with cluster-wide counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -134,6 +134,15 @@ pub struct JobStatus {
     /// How many indexes of an array have failed and are not retried.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failed_indexes: u32,
+    /// The indexes of an array that were cancelled and no longer run.
+    #[serde(default, skip_serializing_if = "RankSet::is_empty")]
+    pub cancelled_indexes: RankSet,
+    /// The indexes that were cancelled before their first start, and wait again since the array was
+    /// resumed.
+    #[serde(default, skip_serializing_if = "RankSet::is_empty")]
+    pub reopened_indexes: RankSet,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extension: TimeExtension,
 }
 
 /// The state of a job's gang, from which the agents' orders are derived.
@@ -278,6 +287,9 @@ pub struct Replica {
     /// Set if the replica is an index of an array.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<Box<IndexRun>>,
+    /// The terms of a live index, if later indexes were admitted under others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admission: Option<Box<Admission>>,
 }
 
 /// Whether the processes of a replica outlive a generation.
@@ -576,6 +588,7 @@ impl Replica {
             survivor,
             adopted_fence: None,
             index: None,
+            admission: None,
         }
     }
 
@@ -655,6 +668,11 @@ impl Gang {
     /// Returns a role's node rules under the gang's admission.
     pub(crate) fn node_rules(&self, role: &RoleSpec) -> NodeRules {
         admitted_rules(role, self.admission.as_ref())
+    }
+
+    /// Returns the terms under which a live replica holds its resources.
+    pub fn admission_of<'a>(&'a self, replica: &'a Replica) -> Option<&'a Admission> {
+        replica.admission.as_deref().or(self.admission.as_ref())
     }
 
     /// Whether every replica has ended.

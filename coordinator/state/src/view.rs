@@ -12,6 +12,7 @@ use muster_model::{
 use crate::contents::{KeyCache, missing_refs};
 use crate::data::{self, Sites};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::policy::Policy;
 use crate::record::{Gang, Job, Replica};
@@ -196,6 +197,9 @@ impl JobViews<'_> {
             service_set: spec.service().map(|service| service.set.as_str().into()),
             saving: state.saving(id),
             nomination: gang.nomination.as_deref().cloned(),
+            indexes: state.indexes_view(job),
+            shares_admission: !state.meta().level.supports(Feature::SeparateAdmissions),
+            granted_time_limit: state.status(id)?.extension.granted,
         };
         data::apply_to_view(&draft, &mut self.sites, job, &mut view);
         Some(view)

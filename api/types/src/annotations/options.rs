@@ -64,7 +64,12 @@ impl<'a> PodOptions<'a> {
     /// The number that the replica at this position of an array gets, if the pod lists such
     /// numbers.
     pub fn array_index(self, position: u32) -> Option<u32> {
-        self.text(keys::ARRAY)?.parse::<ArrayIndexes>().ok()?.get(position)
+        self.array_indexes()?.get(position)
+    }
+
+    /// The numbers that the replicas of an array get, if the pod lists them.
+    pub fn array_indexes(self) -> Option<ArrayIndexes> {
+        self.text(keys::ARRAY)?.parse().ok()
     }
 
     /// How the pod's job was submitted.

@@ -190,7 +190,7 @@ impl SchedulerConfig {
     ) -> Result<Option<Millis>, QueueWait> {
         let of_queue = queue.and_then(|name| self.queues.get(name)).map(|queue| queue.limits);
         let Limits { default_run_time, max_run_time, .. } = of_queue.unwrap_or_default();
-        let max = max_run_time.or(self.limits.max_run_time);
+        let max = self.max_run_time(queue);
         match (requested, max) {
             (Some(requested), Some(max)) if requested > max => {
                 let queue = max_run_time.and(queue).cloned();
@@ -203,6 +203,29 @@ impl SchedulerConfig {
                 Ok(default_run_time.or(self.limits.default_run_time).into_iter().chain(max).min())
             }
         }
+    }
+
+    /// Like [`Self::time_limit`], for a job that an admin may have allowed to run for `granted`.
+    ///
+    /// # Errors
+    /// If the job asks for more than both the maximum and `granted`.
+    pub fn granted_time_limit(
+        &self,
+        queue: Option<&QueueName>,
+        requested: Option<Millis>,
+        granted: Option<Millis>,
+    ) -> Result<Option<Millis>, QueueWait> {
+        match self.time_limit(queue, requested) {
+            Ok(limit) => Ok(limit.map(|limit| limit.max(granted.unwrap_or_default()))),
+            Err(_) if requested <= granted => Ok(granted),
+            Err(wait) => Err(wait),
+        }
+    }
+
+    /// The longest running time that a job may ask for in a queue.
+    pub fn max_run_time(&self, queue: Option<&QueueName>) -> Option<Millis> {
+        let queue = queue.and_then(|name| self.queues.get(name));
+        queue.and_then(|queue| queue.limits.max_run_time).or(self.limits.max_run_time)
     }
 
     fn selects(&self, queue: &ClusterQueue, namespace: &str) -> bool {

@@ -62,14 +62,7 @@ fn completed_indexes(state: &State, job: JobId) -> Vec<Range<u32>> {
         let succeeded = state.replicas_of(job).filter(|(_, replica)| replica.phase.is_success());
         return ranges(succeeded.map(|(id, _)| id.rank.0).collect());
     }
-    // An array changes with each index, so this takes the gaps between the others instead of
-    // reading all that have succeeded.
-    let groups = [IndexGroup::InProgress, IndexGroup::Pending, IndexGroup::Failed].into_iter();
-    let others = groups.flat_map(|group| state.indexes_in(job, group)).map(|(id, _)| id.rank.0);
-    let mut ends: Vec<u32> = others.chain([state.started_indexes(job)]).collect();
-    ends.sort_unstable();
-    let starts = std::iter::once(0).chain(ends.iter().map(|end| end + 1));
-    starts.zip(&ends).map(|(start, end)| start..*end).filter(|range| !range.is_empty()).collect()
+    state.succeeded_indexes(job).ranges().collect()
 }
 
 /// Adds `failedIndexes` to an array with `backoffLimitPerIndex`, and the reason for which it has

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_kinds::queues::API_VERSION;
 use muster_kinds::rfc3339;
-use muster_model::queues::DEFAULT_QUEUE;
-use muster_model::{Admission, JobId, JobPhase, ResourceName, RoleSpec, Timestamp, Wait};
+use muster_model::queues::{DEFAULT_QUEUE, FlavorName};
+use muster_model::{JobId, JobPhase, Rank, ResourceName, RoleSpec, Timestamp, Wait};
 use muster_state::{Gang, Job, JobStatus, State};
 use serde_json::{Value, json};
 
@@ -91,7 +91,12 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
             conditions.push(condition(name, true, name, "the job is placed", at));
         }
         if let Some(admission) = gang.admission.as_ref().filter(|found| found.queue.is_some()) {
-            let assignments = job.gang.roles.iter().map(|role| assignment(role, admission));
+            let mut first_rank = Rank(0);
+            let assignments = job.gang.roles.iter().map(|role| {
+                let flavors = admission.flavors_of(first_rank);
+                first_rank.0 += role.replicas;
+                assignment(role, flavors)
+            });
             rendered["admission"] = json!({
                 "clusterQueue": admission.queue,
                 "podSetAssignments": assignments.collect::<Vec<_>>(),
@@ -133,9 +138,9 @@ fn pod_set(role: &RoleSpec) -> Value {
     })
 }
 
-fn assignment(role: &RoleSpec, admission: &Admission) -> Value {
+fn assignment(role: &RoleSpec, flavors: &BTreeMap<ResourceName, FlavorName>) -> Value {
     let usage = requests(role, role.replicas);
-    let flavors = admission.flavors.iter().filter(|(resource, _)| usage.contains_key(resource));
+    let flavors = flavors.iter().filter(|(resource, _)| usage.contains_key(resource));
     json!({
         "name": role.name.lower(),
         "count": role.replicas,

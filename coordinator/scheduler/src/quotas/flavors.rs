@@ -2,17 +2,46 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use muster_model::queues::{Flavor, FlavorQuotas, QueueWait, ResourceGroup};
+use muster_model::queues::{Flavor, FlavorName, FlavorQuotas, QueueWait, ResourceGroup};
 use muster_model::{
-    Admission, JobView, LabelRule, NodeRules, NodeTerm, ResourceName, RoleView, Rule,
-    TopologyRequest,
+    Admission, JobView, LabelRule, NodeRules, NodeTerm, Rank, ResourceName, RoleFlavors, RoleIndex,
+    RoleView, Rule, TopologyRequest,
 };
 
-use super::{Fit, QueueId, QuotaClaim, Quotas, Request};
+use super::{Fit, QueueId, QuotaClaim, Quotas, RoleRequest};
 
 /// Limit for the combinations of flavors that a job tries.
 const MAX_CHOICES: usize = 64;
+
+/// For each resource group of a queue, the index of a flavor.
+type Choice = Vec<usize>;
+
+/// The choice of each role with its first rank, or a single choice for all roles.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Flavors(Arc<[(Rank, Choice)]>);
+
+impl Flavors {
+    fn new(roles: &[RoleView], mut choices: Vec<Choice>) -> Self {
+        if choices.windows(2).all(|pair| pair[0] == pair[1]) {
+            return Self(Arc::new([(Rank(0), choices.pop().unwrap_or_default())]));
+        }
+        Self(first_ranks(roles).zip(choices).collect())
+    }
+
+    pub(super) fn of_role(&self, role: RoleIndex) -> &[usize] {
+        &self.0.get(role.0).unwrap_or(&self.0[0]).1
+    }
+}
+
+/// The roles that request the same resources of a group and can use the same flavors. They get
+/// one flavor, so that the workers of a gang do not end up on different GPU models.
+struct Alike<'a> {
+    resources: Vec<&'a ResourceName>,
+    usable: Vec<usize>,
+    roles: Vec<usize>,
+}
 
 impl Quotas {
     fn groups(&self, queue: Option<QueueId>) -> &[ResourceGroup] {
@@ -31,20 +60,48 @@ impl Quotas {
             .filter_map(|(group, &index)| group.flavors.get(index))
     }
 
-    /// The combinations of flavors that a job can use, in the queue's order.
+    /// The quotas of each flavor that any role of a claim has.
+    pub(super) fn all_chosen<'a>(&'a self, claim: &'a QuotaClaim) -> Vec<&'a FlavorQuotas> {
+        let mut all: Vec<&FlavorQuotas> = Vec::new();
+        for (_, choice) in claim.flavors.0.iter() {
+            for quotas in self.chosen(claim.assignment.queue, choice) {
+                if all.iter().all(|other| other.flavor != quotas.flavor) {
+                    all.push(quotas);
+                }
+            }
+        }
+        all
+    }
+
+    /// See [`Admission::role_flavors`].
+    pub(super) fn role_flavors(&self, claim: &QuotaClaim) -> Vec<RoleFlavors> {
+        if claim.flavors.0.len() == 1 {
+            return Vec::new();
+        }
+        let of_role = |(first_rank, choice): &(Rank, Choice)| {
+            let flavors = self.chosen(claim.assignment.queue, choice).flat_map(|quotas| {
+                quotas.quotas.keys().map(|resource| (resource.clone(), quotas.flavor.clone()))
+            });
+            RoleFlavors { first_rank: *first_rank, flavors: flavors.collect() }
+        };
+        claim.flavors.0.iter().map(of_role).collect()
+    }
+
+    /// The combinations of flavors that a job can use, in the queue's order. Within a resource
+    /// group, those with one flavor for all roles come first.
     pub(super) fn flavor_choices(
         &self,
         queue: Option<QueueId>,
         job: &JobView,
-        request: &Request,
-    ) -> Result<Vec<Vec<usize>>, QueueWait> {
-        let mut choices = vec![Vec::new()];
-        let Some(id) = queue else { return Ok(choices) };
+    ) -> Result<Vec<Flavors>, QueueWait> {
+        let Some(id) = queue else { return Ok(vec![Flavors::new(&[], Vec::new())]) };
         let no_flavor = |resource: &ResourceName, reasons| QueueWait::NoFlavor {
             queue: self.queue_name(id).clone(),
             resource: resource.clone(),
             reasons,
         };
+        let add = |sum: RoleRequest, role: &RoleView| sum.with(role, role.replicas);
+        let request = job.roles.iter().fold(RoleRequest::default(), add);
 
         // A queue limits only the resources that it lists, but it never gives out GPUs unlimited.
         let shared_gpu = (request.gpu_share > 0).then(ResourceName::nvidia_gpu);
@@ -56,10 +113,11 @@ impl Quotas {
             }
         }
 
+        // Each combination has the choice of each role.
+        let mut combinations = vec![vec![Choice::new(); job.roles.len()]];
         for group in self.groups(queue) {
-            let mut covered = group.flavors.iter().take(1).flat_map(|flavor| flavor.quotas.keys());
-            let Some(resource) = covered.rfind(|name| request.amount(name) > 0) else {
-                for choice in choices.iter_mut() {
+            let Some(resource) = covered(group).rfind(|name| request.amount(name) > 0) else {
+                for choice in combinations.iter_mut().flatten() {
                     choice.push(0);
                 }
                 continue;
@@ -67,15 +125,14 @@ impl Quotas {
 
             let mut longer = Vec::new();
             let mut reasons = Vec::new();
-            for choice in &choices {
-                let roles = self.roles_with(queue, choice, &job.roles);
-                for (index, quotas) in group.flavors.iter().enumerate() {
-                    let mut users = roles.iter().filter(|role| uses(role, quotas));
-                    match users.find_map(|role| self.mismatch(quotas, role, job)) {
-                        Some(reason) if reasons.contains(&reason) => {}
-                        Some(reason) => reasons.push(reason),
-                        None => longer.push([choice.as_slice(), &[index]].concat()),
-                    }
+            for choices in &combinations {
+                let roles = self.roles_with(queue, &job.roles, |role| &choices[role.0]);
+                let alike = self.alike(group, &roles, job, &mut reasons);
+                for flavors in assignments(&alike, roles.len(), job.shares_admission) {
+                    let extend = |(choice, flavor): (&Choice, usize)| {
+                        [choice.as_slice(), &[flavor]].concat()
+                    };
+                    longer.push(choices.iter().zip(flavors).map(extend).collect());
                 }
             }
 
@@ -83,10 +140,52 @@ impl Quotas {
                 return Err(no_flavor(resource, reasons));
             }
             longer.truncate(MAX_CHOICES);
-            choices = longer;
+            combinations = longer;
         }
 
-        Ok(choices)
+        Ok(combinations.into_iter().map(|choices| Flavors::new(&job.roles, choices)).collect())
+    }
+
+    /// Groups the roles that need a flavor of a resource group, and adds why they cannot use
+    /// the others to `reasons`.
+    fn alike<'g>(
+        &self,
+        group: &'g ResourceGroup,
+        roles: &[RoleView],
+        job: &JobView,
+        reasons: &mut Vec<String>,
+    ) -> Vec<Alike<'g>> {
+        let mut all: Vec<Alike<'_>> = Vec::new();
+        for (index, role) in roles.iter().enumerate() {
+            let request = RoleRequest::default().with(role, 1);
+            let resources: Vec<_> =
+                covered(group).filter(|name| request.amount(name) > 0).collect();
+            if resources.is_empty() {
+                continue;
+            }
+
+            let mut usable = Vec::new();
+            let mut mismatches = Vec::new();
+            for (flavor, quotas) in group.flavors.iter().enumerate() {
+                match self.mismatch(quotas, role, job) {
+                    Some(reason) => mismatches.push(reason),
+                    None => usable.push(flavor),
+                }
+            }
+            if usable.is_empty() || job.shares_admission {
+                mismatches.retain(|reason| !reasons.contains(reason));
+                reasons.extend(mismatches);
+            }
+
+            match all
+                .iter_mut()
+                .find(|other| other.resources == resources && other.usable == usable)
+            {
+                Some(other) => other.roles.push(index),
+                None => all.push(Alike { resources, usable, roles: vec![index] }),
+            }
+        }
+        all
     }
 
     /// Why a role cannot use a flavor.
@@ -135,12 +234,29 @@ impl Quotas {
     pub(super) fn held_flavors(
         &self,
         queue: Option<QueueId>,
+        job: &JobView,
         admission: Option<&Admission>,
         node_labels: Option<&BTreeMap<String, String>>,
-    ) -> Vec<usize> {
+    ) -> Flavors {
+        let of_rank = |rank| {
+            let admitted = admission.map(|admission| admission.flavors_of(rank));
+            self.held_choice(queue, admitted, node_labels)
+        };
+        if admission.is_none_or(|admission| admission.role_flavors.is_empty()) {
+            return Flavors::new(&job.roles, vec![of_rank(Rank(0))]);
+        }
+        Flavors::new(&job.roles, first_ranks(&job.roles).map(of_rank).collect())
+    }
+
+    fn held_choice(
+        &self,
+        queue: Option<QueueId>,
+        admitted: Option<&BTreeMap<ResourceName, FlavorName>>,
+        node_labels: Option<&BTreeMap<String, String>>,
+    ) -> Choice {
         let is_admitted = |quotas: &FlavorQuotas| {
-            let admitted = |resource| admission?.flavors.get(resource);
-            quotas.quotas.keys().any(|resource| admitted(resource) == Some(&quotas.flavor))
+            let flavor_of = |resource| admitted?.get(resource);
+            quotas.quotas.keys().any(|resource| flavor_of(resource) == Some(&quotas.flavor))
         };
         let matches_node = |quotas: &FlavorQuotas| {
             let flavor = self.config.flavors.get(&quotas.flavor);
@@ -158,26 +274,27 @@ impl Quotas {
     /// A job's roles with the node labels and tolerations of a claim's flavors. A flavor applies to
     /// the roles that request one of its resources.
     pub fn roles<'a>(&self, claim: &QuotaClaim, roles: &'a [RoleView]) -> Cow<'a, [RoleView]> {
-        self.roles_with(claim.assignment.queue, &claim.flavors, roles)
+        self.roles_with(claim.assignment.queue, roles, |role| claim.flavors.of_role(role))
     }
 
-    fn roles_with<'a>(
+    fn roles_with<'a, 'c>(
         &self,
         queue: Option<QueueId>,
-        flavors: &[usize],
         roles: &'a [RoleView],
+        choice_of: impl Fn(RoleIndex) -> &'c [usize],
     ) -> Cow<'a, [RoleView]> {
         let mut roles = Cow::Borrowed(roles);
-        for quotas in self.chosen(queue, flavors) {
-            let flavor = self.config.flavors.get(&quotas.flavor);
-            let Some(flavor) = flavor.filter(|flavor| **flavor != Flavor::default()) else {
-                continue;
-            };
-            for role in roles.to_mut().iter_mut().filter(|role| uses(role, quotas)) {
-                role.rules.selector.extend(flavor.node_labels.clone());
-                role.rules.tolerations.extend(flavor.tolerations.iter().cloned());
+        for index in 0..roles.len() {
+            for quotas in self.chosen(queue, choice_of(RoleIndex(index))) {
+                let Some(flavor) = self.config.flavors.get(&quotas.flavor) else { continue };
+                if *flavor == Flavor::default() || !uses(&roles[index], quotas) {
+                    continue;
+                }
+                let rules = &mut roles.to_mut()[index].rules;
+                rules.selector.extend(flavor.node_labels.clone());
+                rules.tolerations.extend(flavor.tolerations.iter().cloned());
                 if let Some(levels) = self.levels_of(flavor) {
-                    require_labels(&mut role.rules, levels);
+                    require_labels(rules, levels);
                 }
             }
         }
@@ -186,7 +303,7 @@ impl Quotas {
 
     /// The levels of the Topology of a claim's flavors, from the widest to the narrowest, or none.
     pub fn topology_levels(&self, claim: &QuotaClaim) -> &[String] {
-        let chosen = self.chosen(claim.assignment.queue, &claim.flavors);
+        let chosen = self.all_chosen(claim).into_iter();
         let mut flavors = chosen.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
         flavors.find_map(|flavor| self.levels_of(flavor)).map_or(&[], Vec::as_slice)
     }
@@ -215,8 +332,47 @@ impl Quotas {
     }
 }
 
+fn covered(group: &ResourceGroup) -> impl DoubleEndedIterator<Item = &ResourceName> {
+    group.flavors.first().into_iter().flat_map(|flavor| flavor.quotas.keys())
+}
+
+fn first_ranks(roles: &[RoleView]) -> impl Iterator<Item = Rank> {
+    roles.iter().scan(0, |next: &mut u32, role| {
+        Some(Rank(std::mem::replace(next, next.saturating_add(role.replicas))))
+    })
+}
+
+/// The ways to give each role a flavor of one resource group. A role that needs none gets that of
+/// the first role that does.
+fn assignments(all: &[Alike<'_>], roles: usize, is_one_flavor: bool) -> Vec<Vec<usize>> {
+    let Some((first, others)) = all.split_first() else { return vec![vec![0; roles]] };
+    let mut mixed: Vec<Vec<usize>> = first.usable.iter().map(|index| vec![*index; roles]).collect();
+    let mut found = mixed.clone();
+    found.retain(|flavors| others.iter().all(|alike| alike.usable.contains(&flavors[0])));
+    if is_one_flavor {
+        return found;
+    }
+
+    for alike in others {
+        let mut longer = Vec::new();
+        for earlier in mixed.iter().take(MAX_CHOICES) {
+            for flavor in &alike.usable {
+                let mut flavors = earlier.clone();
+                for role in &alike.roles {
+                    flavors[*role] = *flavor;
+                }
+                longer.push(flavors);
+            }
+        }
+        mixed = longer;
+    }
+    mixed.retain(|flavors| !found.contains(flavors));
+    found.extend(mixed);
+    found
+}
+
 fn uses(role: &RoleView, quotas: &FlavorQuotas) -> bool {
-    let request = Request::default().with(role, 1);
+    let request = RoleRequest::default().with(role, 1);
     quotas.quotas.keys().any(|resource| request.amount(resource) > 0)
 }
 

@@ -4,11 +4,12 @@ mod properties;
 
 use muster_model::queues::{
     CohortName, Flavor, FlavorName, FlavorQuotas, LocalQueue, Member, PreemptionPolicy,
-    PriorityClass, Quota, ResourceGroup,
+    PriorityClass, Quota, ResourceGroup, StopPolicy,
 };
 use muster_model::{
-    Attempt, Demand, JobId, Namespace, NodeId, NodeRules, PlacedReplica, PreemptionCause, Rank,
-    RoleIndex, RoleName, Saving, SchedulingPolicy, Taint, TaintEffect, TopologyRequest,
+    Admission, Attempt, Demand, JobId, JobView, Namespace, NodeId, NodeRules, PlacedReplica,
+    PreemptionCause, Rank, RoleIndex, RoleName, Saving, SchedulingPolicy, Taint, TaintEffect,
+    TopologyRequest,
 };
 
 use super::*;
@@ -93,6 +94,9 @@ fn job(queue: &str, gpus: u32) -> JobView {
         service_set: None,
         saving: Saving::Unknown,
         nomination: None,
+        indexes: Default::default(),
+        shares_admission: false,
+        granted_time_limit: None,
     }
 }
 

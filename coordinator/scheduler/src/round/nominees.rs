@@ -74,11 +74,10 @@ impl<'c> Round<'c> {
     fn check_nomination(&mut self, job: &'c Job) -> Option<(Candidate<'c>, &'c [Slot])> {
         let waiter = job.waiter()?;
         let nomination = job.view.nomination.as_ref()?;
-        let choice = waiter.claims.iter().position(|claim| {
-            let admission = self.quotas.admission(claim);
-            admission.queue == nomination.admission.queue
-                && admission.flavors == nomination.admission.flavors
-        })?;
+        let choice = waiter
+            .claims
+            .iter()
+            .position(|claim| self.quotas.admission(claim).has_same_quota(&nomination.admission))?;
         let candidate = Candidate { job, waiter, choice };
         let slots = nomination.slots.as_slice();
         let is_valid = slots.len() == candidate.shape().size() as usize

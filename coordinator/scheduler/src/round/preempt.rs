@@ -440,7 +440,7 @@ impl<'c> Round<'c> {
         self.nodes.take_gang(candidate.shape(), &clearance.slots);
         let all_fit = clearance.victims.iter().all(|(id, _)| {
             let job = &records.jobs[&id.job];
-            let Some(held) = &job.held else { return false };
+            let Some(held) = job.held_by(id.part) else { return false };
             let shape = flavored_shape(&job.shape, held, self.nodes, self.quotas);
             let slots = self.nodes.fit(&shape, 0, FOREVER);
             slots.inspect(|slots| self.nodes.take_gang(&shape, slots)).is_some()

@@ -184,11 +184,12 @@ impl<'c> Round<'c> {
     /// How many of the wanted replicas of the last role the quotas allow beside the charged claim.
     fn affordable(&self, job: &Job, claim: &QuotaClaim, wanted: u32) -> u32 {
         let Some(role) = job.shape.roles().last() else { return 0 };
+        let index = RoleIndex(job.shape.roles().len() - 1);
         let mut low = 0;
         let mut high = wanted;
         while low < high {
             let count = low + (high - low).div_ceil(2);
-            let part = self.quotas.part(claim, &Request::default().with(role, count));
+            let part = self.quotas.part(claim, &Request::default().with(index, role, count));
             if self.quotas.fit(&part).fits() {
                 low = count;
             } else {

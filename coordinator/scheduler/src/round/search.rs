@@ -212,7 +212,7 @@ impl<'c> Round<'c> {
         if let Part::Granted(index) = id.part {
             return Some(Cow::Owned(self.grants[index as usize].claim.clone()));
         }
-        let held = job.held.as_ref()?;
+        let held = job.held_by(id.part)?;
         let replicas = job.replicas(id.part);
         if replicas.len() == job.view.placed.len() {
             return Some(Cow::Borrowed(held));

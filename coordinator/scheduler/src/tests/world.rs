@@ -199,6 +199,9 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         service_set: job.service.as_deref().map(Box::from),
         saving: if job.saves { Saving::OnRequest } else { Saving::Unknown },
         nomination: None,
+        indexes: Default::default(),
+        shares_admission: false,
+        granted_time_limit: None,
     }
 }
 
@@ -413,6 +416,7 @@ impl World {
                 requeue(job);
             }),
             Action::Evict { .. } => panic!("no queue is being drained"),
+            Action::RaiseTimeLimit { .. } => panic!("rounds leave time limits as they are"),
             Action::Preempt { job, attempt, victims, nomination } => {
                 assert!(!self.job(job).never_preempts);
                 for victim in victims.iter() {
@@ -465,7 +469,8 @@ impl World {
         self.change(id, attempt, |world, job| {
             let Demand::Replicas(wanted) = job.view.demand else { panic!("job {id} is no array") };
             job.view.demand = Demand::Replicas(wanted.checked_sub(slots.len() as u32).unwrap());
-            (job.view.admission, job.view.nomination) = (Some(admission), None);
+            job.view.admit_indexes(admission);
+            job.view.nomination = None;
             let stopping = job.view.placed.iter().filter(|replica| replica.is_releasing).count();
             job.preempted_indexes = job.preempted_indexes.saturating_sub(slots.len()).max(stopping);
             job.view.was_preempted = job.preempted_indexes > 0;

@@ -1,7 +1,8 @@
 //! Creates a job. Its gang is queued unless the job is suspended.
 
 use muster_model::{
-    Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, Reason, Severity, Timestamp,
+    Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, RankSet, Reason, Severity,
+    Timestamp,
 };
 
 use crate::accounts;
@@ -15,6 +16,7 @@ use crate::messages;
 use crate::policy::Policy;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job, JobStatus, RoleTally};
+use crate::run_time::TimeExtension;
 use crate::state::State;
 
 impl State {
@@ -137,6 +139,9 @@ fn initial_status(phase: JobPhase) -> JobStatus {
         run_time: None,
         dependencies: Vec::new(),
         failed_indexes: 0,
+        cancelled_indexes: RankSet::default(),
+        reopened_indexes: RankSet::default(),
+        extension: TimeExtension::default(),
     }
 }
 

@@ -7,13 +7,16 @@ use super::schedule::{current_gang, stale};
 use crate::command::Accepted;
 use crate::data::bind_data;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::Gang;
 
 pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
     let id = placement.job;
     let slots = &placement.slots;
-    let gang = current_gang(draft, id, placement.attempt)?.clone();
+    // The first start begins an attempt, and the same plan may go on with another flavor.
+    let next_attempt = draft.gang(id).filter(|gang| gang.attempt == placement.attempt.next());
+    let gang = next_attempt.map_or_else(|| current_gang(draft, id, placement.attempt), Ok)?.clone();
     let spec = &draft.expect_job(id).gang;
     let startable = draft.base.startable_indexes(id) as usize;
     if spec.scheduling.array.is_none() || !(1..=startable).contains(&slots.len()) {
@@ -27,18 +30,23 @@ pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     if let Err(missing_refs) = lifecycle::next_contents(draft, id) {
         return Err(stale(Wait::MissingRefs { missing_refs }.to_string()));
     }
-    // The indexes that run at the same time share one admission.
+    let mut admission = placement.admission.clone();
     let is_running = gang.phase == GangPhase::Running && !gang.all_exited();
-    let admission = if is_running { gang.admission.clone() } else { None };
-    let admission = admission.unwrap_or_else(|| placement.admission.clone());
-    if (&admission.queue, &admission.flavors)
-        != (&placement.admission.queue, &placement.admission.flavors)
+    if let Some(earlier) = &gang.admission
+        && is_running
+        && !draft.supports(Feature::SeparateAdmissions)
     {
-        return Err(stale(format!("the indexes of job {id} run in another queue or flavor")));
+        if !earlier.has_same_quota(&admission) {
+            return Err(stale(format!("the indexes of job {id} run in another queue or flavor")));
+        }
+        admission = earlier.clone();
     }
     check_room(draft, spec, slots, &admission, Reusable::default())?;
     bind_data(draft, id, std::iter::repeat(RoleIndex(0)), slots)?;
 
+    if let Some(earlier) = gang.admission.as_ref().filter(|earlier| **earlier != admission) {
+        lifecycle::array::keep_admission(draft, id, earlier);
+    }
     draft.set_gang(id, Some(Gang { admission: Some(admission), nomination: None, ..gang }));
     lifecycle::array::start(draft, id, slots);
     Ok(Accepted::Bound(id))

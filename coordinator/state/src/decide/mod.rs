@@ -2,6 +2,7 @@
 
 mod add_member;
 mod announce_member;
+mod cancel_indexes;
 mod cordon_node;
 mod create_job;
 mod cut_off;
@@ -25,6 +26,7 @@ mod revoke;
 mod schedule;
 mod taint_node;
 mod tick;
+mod time_limit;
 mod token;
 mod unreachable_node;
 mod update_job;
@@ -72,6 +74,8 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             Ok(Accepted::Applied(ids?.into_iter().flatten().collect()))
         }
         Body::DeleteJob(delete) => delete_job::decide(draft, delete),
+        Body::CancelIndexes(cancel) => cancel_indexes::decide(draft, cancel),
+        Body::ExtendTimeLimit(extend) => time_limit::extend(draft, extend),
         Body::Schedule(action) => schedule::decide(draft, action),
         Body::ReportReplicas(reports) => Ok(report_replicas::decide(draft, reports)),
         Body::RegisterNode(register) => register_node::decide(draft, register),
@@ -132,6 +136,18 @@ fn apply(draft: &mut Draft<'_>, manifest: &Apply) -> Result<Option<JobId>, Reaso
         Apply::Update(update) => update_job::decide(draft, update).map(Some),
         Apply::PutObject(put) => object::put(draft, put).map(|_| None),
     }
+}
+
+/// Checks that a job still exists, has not ended, and is not being deleted.
+fn check_unfinished(draft: &Draft<'_>, id: JobId) -> Result<(), Reason> {
+    let job = draft.job(id).ok_or_else(|| schedule::stale(format!("job {id} is gone")))?;
+    if job.deleting.is_some() {
+        return Err(Reason::BeingDeleted { job: job.key.clone() });
+    }
+    if draft.expect_status(id).phase.is_final() {
+        return Err(Reason::Finished { job: job.key.clone() });
+    }
+    Ok(())
 }
 
 /// Looks up a node by name.

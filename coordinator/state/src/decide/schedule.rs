@@ -38,6 +38,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, action: &Action) -> Result<Accepted,
             current_gang(draft, *job, *attempt)?;
             preempt::decide(draft, *job, victims, nomination)
         }
+        Action::RaiseTimeLimit { job, attempt, queue, limit } => {
+            current_gang(draft, *job, *attempt)?;
+            super::time_limit::raise(draft, *job, *limit, |admission| admission.queue == *queue);
+            Ok(Accepted::Done)
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies an updated manifest to a job. The API server has already checked that the changes are
 //! allowed.
 
-use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy, SchedulingPolicy};
+use muster_model::{GangPhase, GangSpec, JobId, RankSet, Reason, RunPolicy, SchedulingPolicy};
 
 use crate::accounts;
 use crate::command::UpdateJob;
@@ -61,7 +61,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let takes_more = old.suspend
         || quota::class_of(before) != quota::class_of(&job.gang)
         || Usage::growth(before, &job.gang) != Usage::default();
+    let before = before.clone();
     draft.set_job(id, Some(job));
+    follow_limits(draft, id, &before);
     if takes_more {
         quota::check_class_quotas(draft, id)?;
     }
@@ -91,6 +93,39 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
 
     Ok(id)
+}
+
+/// Adapts what depends on a job's time limits, size and parallelism after they have changed.
+fn follow_limits(draft: &mut Draft<'_>, id: JobId, before: &GangSpec) {
+    let job = draft.expect_job(id);
+    let new = &job.gang;
+    let is_array = new.scheduling.array.is_some();
+    let is_replaced = is_array != before.scheduling.array.is_some();
+    let has_new_limit = match new.scheduling.array.zip(before.scheduling.array) {
+        Some((new, old)) => new.time_limit != old.time_limit,
+        None => {
+            new.run_policy.active_deadline != before.run_policy.active_deadline
+                || new.scheduling.execution_limit != before.scheduling.execution_limit
+        }
+    };
+    // A ResourceQuota counts only as many indexes as the parallelism allows.
+    let must_shrink = is_array
+        && new.places(0) < before.places(0)
+        && draft.base.quotas(job.key.namespace.as_str()).next().is_some();
+
+    let mut status = draft.expect_status(id).clone();
+    if is_replaced || has_new_limit {
+        status.extension.own = None;
+    }
+    if is_replaced || new.size() != before.size() {
+        status.cancelled_indexes = RankSet::default();
+    }
+    draft.set_status(id, Some(status));
+
+    if must_shrink {
+        let reason = "the parallelism was lowered in a namespace with a ResourceQuota";
+        lifecycle::array::evict_surplus(draft, id, reason);
+    }
 }
 
 /// Checks that the job can still be changed, and that the update is based on its latest version.
@@ -125,6 +160,16 @@ fn update_gang(
     requested: &GangSpec,
     is_active: bool,
 ) -> Result<bool, Reason> {
+    let throttled = GangSpec { parallelism: new.parallelism, ..job.gang.clone() };
+    let is_array = job.gang.scheduling.array.is_some() && new.parallelism.is_some();
+    if is_array && throttled == *requested {
+        if is_active && throttled != job.gang {
+            draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &throttled))?;
+        }
+        job.gang = throttled;
+        return Ok(false);
+    }
+
     let scaled = GangSpec { elastic: new.elastic.clone(), ..job.gang.clone() };
     let is_scaled = job.gang != scaled && scaled == *requested;
     if job.gang.elastic != new.elastic {

@@ -162,7 +162,8 @@ impl<'d> Ledger<'d, '_> {
             options.array_index(key.rank.0).unwrap_or(key.rank.0)
         });
 
-        let admission = gang.admission.as_ref();
+        let admission =
+            replica.map_or(gang.admission.as_ref(), |replica| gang.admission_of(replica));
         let record = UsageRecord {
             job: job.key.clone(),
             uid: job.uid.clone(),
@@ -231,6 +232,7 @@ impl<'d> Ledger<'d, '_> {
         match replica.and_then(|replica| replica.phase.exit()).filter(|exit| !exit.after_stop) {
             Some(exit) if exit.status.is_success() => return EndReason::Succeeded,
             _ if stop == Some(IndexStop::Overdue) => return EndReason::TimeLimit,
+            _ if stop == Some(IndexStop::Cancelled) => return EndReason::Deleted,
             Some(_) => return EndReason::Failed,
             None => {}
         }

@@ -25,11 +25,15 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 replica.index.as_ref().map_or(job.gang.scheduling.array.is_none(), |run| {
                     let is_live =
                         matches!(run.phase, IndexPhase::Active | IndexPhase::Stopping { .. });
+                    let limit = state.index_time_limit(*id, replica);
+                    let is_cancelled = status.cancelled_indexes.contains(replica_id.rank);
                     let has_timer = |due| timer.is_some_and(|timer| timer.at <= due);
                     is_live != replica.phase.is_exited()
                         && is_live == replica.holds_resources
                         && (run.phase == IndexPhase::Succeeded) == replica.phase.is_success()
-                        && (!is_running || run.due(job, gang).is_none_or(has_timer))
+                        && (run.phase == IndexPhase::Cancelled) == is_cancelled
+                        && (is_live || replica.admission.is_none())
+                        && (!is_running || run.due(limit).is_none_or(has_timer))
                 });
 
             if !is_consistent {

@@ -1,11 +1,11 @@
 //! A timer exists exactly when a job is waiting for its deadline.
 
-use muster_model::{GangPhase, JobId, NodeRules, Timestamp};
+use muster_model::{GangPhase, JobId, Timestamp};
 
 use super::{Violation, violated};
 use crate::array::IndexPhase;
 use crate::lifecycle::eviction_due;
-use crate::record::{TimerKey, TimerKind};
+use crate::record::{Replica, TimerKey, TimerKind, admitted_rules};
 use crate::run_time::deadline;
 use crate::state::State;
 use crate::training::Training;
@@ -76,12 +76,12 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
 fn eviction(state: &State, id: JobId) -> Option<Timestamp> {
     let job = state.job(id)?;
     let gang = state.gang(id)?;
-    let rules: Vec<NodeRules> = job.gang.roles.iter().map(|role| gang.node_rules(role)).collect();
-    let places = state
-        .replicas_of(id)
-        .filter(|(_, replica)| {
-            replica.index_phase().is_none_or(|phase| phase == IndexPhase::Active)
-        })
-        .filter_map(|(_, replica)| Some((&rules[replica.role.0], state.node(replica.node)?)));
-    eviction_due(gang, places)
+    let replicas = state.replicas_of(id).map(|(_, replica)| replica);
+    let active = replicas
+        .filter(|replica| replica.index_phase().is_none_or(|phase| phase == IndexPhase::Active));
+    let due = |replica: &Replica| {
+        let rules = admitted_rules(job.gang.role(replica.role), gang.admission_of(replica));
+        eviction_due(gang, [(&rules, state.node(replica.node)?)])
+    };
+    active.filter_map(due).min()
 }

@@ -2,7 +2,7 @@
 //! an unplaced gang has no live replica, so a job never has two live attempts. With limited
 //! parallelism, the running and succeeded ranks form a range that starts at 0.
 
-use muster_model::{GangPhase, Rank};
+use muster_model::{GangPhase, JobId, RankSet, ReplicaId};
 
 use super::{Violation, violated};
 use crate::lifecycle::stays_succeeded;
@@ -23,12 +23,15 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 None => job.gang.size(),
                 Some(_) => ranks().count() as u32,
             };
-            if !ranks().eq((0..started).map(Rank)) {
+            let is_array = job.gang.scheduling.array.is_some();
+            let expected = if is_array { started_indexes(state, *id) } else { (0..started).into() };
+            if !ranks().eq(expected.iter()) {
                 return violated(NAME, format!("job {id} in {:?} lacks ranks", gang.phase));
             }
 
             let live = state.replicas_of(*id).filter(|(_, record)| !record.phase.is_exited());
-            if job.gang.parallelism.is_some_and(|limit| live.count() > limit as usize) {
+            // The indexes of an array run to their end when its parallelism is lowered.
+            if !is_array && job.gang.parallelism.is_some_and(|max| live.count() > max as usize) {
                 return violated(NAME, format!("job {id} runs too many ranks at a time"));
             }
 
@@ -67,4 +70,12 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
     }
 
     Ok(())
+}
+
+/// The ranks of an array that must have a record. Only a cancellation leaves a gap.
+fn started_indexes(state: &State, job: JobId) -> RankSet {
+    let Some(status) = state.status(job) else { return RankSet::default() };
+    let cancelled = status.cancelled_indexes.union(&status.reopened_indexes);
+    let gaps = cancelled.iter().filter(|&rank| state.replica(ReplicaId { job, rank }).is_none());
+    RankSet::from(0..state.next_new_rank(job)).difference(&gaps.collect())
 }

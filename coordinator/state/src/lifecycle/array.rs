@@ -4,8 +4,8 @@
 //! the same, and the fence of an index counts up with each run of that index.
 
 use muster_model::{
-    Exit, ExitStatus, Fence, GangPhase, JobId, JobPhase, Millis, Rank, ReplicaId, RoleIndex,
-    Severity, Slot, Timestamp,
+    Admission, Exit, ExitStatus, Fence, GangPhase, JobId, JobPhase, Millis, Rank, RankSet,
+    ReplicaId, RoleIndex, Severity, Slot, Timestamp,
 };
 
 use super::evict::set_eviction_timer;
@@ -44,27 +44,51 @@ fn index_run(draft: &Draft<'_>, id: ReplicaId) -> Option<IndexRun> {
 /// Writes an index, and makes sure that the array's timer fires in time for it.
 fn set_index_run(draft: &mut Draft<'_>, id: ReplicaId, run: IndexRun) {
     let Some(old) = draft.replica(id) else { return };
-    let replica = Replica { index: Some(Box::new(run)), ..old.clone() };
+    let admission = if old.phase.is_exited() { None } else { old.admission.clone() };
+    let replica = Replica { index: Some(Box::new(run)), admission, ..old.clone() };
     draft.set_replica(id, Some(replica));
-    schedule_timer(draft, id.job, &run);
+    schedule_timer(draft, id, &run);
 }
 
-fn schedule_timer(draft: &mut Draft<'_>, job: JobId, run: &IndexRun) {
+fn time_limit(draft: &Draft<'_>, id: ReplicaId) -> Option<Millis> {
+    let admission = draft.expect_gang(id.job).admission_of(draft.replica(id)?);
+    index_time_limit(draft.expect_job(id.job), draft.expect_status(id.job), admission)
+}
+
+fn schedule_timer(draft: &mut Draft<'_>, id: ReplicaId, run: &IndexRun) {
+    let job = id.job;
     let timer = draft.timer(TimerKey { job, kind: TimerKind::Array });
-    let due = run.due(draft.expect_job(job), draft.expect_gang(job));
+    let due = run.due(time_limit(draft, id));
     if let Some(due) = due.filter(|due| timer.is_none_or(|timer| *due < timer.at)) {
         draft.set_timer(job, TimerKind::Array, due);
+    }
+}
+
+/// Records the gang's admission in its live indexes, before later ones get another.
+pub(crate) fn keep_admission(draft: &mut Draft<'_>, job: JobId, admission: &Admission) {
+    for (id, replica) in draft.base.live_replicas_of(job) {
+        if replica.admission.is_none() {
+            let admission = Some(Box::new(admission.clone()));
+            draft.set_replica(id, Some(Replica { admission, ..replica.clone() }));
+        }
     }
 }
 
 /// Starts one index on each slot: first those that run again, then new ones.
 pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
     let pending = draft.base.indexes_in(job, IndexGroup::Pending).map(|(id, _)| id.rank);
-    let started = draft.base.started_indexes(job);
-    let ranks: Vec<Rank> = pending.chain((started..).map(Rank)).take(slots.len()).collect();
+    let unstarted = draft.base.unstarted_indexes(job);
+    let ranks: Vec<Rank> = pending.chain(unstarted.iter()).take(slots.len()).collect();
+    if !draft.expect_status(job).reopened_indexes.is_empty() {
+        let mut status = draft.expect_status(job).clone();
+        let started = ranks.iter().copied().collect();
+        status.reopened_indexes = status.reopened_indexes.difference(&started);
+        draft.set_status(job, Some(status));
+    }
+
     let mut gang = draft.expect_gang(job).clone();
     let is_waiting = gang.phase == GangPhase::Waiting;
-    if started == 0 {
+    if draft.base.next_new_rank(job) == 0 {
         (gang.attempt, gang.generation) = (gang.attempt.next(), gang.generation.next());
         gang.tally = vec![RoleTally::default()];
     }
@@ -135,6 +159,53 @@ pub(crate) fn evict(draft: &mut Draft<'_>, ids: &[ReplicaId], reason: &str, grac
     report_interruption(draft, &stopped, "Evicted", reason);
 }
 
+/// Evicts the youngest indexes above the array's parallelism.
+pub(crate) fn evict_surplus(draft: &mut Draft<'_>, job: JobId, reason: &str) {
+    let mut ids = active_indexes(draft, job);
+    ids.sort_by_key(|id| index_run(draft, *id).map(|run| run.since));
+    let allowed = draft.expect_job(job).gang.places(0) as usize;
+    evict(draft, ids.get(allowed..).unwrap_or_default(), reason, None);
+}
+
+/// Cancels those of `ranks` that have not ended. A live index counts as cancelled once it exits.
+pub(crate) fn cancel(draft: &mut Draft<'_>, job: JobId, ranks: &RankSet, grace: Option<Millis>) {
+    let ended = ranks.difference(&draft.base.unfinished_indexes(job));
+    let unfinished = ranks.difference(&ended);
+    let mut live = Vec::new();
+    for rank in unfinished.iter() {
+        let id = replica_id(job, rank);
+        let Some(run) = index_run(draft, id) else { continue };
+        let phase = match run.phase {
+            IndexPhase::Active => IndexPhase::Stopping { cause: IndexStop::Cancelled, grace },
+            IndexPhase::Stopping { grace: current, .. } => {
+                let grace = grace.into_iter().chain(current).min();
+                IndexPhase::Stopping { cause: IndexStop::Cancelled, grace }
+            }
+            _ => IndexPhase::Cancelled,
+        };
+        if phase != IndexPhase::Cancelled {
+            live.push(rank);
+        }
+        set_index_run(draft, id, IndexRun { phase, ..run });
+    }
+    note_cancelled(draft, job, &unfinished.difference(&live.into_iter().collect()));
+    set_eviction_timer(draft, job);
+
+    let mut ranks = unfinished.iter();
+    let subject = match (ranks.next(), ranks.next()) {
+        (None, _) => return,
+        (Some(rank), None) => format!("Index {} was", number(draft, replica_id(job, rank))),
+        _ => format!("{} indexes were", unfinished.len()),
+    };
+    draft.event(job, Severity::Normal, "Cancelled".into(), format!("{subject} cancelled."));
+}
+
+fn note_cancelled(draft: &mut Draft<'_>, job: JobId, ranks: &RankSet) {
+    let mut status = draft.expect_status(job).clone();
+    status.cancelled_indexes = status.cancelled_indexes.union(ranks);
+    draft.set_status(job, Some(status));
+}
+
 /// Tells the active indexes among `ids` to stop, and returns them. For others that are stopping,
 /// this can only shorten the grace period.
 fn stop_indexes(
@@ -195,6 +266,9 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let earlier_run_time = Millis(run.earlier_run_time.0 + draft.now.since(run.since).0);
     if exit.status.is_success() && !exit.after_stop {
         set_index_run(draft, id, IndexRun { phase: IndexPhase::Succeeded, ..run });
+    } else if matches!(run.phase, IndexPhase::Stopping { cause: IndexStop::Cancelled, .. }) {
+        set_index_run(draft, id, IndexRun { phase: IndexPhase::Cancelled, ..run });
+        note_cancelled(draft, job, &RankSet::from_iter([id.rank]));
     } else if has_ended || exit.after_stop && !is_overdue {
         set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, earlier_run_time, ..run });
     } else if exit.status == ExitStatus::Lost && !is_overdue {
@@ -218,7 +292,7 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
 fn is_overdue(draft: &Draft<'_>, id: ReplicaId, run: &IndexRun, exit: &Exit) -> bool {
     let job = draft.expect_job(id.job);
     let signal = job.gang.role(RoleIndex(0)).pod.options().signal().ok().flatten();
-    let deadline = run.deadline(job, draft.expect_gang(id.job));
+    let deadline = run.deadline(time_limit(draft, id));
     matches!(run.phase, IndexPhase::Stopping { cause: IndexStop::Overdue, .. })
         || !exit.after_stop
             && signal.zip(deadline).is_some_and(|(signal, deadline)| {
@@ -287,8 +361,7 @@ fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: boo
 
 fn describe_failure(draft: &Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: bool) -> String {
     let index = number(draft, id);
-    let limit = index_time_limit(draft.expect_job(id.job), draft.expect_gang(id.job));
-    if is_overdue && let Some(limit) = limit {
+    if is_overdue && let Some(limit) = time_limit(draft, id) {
         return format!("Index {index} reached its time limit ({limit})");
     }
     match failures::headline(exit, false) {
@@ -297,19 +370,29 @@ fn describe_failure(draft: &Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: b
     }
 }
 
-/// Whether every index has ended for good, and some have failed.
+/// Whether every index has ended for good, and some have failed or were cancelled.
 pub(super) fn has_failed(draft: &Draft<'_>, job: JobId) -> bool {
-    let failed = draft.expect_status(job).failed_indexes;
+    let status = draft.expect_status(job);
+    let unsuccessful = status.failed_indexes + status.cancelled_indexes.len();
     let succeeded: u32 = draft.expect_gang(job).tally.iter().map(|role| role.succeeded).sum();
-    failed > 0 && failed + succeeded == draft.expect_job(job).gang.size()
+    unsuccessful > 0 && unsuccessful + succeeded >= draft.expect_job(job).gang.size()
 }
 
 /// Fails an array for which [`has_failed`] holds.
 pub(super) fn fail(draft: &mut Draft<'_>, job: JobId) {
     let failed = draft.expect_status(job).failed_indexes;
+    let cancelled = draft.expect_status(job).cancelled_indexes.len();
     let size = draft.expect_job(job).gang.size();
     let first = draft.expect_gang(job).failure.as_ref().and_then(|failure| failure.message.clone());
-    let message = format!("{failed} of {size} indexes failed. {}.", first.unwrap_or_default());
+    let first = first.unwrap_or_default();
+    let were = if cancelled == 1 { "was" } else { "were" };
+    let message = match (failed, cancelled) {
+        (0, _) => format!("{cancelled} of {size} indexes {were} cancelled."),
+        (_, 0) => format!("{failed} of {size} indexes failed. {first}."),
+        _ => {
+            format!("{failed} of {size} indexes failed, and {cancelled} {were} cancelled. {first}.")
+        }
+    };
     finish::fail(draft, job, message);
 }
 
@@ -318,9 +401,9 @@ pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
     let mut overdue = Vec::new();
     for id in indexes_in(draft, job, IndexGroup::InProgress) {
         let Some(run) = index_run(draft, id) else { continue };
-        let due: Option<Timestamp> = run.due(draft.expect_job(job), draft.expect_gang(job));
+        let due: Option<Timestamp> = run.due(time_limit(draft, id));
         if due.is_none_or(|due| due > draft.now) {
-            schedule_timer(draft, job, &run);
+            schedule_timer(draft, id, &run);
         } else if run.phase == IndexPhase::Active {
             overdue.push(id);
         } else {
@@ -343,8 +426,18 @@ pub(super) fn on_stopping(draft: &mut Draft<'_>, job: JobId) {
 
 /// Lets the indexes that have not succeeded run again, with new limits.
 pub(super) fn reopen(draft: &mut Draft<'_>, job: JobId) {
+    let mut status = draft.expect_status(job).clone();
+    let never_reached = RankSet::from(draft.base.next_new_rank(job)..u32::MAX);
+    let cancelled = std::mem::take(&mut status.cancelled_indexes).difference(&never_reached);
+    let (started, skipped): (Vec<Rank>, Vec<Rank>) =
+        cancelled.iter().partition(|rank| draft.replica(replica_id(job, *rank)).is_some());
+    status.reopened_indexes = status.reopened_indexes.union(&skipped.into_iter().collect());
+    draft.set_status(job, Some(status));
+
     let groups = [IndexGroup::Pending, IndexGroup::Failed];
-    for id in groups.map(|group| indexes_in(draft, job, group)).concat() {
+    let mut ids = groups.map(|group| indexes_in(draft, job, group)).concat();
+    ids.extend(started.into_iter().map(|rank| replica_id(job, rank)));
+    for id in ids {
         let phase = IndexPhase::Pending;
         let since = draft.now;
         set_index_run(

@@ -16,7 +16,7 @@ use muster_model::{
 use super::{array, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::messages;
-use crate::record::{Gang, Node, TimerKind};
+use crate::record::{Gang, Node, Replica, TimerKind, admitted_rules};
 use crate::training::LocalCheckpoints;
 
 /// Returns when a `NoExecute` taint evicts a gang, if ever. `places` pairs the rules of each role
@@ -66,14 +66,19 @@ fn due_for_job(draft: &Draft<'_>, job: JobId) -> Option<Timestamp> {
 }
 
 fn due_for_replicas(draft: &Draft<'_>, job: JobId, ids: &[ReplicaId]) -> Option<Timestamp> {
-    let places = ids.iter().filter_map(|id| draft.replica(*id));
-    let places: BTreeSet<(RoleIndex, NodeId)> =
-        places.map(|replica| (replica.role, replica.node)).collect();
     let spec = &draft.expect_job(job).gang;
     let gang = draft.expect_gang(job);
-    let rules: Vec<NodeRules> = spec.roles.iter().map(|role| gang.node_rules(role)).collect();
-    let nodes = places.iter().filter_map(|(role, id)| Some((&rules[role.0], draft.node(*id)?)));
-    due(gang, nodes)
+    let mut places: BTreeSet<(RoleIndex, NodeId)> = BTreeSet::new();
+    let due_for = |replica: &Replica| {
+        // Replicas of one role on one node are due together, unless one has its own admission.
+        if replica.admission.is_none() && !places.insert((replica.role, replica.node)) {
+            return None;
+        }
+        let node = draft.node(replica.node).filter(|node| !node.taints.is_empty())?;
+        let rules = admitted_rules(spec.role(replica.role), gang.admission_of(replica));
+        due(gang, [(&rules, node)])
+    };
+    ids.iter().filter_map(|id| draft.replica(*id)).filter_map(due_for).min()
 }
 
 /// Updates the eviction timers of the gangs on a node whose taints have changed or that was

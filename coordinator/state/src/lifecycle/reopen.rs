@@ -7,6 +7,7 @@ use super::{array, placement};
 use crate::dependencies;
 use crate::draft::Draft;
 use crate::record::TimerKind;
+use crate::run_time::TimeExtension;
 
 /// Turns a job that has ended into a suspended one, with a new time limit and a new number of
 /// restarts.
@@ -31,6 +32,7 @@ pub(crate) fn reopen(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
     (status.started, status.completed) = (None, None);
     (status.restarts, status.streak, status.program_streak) = (0, 0, 0);
     status.kill_streak = 0;
+    status.extension = TimeExtension::default();
     (status.run_time, status.failed_indexes) = (None, 0);
     draft.set_status(job, Some(status));
     dependencies::notify_dependents(draft, job);
