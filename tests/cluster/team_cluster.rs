@@ -1,18 +1,23 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
 mod adapters;
+mod admission;
 mod amd_gpus;
 mod artifacts;
 mod clocks;
 mod closed_network;
 mod examples;
+mod gpu_quotas;
 mod gpu_sites;
 mod gpu_test;
+mod job_steps;
 mod launchers;
+mod maintenance;
 mod model_pins;
 mod model_versions;
 mod node_health;
 mod predictors;
+mod preemption;
 mod recovery;
 mod restarts;
 mod resuming;

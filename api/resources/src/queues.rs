@@ -3,11 +3,13 @@
 //! Each resource has one function that reads a manifest. Admission calls it for its findings, and
 //! [`update_config`] for its result.
 
+mod change;
 mod cluster_queue;
 mod cohort;
 mod flavor;
 mod limits;
 mod local_queue;
+pub(crate) mod maintenance_window;
 mod member;
 pub(crate) mod pod_group;
 pub(crate) mod priority_class;
@@ -26,6 +28,7 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::ResourceInfo;
 use muster_model::ObjectKey;
+use muster_model::maintenance::MAINTENANCE_WINDOWS;
 use muster_model::queues::{CohortName, FlavorName, QueueName, SchedulerConfig};
 use serde_json::Value;
 
@@ -33,6 +36,7 @@ use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 
+pub use change::{ChangeError, GpuQuotas, ModelQuota, QueueChange, Setting, nvidia_gpus};
 pub(crate) use cluster_queue::ClusterQueue;
 pub(crate) use cohort::Cohort;
 pub(crate) use flavor::ResourceFlavor;
@@ -55,14 +59,15 @@ pub const LOCAL_QUEUES: &str = "localqueues.kueue.x-k8s.io";
 pub const COHORTS: &str = "cohorts.kueue.x-k8s.io";
 /// The stored name of the resource of PriorityClasses.
 pub const PRIORITY_CLASSES: &str = "priorityclasses.scheduling.k8s.io";
-const FLAVORS: &str = "resourceflavors.kueue.x-k8s.io";
+/// The stored name of the resource of ResourceFlavors.
+pub const FLAVORS: &str = "resourceflavors.kueue.x-k8s.io";
 const TOPOLOGIES: &str = "topologies.kueue.x-k8s.io";
 const WORKLOAD_PRIORITY_CLASSES: &str = "workloadpriorityclasses.kueue.x-k8s.io";
 const SETTINGS: &str = "schedulerconfigs.muster.dev";
 const NAMESPACES: &str = "namespaces";
 
 /// The resources whose objects are part of the scheduler's configuration.
-pub const CONFIG_RESOURCES: [&str; 9] = [
+pub const CONFIG_RESOURCES: [&str; 10] = [
     CLUSTER_QUEUES,
     LOCAL_QUEUES,
     COHORTS,
@@ -72,6 +77,7 @@ pub const CONFIG_RESOURCES: [&str; 9] = [
     WORKLOAD_PRIORITY_CLASSES,
     SETTINGS,
     NAMESPACES,
+    MAINTENANCE_WINDOWS,
 ];
 
 /// A version of Kueue's API. Both accept the fields of either, and objects are stored as submitted.
@@ -158,6 +164,10 @@ fn apply(config: &mut SchedulerConfig, key: &ObjectKey, manifest: Option<&Value>
             let labels =
                 object.map(|namespace| namespace.field("metadata").field("labels").text_map());
             set(&mut config.namespace_labels, name, labels.filter(|labels| !labels.is_empty()))
+        }
+        MAINTENANCE_WINDOWS => {
+            let window = object.map(|window| maintenance_window::read(window, findings));
+            set(&mut config.maintenance_windows, name, window)
         }
         SETTINGS => {
             settings::read(object.unwrap_or(&JsonCursor::root(&Value::Null)), config, findings);

@@ -53,7 +53,28 @@ pub struct UnmetDependency {
 )]
 pub struct InvalidDependency(String);
 
+/// The kinds other than jobs that a dependency can name, in lower case, with the stored names of
+/// their resources.
+const OBJECT_KINDS: [(&str, &str); 2] =
+    [("experiment", "experiments.kubeflow.org"), ("pipelinerun", "pipelineruns.muster.dev")];
+
 impl Dependency {
+    /// The kinds other than jobs that a dependency can name, in lower case.
+    pub fn object_kinds() -> impl Iterator<Item = &'static str> {
+        OBJECT_KINDS.into_iter().map(|(kind, _)| kind)
+    }
+
+    /// Whether a dependency can refer to the objects of a resource.
+    pub fn can_refer_to(resource: &str) -> bool {
+        OBJECT_KINDS.iter().any(|(_, known)| *known == resource)
+    }
+
+    /// The stored name of the resource, if the dependency refers to an experiment or a run.
+    pub fn object_resource(&self) -> Option<&'static str> {
+        let kind = self.kind.as_deref()?;
+        OBJECT_KINDS.into_iter().find(|(known, _)| *known == kind).map(|(_, resource)| resource)
+    }
+
     /// Whether the dependency can refer to this job of the same namespace.
     pub fn refers_to(&self, job: &JobKey) -> bool {
         self.name == job.name
@@ -121,7 +142,9 @@ impl fmt::Display for UnmetDependency {
             RequiredOutcome::Failure => "fail",
             RequiredOutcome::Any => "end",
         };
-        write!(f, "waiting for job {} to {verb}", self.dependency.job())?;
+        let is_job = self.dependency.object_resource().is_none();
+        let prefix = if is_job { "job " } else { "" };
+        write!(f, "waiting for {prefix}{} to {verb}", self.dependency.job())?;
         let problem = match self.state {
             DependencyState::Unfinished => return Ok(()),
             DependencyState::Missing => "it does not exist (it may have been deleted or expired)",
@@ -129,9 +152,10 @@ impl fmt::Display for UnmetDependency {
             DependencyState::Failed => "it has failed",
             DependencyState::Deleted => "it was deleted before it ended",
         };
+        let remedy = if is_job { "run a job" } else { "create one" };
         write!(
             f,
-            ", but {problem}: run a job of that name, remove the annotation muster.dev/after, or \
+            ", but {problem}: {remedy} of that name, remove the annotation muster.dev/after, or \
              delete this job"
         )
     }

@@ -29,12 +29,14 @@ mod ids;
 mod labels;
 mod launch;
 mod lighthouse;
+pub mod maintenance;
 mod metrics;
 mod model_pin;
 mod model_source;
 mod names;
 mod node_fault;
 mod node_rules;
+pub mod notification;
 mod origin;
 mod outputs;
 mod phase;
@@ -56,6 +58,7 @@ mod seeded;
 pub mod sequence;
 pub mod service;
 mod stack;
+pub mod steps;
 mod survival;
 mod taint;
 mod template;
@@ -103,8 +106,8 @@ pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use model_pin::ModelPin;
 pub use model_source::{
-    MODEL_DIR, MODEL_SERVER_IMAGE, MlflowVersion, ModelLocation, ModelMount, ModelSource,
-    StorageUri, StorageUriError, without_query,
+    HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, MlflowVersion,
+    ModelLocation, ModelMount, ModelSource, StorageUri, StorageUriError, without_query,
 };
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,

@@ -58,6 +58,8 @@ pub struct SchedulerConfig {
     pub limits: Limits,
     /// Whether a job without a queue waits, instead of running outside all quotas.
     pub requires_queue: bool,
+    /// The maintenance windows by name.
+    pub maintenance_windows: BTreeMap<String, crate::maintenance::MaintenanceWindow>,
     pub long_jobs: Option<LongJobs>,
 }
 

@@ -8,6 +8,7 @@ use crate::content::MissingRef;
 use crate::data::ClaimWait;
 use crate::dependency::UnmetDependency;
 use crate::ids::JobId;
+use crate::maintenance::MaintenanceWait;
 use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
 use crate::queues::QueueWait;
@@ -124,6 +125,8 @@ pub enum Wait {
         /// The best domain, if any suitable node has the label.
         domain: Option<String>,
     },
+    /// The job would run into a maintenance window.
+    Maintenance(Box<MaintenanceWait>),
     /// The scheduler has not planned the gang yet.
     NotTriedYet,
 }
@@ -229,6 +232,7 @@ impl Wait {
             Self::KeptForGpus { .. } => "KeptForGpus",
             Self::NoFreeDomain { .. } => "NoFreeDomain",
             Self::ImpossibleTopology { .. } => "ImpossibleTopology",
+            Self::Maintenance(_) => "Maintenance",
             Self::NotTriedYet => "NotTriedYet",
         }
     }
@@ -387,6 +391,7 @@ impl fmt::Display for Wait {
                     ),
                 }
             }
+            Self::Maintenance(wait) => write!(f, "{wait}"),
             Self::NotTriedYet => f.write_str("not scheduled yet"),
         }
     }

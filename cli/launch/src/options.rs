@@ -121,13 +121,17 @@ pub struct Program {
     #[arg(
         long,
         value_name = "INDEXES",
-        conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"],
+        conflicts_with_all = ["nproc_per_node", "pty", "resume", "topology"],
     )]
     pub array: Option<String>,
     /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has
-    /// ended.
+    /// ended. JOB can also be an experiment or a pipeline run.
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<String>,
+    /// Call this webhook when the job ends; failure:WEBHOOK only if it fails. An admin creates
+    /// webhooks.
+    #[arg(long, value_name = "WEBHOOK", value_delimiter = ',')]
+    pub notify: Vec<String>,
     /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there
     /// is one]
     #[arg(long, value_name = "QUEUE")]

@@ -1,9 +1,12 @@
-//! `--array`, `--after`, `--queue`, `--priority`, `--preemptible` and `--topology`.
+//! `--array`, `--after`, `--notify`, `--queue`, `--priority`, `--preemptible` and `--topology`.
+
+use std::collections::BTreeMap;
 
 use muster_kinds::{
     PREFERRED_TOPOLOGY_ANNOTATION, PRIORITY_CLASS_LABEL, QUEUE_LABEL, REQUIRED_TOPOLOGY_ANNOTATION,
 };
-use muster_model::annotations::{AFTER, ARRAY, PREEMPTIBLE};
+use muster_model::annotations::{AFTER, ARRAY, NOTIFY, PREEMPTIBLE};
+use muster_model::notification::Subscription;
 use muster_model::{
     ArrayIndexes, Dependency, GpuVendor, TopologyRequest, is_dns1123_subdomain, is_label_key,
     is_label_value,
@@ -20,8 +23,12 @@ pub struct KnownNames {
     pub default_gpus: Option<String>,
     /// Whose GPUs the cluster has, for a user who may not list its nodes.
     pub gpu_vendor: GpuVendor,
+    /// The GPU models of the cluster, for such a user. `None` if they are not known.
+    pub gpu_models: Option<BTreeMap<String, GpuVendor>>,
     pub is_workload_class: bool,
     pub missing_jobs: Vec<Dependency>,
+    /// The dependencies without a kind whose names belong to an experiment or a run, with its kind.
+    pub object_kinds: std::collections::BTreeMap<Dependency, String>,
 }
 
 /// The value of `--array`.
@@ -57,6 +64,7 @@ impl Array {
 pub struct Scheduling {
     pub(crate) array: Option<Array>,
     after: Vec<Dependency>,
+    notify: Vec<String>,
     queue: Option<String>,
     priority: Option<String>,
     is_workload_class: bool,
@@ -77,6 +85,16 @@ impl Scheduling {
                 .ok()
         });
 
+        if let (Some(indexes), Some(nodes)) = (&flags.array, &flags.nodes)
+            && nodes != "1"
+        {
+            problems.push(format!(
+                "--array {indexes} with --nodes {nodes}: an index runs on one node; submit a job for \
+                 each index, as in `for i in 0 1 2; do muster run -d --nodes {nodes} --name run-$i -e \
+                 INDEX=$i -- PROGRAM; done`, or use --search"
+            ));
+        }
+
         let mut after = Vec::new();
         for text in &flags.after {
             match text.parse::<Dependency>() {
@@ -90,8 +108,17 @@ impl Scheduling {
                         "--after {text}: this run has the same name; choose another --name"
                     ));
                 }
-                Ok(dependency) => after.push(dependency),
+                Ok(dependency) => {
+                    let kind = known.object_kinds.get(&dependency).cloned().or(dependency.kind);
+                    after.push(Dependency { kind, ..dependency });
+                }
                 Err(error) => problems.push(format!("--after: {error}")),
+            }
+        }
+
+        for text in &flags.notify {
+            if let Err(error) = text.parse::<Subscription>() {
+                problems.push(format!("--notify {text}: {error}"));
             }
         }
 
@@ -109,6 +136,7 @@ impl Scheduling {
         Self {
             array,
             after,
+            notify: flags.notify.clone(),
             queue: flags.queue.clone(),
             priority: flags.priority.clone(),
             is_workload_class: known.is_workload_class,
@@ -138,6 +166,9 @@ impl Scheduling {
         if !self.after.is_empty() {
             let jobs: Vec<String> = self.after.iter().map(ToString::to_string).collect();
             metadata["annotations"][AFTER] = jobs.join(",").into();
+        }
+        if !self.notify.is_empty() {
+            metadata["annotations"][NOTIFY] = self.notify.join(",").into();
         }
     }
 

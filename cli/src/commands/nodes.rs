@@ -4,11 +4,13 @@ pub(crate) mod args;
 mod change;
 mod check;
 mod drain;
+mod maintenance;
 mod only_copies;
 
 use std::process::ExitCode;
 
 use muster_client::api;
+use muster_model::ErrorCode;
 
 use self::args::{Nodes, NodesCommand};
 use crate::args::Global;
@@ -32,10 +34,17 @@ pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failu
         Some(NodesCommand::Uncordon(args)) => change::cordon(&client, &args.nodes, false).await,
         Some(NodesCommand::Check(args)) => check::run(&client, args).await,
         Some(NodesCommand::Drain(args)) => drain::run(&client, args).await,
+        Some(NodesCommand::Maintenance(args)) => maintenance::run(&client, args).await,
         Some(NodesCommand::Remove(args)) => only_copies::remove(&client, args).await,
         _ => {
             let request = api::ListRequest { kind: "nodes".into(), ..api::ListRequest::default() };
-            let reply = client.list(request).await?;
+            let reply = match client.list(request).await {
+                Err(error) if error.code() == Some(ErrorCode::PERMISSION_DENIED) => {
+                    let message = format!("{error}. `muster queue` shows the free GPUs by model");
+                    return Err(Failure::refused(ErrorCode::PERMISSION_DENIED, message));
+                }
+                reply => reply?,
+            };
             print_list(&reply.items, TableOptions::of(args.output.output))?;
             Ok(ExitCode::SUCCESS)
         }

@@ -20,10 +20,12 @@ mod experiment_results;
 mod experiments;
 mod foreground;
 mod jobs;
+mod maintenance;
 mod manager;
 mod models;
 mod namespaces;
 mod notebooks;
+mod notifications;
 mod orphans;
 mod profiles;
 mod question;
@@ -46,6 +48,7 @@ pub use jobs::{
     creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes,
     shown_job,
 };
+pub use maintenance::MaintenanceWindows;
 pub use manager::{Concern, Manager, Task};
 pub use models::versions as model_versions;
 pub use models::{
@@ -53,7 +56,8 @@ pub use models::{
 };
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};
-pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding};
+pub use notifications::{Notifications, webhook_of};
+pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding, team_gpus};
 pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;
 pub use recurring::Recurring;

@@ -38,9 +38,14 @@ pub enum Question {
         /// The bytes that the entries of that folder had when the step ended, by name.
         sizes: BTreeMap<String, u64>,
     },
+    /// Asks the webhook of a notification to accept it.
+    Delivery {
+        /// No call starts after this time.
+        deadline: Timestamp,
+    },
 }
 
-/// The answer to a [`Question`]: the variant of the same name, or [`Answer::Unavailable`].
+/// The answer to a [`Question`]: the matching variant, or [`Answer::Unavailable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// The reply of the suggestion service.
@@ -51,6 +56,8 @@ pub enum Answer {
     Activity(Activity),
     /// Whether all of the files exist.
     FilesExist(bool),
+    /// The webhook has accepted the notification.
+    Delivered,
     /// There is no answer, for this reason. The question is asked again at the object's next
     /// [`wake`](crate::Outcome::wake).
     Unavailable(String),

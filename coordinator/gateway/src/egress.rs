@@ -168,6 +168,34 @@ impl Egress {
     }
 }
 
+/// Calls URLs that an admin has named. They may be private, but not the metadata service of a cloud.
+pub struct AdminClient(Egress);
+
+impl Default for AdminClient {
+    fn default() -> Self {
+        Self(Egress::new(Vec::new()))
+    }
+}
+
+impl std::fmt::Debug for AdminClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AdminClient").finish_non_exhaustive()
+    }
+}
+
+impl AdminClient {
+    /// Posts JSON, and returns the status of the response. Redirects are not followed.
+    ///
+    /// # Errors
+    /// There is no response. The error does not contain the path or the login of the URL.
+    pub async fn post_json(&self, url: &str, body: String) -> Result<StatusCode, BoxError> {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let post = Post { headers, body: body.into(), lineage: Lineage::default() };
+        Ok(self.0.post(Url::parse(url)?, post, true).await?.status())
+    }
+}
+
 fn build_client(policy: Policy) -> Result<reqwest::Client, CallError> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

@@ -40,7 +40,7 @@ mod table;
 mod traffic;
 mod usage;
 
-pub use egress::{AllowedHost, InvalidHost};
+pub use egress::{AdminClient, AllowedHost, InvalidHost};
 pub use gateway::{Gateway, Parts};
 pub use leader::Scaler;
 pub use metrics::Meters;

@@ -10,6 +10,7 @@ use muster_model::{
 use crate::holdings::Holdings;
 use crate::job::{Job, Need};
 use crate::line::Line;
+use crate::maintenance::{self, Reviews};
 use crate::nodes::Nodes;
 use crate::quotas::Quotas;
 use crate::round::{Commitments, Memory, Round};
@@ -38,6 +39,7 @@ pub(crate) struct Records {
     /// The jobs that run in a queue that is being drained.
     pub(crate) draining: BTreeSet<JobId>,
     pub(crate) forbids_preemption: bool,
+    reviews: Reviews,
 }
 
 /// The result of a round.
@@ -51,7 +53,8 @@ pub struct Plan {
 
 impl Cluster {
     /// Adds or updates a node.
-    pub fn set_node(&mut self, node: NodeView) {
+    pub fn set_node(&mut self, mut node: NodeView) {
+        maintenance::label_node(&mut node, &self.quotas.config().maintenance_windows);
         self.records.holdings.add_node(node.id);
         self.nodes.set_node(node);
     }
@@ -63,8 +66,7 @@ impl Cluster {
 
     /// Adds or updates a job. Free resources are derived from the replicas that jobs have placed.
     pub fn set_job(&mut self, view: JobView) {
-        let mut job =
-            Box::new(Job::new(view, &mut self.records.users, &mut self.nodes, &self.quotas));
+        let mut job = Box::new(self.new_job(view));
         if let Some(old) = self.take_job(job.view.id)
             && job.view.placed.is_empty()
             && !job.is_array
@@ -79,6 +81,7 @@ impl Cluster {
 
     pub fn remove_job(&mut self, id: JobId) {
         self.take_job(id);
+        self.records.reviews.forget(id);
         self.memory.forget(id);
     }
 
@@ -90,11 +93,18 @@ impl Cluster {
         let ids: Vec<JobId> = self.records.jobs.keys().copied().collect();
         let jobs: Vec<Box<Job>> = ids.into_iter().filter_map(|id| self.take_job(id)).collect();
         self.nodes.set_headroom(&config.gpu_headroom);
+        let has_new_windows =
+            config.maintenance_windows != self.quotas.config().maintenance_windows;
         self.quotas = Quotas::new(config);
+        if has_new_windows {
+            let nodes: Vec<NodeView> = self.nodes.views().cloned().collect();
+            for node in nodes {
+                self.set_node(node);
+            }
+        }
         self.memory.forget_classes();
         for old in jobs {
-            let job =
-                Job::new(old.full_view(), &mut self.records.users, &mut self.nodes, &self.quotas);
+            let job = self.new_job(maintenance::unrestricted_view(&old));
             self.put_job(Box::new(Job { former: old.former, ..job }));
         }
     }
@@ -121,22 +131,43 @@ impl Cluster {
     /// Runs a round. Its actions change nothing here until their results come back through
     /// [`Self::set_job`].
     pub fn plan(&mut self, now: Timestamp) -> Plan {
+        self.review_jobs(now);
         let mut round = Round::new(self, now);
         round.run();
-        let plan = round.plan();
+        let mut plan = round.plan();
         let abandoned = round.finish();
         for id in abandoned {
             self.records.nominees.remove(&id);
         }
+        let window_end = maintenance::next_end(&self.quotas.config().maintenance_windows, now);
+        plan.wake = plan.wake.into_iter().chain(window_end).min();
         plan
     }
 
     /// Explains each waiting job. This takes a pass over all of them, and affects no decision.
     pub fn outlook(&mut self, now: Timestamp) -> BTreeMap<JobId, Pending> {
+        self.review_jobs(now);
         let memory = self.memory.clone();
-        let outlook = crate::outlook::outlook(self, now);
+        let mut outlook = crate::outlook::outlook(self, now);
+        maintenance::correct_outlook(self, &mut outlook, now);
         self.memory = memory;
         outlook
+    }
+
+    /// Resolves a job, and keeps it from the nodes of the maintenance windows that it would run into.
+    fn new_job(&mut self, view: JobView) -> Job {
+        let job = Job::new(view, &mut self.records.users, &mut self.nodes, &self.quotas);
+        match self.records.reviews.restricted_view(&job, &self.quotas) {
+            Some(view) => Job::new(view, &mut self.records.users, &mut self.nodes, &self.quotas),
+            None => job,
+        }
+    }
+
+    /// Resolves the jobs again that have begun or ceased to run into a maintenance window.
+    fn review_jobs(&mut self, now: Timestamp) {
+        for id in self.records.reviews.advance(now) {
+            self.set_job(maintenance::unrestricted_view(&self.records.jobs[&id]));
+        }
     }
 
     fn put_job(&mut self, job: Box<Job>) {

@@ -8,6 +8,7 @@ mod cluster;
 mod holdings;
 mod job;
 mod line;
+mod maintenance;
 pub mod nodes;
 mod order;
 mod outlook;

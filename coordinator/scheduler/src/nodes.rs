@@ -8,6 +8,7 @@ mod domains;
 mod eligibility;
 mod explain;
 mod fit;
+mod gpu_models;
 mod index;
 mod repair;
 mod room;
@@ -28,6 +29,7 @@ use muster_model::{
 
 use self::domains::DomainCache;
 use self::eligibility::Eligibility;
+use self::gpu_models::GpuModels;
 use self::index::RoomIndex;
 pub use self::repair::Repair;
 use self::room::{Headroom, Hold};
@@ -62,6 +64,7 @@ pub struct Nodes {
     workload: Workload,
     eligibility: Eligibility,
     domains: DomainCache,
+    gpu_models: GpuModels,
     tally: Option<Tally>,
     fits_empty: BTreeMap<u64, bool>,
     /// The changes since the first open mark.
@@ -190,6 +193,11 @@ impl Nodes {
         self.touch(row);
     }
 
+    /// Whether any resources are withheld.
+    pub fn has_holds(&self) -> bool {
+        self.journal.iter().any(|change| matches!(change, Change::Hold { .. }))
+    }
+
     /// Starts to record changes.
     pub fn mark(&mut self) -> Mark {
         self.open_marks += 1;
@@ -228,6 +236,11 @@ impl Nodes {
         }
     }
 
+    /// All known nodes.
+    pub fn views(&self) -> impl Iterator<Item = &NodeView> {
+        self.rows.iter().filter_map(|row| row.view.as_ref())
+    }
+
     /// The labels of a node, if it is known.
     pub fn labels(&self, node: NodeId) -> Option<&BTreeMap<String, String>> {
         Some(&self.rows[*self.row_of.get(&node)?].view.as_ref()?.labels)
@@ -258,6 +271,16 @@ impl Nodes {
     /// Returns the slot of each rank, with as many of the `optional` replicas as fit. Takes
     /// nothing.
     pub fn fit(&mut self, shape: &Shape, optional: u32, until: Timestamp) -> Option<Vec<Slot>> {
+        let slots = self.fit_any_model(shape, optional, until)?;
+        Some(self.on_one_model(shape, &slots, until).unwrap_or(slots))
+    }
+
+    fn fit_any_model(
+        &mut self,
+        shape: &Shape,
+        optional: u32,
+        until: Timestamp,
+    ) -> Option<Vec<Slot>> {
         self.prepare(shape);
         self.reindex();
         Trial::new(self, shape, Basis::Now(until)).fit_most(optional)
@@ -358,6 +381,7 @@ impl Nodes {
         let no_capacity = Resources::new();
         let capacity = view.as_ref().map_or(&no_capacity, |view| &view.capacity);
         let capacity = self.interner.dense(capacity);
+        row.gpu_model = self.gpu_models.replace(row.gpu_model.take(), view.as_ref());
         row.set_view(view, capacity, &self.interner);
         if row.is_open {
             self.by_capacity.insert(&row.empty, row.id, index);

@@ -1,5 +1,8 @@
 //! Tests of whole rounds, on a model of a cluster that checks every action.
 
+mod maintenance;
 mod properties;
+mod reference;
 mod scenarios;
+mod victims;
 mod world;

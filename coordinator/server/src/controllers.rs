@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_controllers::{
-    Answer, Concern, Controller, Experiments, InferenceGraphs, InferenceServices, Manager,
-    Namespaces, Notebooks, Profiles, Question, Recurring, Runs, Task, Trials,
+    Answer, Concern, Controller, Experiments, InferenceGraphs, InferenceServices,
+    MaintenanceWindows, Manager, Namespaces, Notebooks, Notifications, Profiles, Question,
+    Recurring, Runs, Task, Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
@@ -20,6 +21,7 @@ use tracing::{debug, warn};
 use crate::artifacts::{all_exist, is_complete};
 use crate::checks::run_preflights;
 use crate::notebooks::activity;
+use crate::webhooks::Webhooks;
 
 /// A pass that takes longer than this and finds nothing to do, as for a run with thousands of
 /// steps, is followed by a pause of `PAUSE_FACTOR` times its duration, up to `MAX_PAUSE`. Otherwise
@@ -40,6 +42,8 @@ fn controllers(runs: Runs) -> Vec<Box<dyn Controller>> {
         Box::new(InferenceServices),
         Box::new(InferenceGraphs),
         Box::new(Notebooks),
+        Box::new(MaintenanceWindows),
+        Box::new(Notifications),
     ]
 }
 
@@ -81,6 +85,7 @@ async fn lead(
     runs: &Runs,
 ) -> Result<(), DriverError> {
     let mut manager = Manager::new(controllers(runs.clone()));
+    let webhooks = Arc::new(Webhooks::new(driver.clone()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
 
@@ -110,6 +115,7 @@ async fn lead(
                         Arc::clone(&state),
                         Arc::clone(agents),
                         tunnels.clone(),
+                        Arc::clone(&webhooks),
                         object,
                         question,
                     ));
@@ -146,6 +152,7 @@ async fn ask(
     state: Arc<State>,
     agents: Arc<AgentCalls>,
     tunnels: Tunnels,
+    webhooks: Arc<Webhooks>,
     object: ObjectKey,
     question: Question,
 ) -> Answered {
@@ -166,6 +173,11 @@ async fn ask(
             all_exist(&agents, &state, namespace, uris).await
                 && is_complete(&agents, &state, namespace, folder, sizes).await,
         ),
+        Question::Delivery { deadline } => {
+            // A call may wait for an hour, and must not keep an old state in memory.
+            drop(state);
+            webhooks.deliver(&object, *deadline).await
+        }
     };
     Answered { object, question, answer }
 }

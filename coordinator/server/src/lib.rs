@@ -30,6 +30,7 @@ mod sessions;
 mod token;
 mod trust;
 mod tunnels;
+mod webhooks;
 
 pub use backup::{
     BackupSchedule, Damage, Error as RestoreError, RecoverError, RestoreOptions, Restored,
@@ -37,9 +38,10 @@ pub use backup::{
 };
 pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
-pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};
+pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started, is_member};
 pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
+pub use muster_coordinator_core::RoleView;
 pub use muster_gateway::AllowedHost;
 pub use peers::MEMBERSHIP_TASK;
 pub use token::token_path;

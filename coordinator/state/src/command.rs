@@ -231,8 +231,17 @@ pub struct Step {
     pub routing: Option<Routing>,
     /// Events to record on the object.
     pub events: Vec<Notice>,
+    /// Events to record on jobs. Jobs that are gone are ignored.
+    pub job_events: Vec<JobNotice>,
     /// Whether to finish the object's deletion, because all its dependents are gone.
     pub release: bool,
+}
+
+/// See [`Step::job_events`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobNotice {
+    pub job: JobId,
+    pub notice: Notice,
 }
 
 /// See [`Step::fail`].

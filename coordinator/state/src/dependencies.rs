@@ -4,6 +4,8 @@
 //! appears, ends or goes away. A dependency that is met therefore stays met when the other job
 //! expires or is replaced.
 
+pub(crate) mod objects;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::AFTER;
@@ -13,6 +15,7 @@ use muster_model::{
 };
 
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::record::{Job, JobStatus};
 use crate::state::State;
 
@@ -90,9 +93,13 @@ fn refresh(draft: &mut Draft<'_>, id: JobId, known: &BTreeMap<Dependency, Depend
     let job = draft.expect_job(id);
     let states = job.gang.scheduling.dependencies.iter().map(|dependency| {
         let known = known.get(dependency).copied().unwrap_or(DependencyState::Missing);
-        let other =
-            if dependency.is_met_by(known) { None } else { resolve(draft, job, dependency) };
-        other.map_or(known, |other| state_of(draft, other))
+        if dependency.is_met_by(known) {
+            return known;
+        }
+        match objects::key_of(&job.key.namespace, dependency) {
+            Some(key) => objects::state_of(draft.object(&key), known),
+            None => resolve(draft, job, dependency).map_or(known, |other| state_of(draft, other)),
+        }
     });
     let status = JobStatus { dependencies: states.collect(), ..draft.expect_status(id).clone() };
     draft.set_status(id, Some(status));
@@ -130,11 +137,16 @@ pub(crate) fn notify_dependents(draft: &mut Draft<'_>, job: JobId) {
 /// before.
 ///
 /// # Errors
-/// The job would wait for itself.
+/// The job would wait for itself, or a member is too old for its dependencies.
 pub(crate) fn declare(draft: &mut Draft<'_>, id: JobId, old: &[Dependency]) -> Result<(), Reason> {
     if draft.expect_job(id).gang.scheduling.dependencies == old {
         return Ok(());
     }
+    let mut dependencies = draft.expect_job(id).gang.scheduling.dependencies.iter();
+    if dependencies.any(|dependency| dependency.object_resource().is_some()) {
+        draft.require(Feature::ObjectDependencies)?;
+    }
+
     let known = known_states(old, draft.expect_status(id));
     refresh(draft, id, &known);
     let Some(cycle) = find_cycle(draft, id) else { return Ok(()) };

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use muster_model::routes::Routing;
 use muster_model::{
-    Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, NAMESPACE_IDS,
-    Namespace, NodeId, ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity, StepOutputs,
-    Timestamp, TokenId, Uid, UserName,
+    Dependency, Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric,
+    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity,
+    StepOutputs, Timestamp, TokenId, Uid, UserName,
 };
 
 use crate::accounts::NamespaceAccount;
@@ -342,7 +342,11 @@ impl<'a> Draft<'a> {
             }
             self.remove_object_events(&key);
         }
+        let dependable = Dependency::can_refer_to(&key.resource).then(|| key.clone());
         self.objects.set(key, object);
+        if let Some(key) = dependable {
+            crate::dependencies::objects::notify_dependents(self, &key);
+        }
     }
 
     pub(crate) fn remove_object_events(&mut self, key: &ObjectKey) {

@@ -65,6 +65,10 @@ impl Level {
     /// privileges after the upgrade.
     pub(crate) fn restrict(self, gang: &mut GangSpec) -> Vec<Feature> {
         let mut removed = Vec::new();
+        if gang.steps.is_some() && !self.supports(Feature::JobSteps) {
+            gang.flatten_steps();
+            removed.push(Feature::JobSteps);
+        }
         self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
         self.clear(Feature::LimitedParallelism, &mut gang.parallelism, &mut removed);
         self.clear(Feature::Metrics, &mut gang.metrics, &mut removed);
@@ -146,10 +150,14 @@ pub enum Feature {
     IndexCancellation,
     /// Finalizers that delay the deletion of a job.
     JobFinalizers,
+    /// Jobs that run several gangs in order, and JobSets.
+    JobSteps,
     /// Quorums of torchft's lighthouses.
     Lighthouses,
     /// Jobs that run only some of their replicas at a time.
     LimitedParallelism,
+    /// Maintenance windows.
+    MaintenanceWindows,
     /// Metrics that are read from a job.
     Metrics,
     /// The content that the models of a service's replica must have.
@@ -162,6 +170,10 @@ pub enum Feature {
     NodeHardware,
     /// Whether a job has always run on the same nodes.
     NodeHistory,
+    /// Webhooks, and the notifications that wait for their delivery.
+    Notifications,
+    /// Dependencies of jobs on experiments and runs.
+    ObjectDependencies,
     /// The check of a gang's nodes before it starts.
     Preflight,
     /// Events of resources other than jobs.
@@ -237,6 +249,10 @@ impl Feature {
             | Self::Usage
             | Self::Watchers => Level::V0_3,
             Self::DataRecords
+            | Self::MaintenanceWindows
+            | Self::Notifications
+            | Self::ObjectDependencies
+            | Self::JobSteps
             | Self::ModelPins
             | Self::ModelVersions
             | Self::NodeFaults
@@ -264,6 +280,7 @@ impl Feature {
                     .to_owned()
             }
             Self::Arrays => "is placed as one gang, not index by index".to_owned(),
+            Self::JobSteps => "runs its initializers in each replica, at each start".to_owned(),
             Self::SharedGpus => "takes whole GPUs instead of fractions".to_owned(),
             _ => format!("runs without {self}"),
         };
@@ -289,14 +306,18 @@ impl fmt::Display for Feature {
             Self::FailureHistory => "a history of failures",
             Self::IndexCancellation => "cancelled indexes",
             Self::JobFinalizers => "finalizers of jobs",
+            Self::JobSteps => "JobSets, and steps after a training",
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
+            Self::MaintenanceWindows => "maintenance windows",
             Self::Metrics => "metrics",
             Self::ModelPins => "pinned models",
             Self::ModelVersions => "versions of models",
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",
+            Self::Notifications => "webhooks",
+            Self::ObjectDependencies => "dependencies on experiments and runs",
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",

@@ -34,6 +34,7 @@ mod level;
 mod lifecycle;
 mod messages;
 mod model_pins;
+mod notifications;
 mod own_checkpoints;
 mod owners;
 mod policy;
@@ -46,6 +47,7 @@ mod run_time;
 mod services;
 mod shared_gpus;
 mod state;
+mod steps;
 mod table;
 mod training;
 mod usage;
@@ -59,8 +61,8 @@ pub use codec::CodecError;
 pub use command::{
     Accepted, AddMember, AnnounceMember, Apply, Body, CancelIndexes, ChangeQuorum, Collect,
     Command, CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject,
-    EvictGang, Expire, ExtendTimeLimit, FailJob, LabelNode, MemberLeft, NodeFaults, NodeMembers,
-    NodeTopology, NodeUnreachable, NodesMeasured, Notice, PinCheckpoint, Preflight,
+    EvictGang, Expire, ExtendTimeLimit, FailJob, JobNotice, LabelNode, MemberLeft, NodeFaults,
+    NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice, PinCheckpoint, Preflight,
     PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode, RemoveCheckpoints,
     RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas, Reported, Restore,
     Revoke, Step, TaintNode, UpdateJob, UseToken,
@@ -91,6 +93,7 @@ pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};
+pub use steps::{FinishedReplica, FinishedStep};
 pub use table::{Index, Table, TableId};
 pub use training::{
     End, Ending, FirstFault, Goodput, OtherTraining, SaveOutcome, Span, Timeline, Training,

@@ -127,9 +127,13 @@ fn with_known_kind(
     findings: &mut Findings,
 ) -> Dependency {
     let Some(written) = dependency.kind.as_deref() else { return dependency };
-    let resource = Resource::named(written).into_iter().find(|resource| resource.is_job());
+    let can_end = |resource: &Resource| {
+        resource.is_job() || Dependency::can_refer_to(&resource.info().qualified())
+    };
+    let resource = Resource::named(written).into_iter().find(can_end);
     if resource.is_none() {
-        findings.invalid(annotation.path(), written, "is not a kind of job");
+        let advice = "is not a kind of job, an experiment or a pipeline run";
+        findings.invalid(annotation.path(), written, advice);
     }
     let kind = resource.map(|resource| resource.info().kind.to_ascii_lowercase());
     Dependency { kind, ..dependency }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::maintenance::Maintenance;
 use crate::args::Output;
 use crate::args::duration::seconds;
 use crate::args::size::bytes;
@@ -29,6 +30,9 @@ pub(crate) enum NodesCommand {
     /// scheduled again, which does not count as a failure. Returns when nothing runs on the nodes
     /// any more.
     Drain(Drain),
+    /// Plan a maintenance window, before which only jobs start that will end in time. `muster get
+    /// maintenancewindows` lists the windows, and `muster delete maintenancewindow NAME` ends one.
+    Maintenance(Maintenance),
     /// Run an all-reduce across nodes, with NCCL on their free GPUs or otherwise over TCP, and find
     /// the node or link that makes it fail.
     Check(CheckNodes),

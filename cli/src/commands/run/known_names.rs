@@ -20,6 +20,9 @@ pub(super) async fn with_nodes(
     let nodes = nodes?;
     if nodes.is_empty() {
         known.gpu_vendor = nodes::gpu_vendor(client).await?;
+        if !flags.gpu_model.is_empty() {
+            known.gpu_models = nodes::gpu_models(client).await?;
+        }
     }
     Ok((nodes, known))
 }
@@ -43,7 +46,19 @@ async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownName
     for dependency in flags.after.iter().filter_map(|text| text.parse::<Dependency>().ok()) {
         let job =
             get(dependency.kind.as_deref().unwrap_or_default(), dependency.name.as_str()).await;
-        if job.is_err_and(|error| error.is_not_found()) && !flags.dry_run {
+        if !job.is_err_and(|error| error.is_not_found()) {
+            continue;
+        }
+
+        if dependency.kind.is_none() {
+            for kind in Dependency::object_kinds() {
+                if get(kind, dependency.name.as_str()).await.is_ok() {
+                    known.object_kinds.insert(dependency.clone(), kind.to_owned());
+                    break;
+                }
+            }
+        }
+        if !known.object_kinds.contains_key(&dependency) && !flags.dry_run {
             known.missing_jobs.push(dependency);
         }
     }

@@ -13,6 +13,7 @@ use crate::health::GangHealth;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
+use crate::notifications;
 use crate::policy::Policy;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job, JobStatus, RoleTally};
@@ -32,9 +33,12 @@ impl State {
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
     check_allowed(draft, create)?;
+    notifications::check(draft, &create.key, &create.manifest, "")?;
 
     let mut gang = create.gang.clone();
     let unsupported = draft.restrict(&mut gang);
+    let gang = gang.at_step(0);
+    let role_count = gang.roles.len();
     let id = draft.new_job_id();
     let is_suspended = create.external || create.gang.run_policy.suspend;
     let (job_phase, gang_phase) = if is_suspended {
@@ -65,13 +69,14 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             held: create.held,
             owner,
             runs_as_owner,
+            finished_steps: Vec::new(),
         }),
     );
 
     draft.set_status(id, Some(initial_status(job_phase)));
 
     quota::check_class_quotas(draft, id)?;
-    draft.set_gang(id, Some(initial_gang(gang_phase, create.gang.roles.len(), now)));
+    draft.set_gang(id, Some(initial_gang(gang_phase, role_count, now)));
 
     dependencies::declare(draft, id, &[])?;
     dependencies::notify_dependents(draft, id);
@@ -116,6 +121,9 @@ fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
 
     if create.held {
         draft.require(Feature::JobFinalizers)?;
+    }
+    if !create.gang.can_flatten_steps() {
+        draft.require(Feature::JobSteps)?;
     }
     if create.gang.is_service() {
         draft.require(Feature::Services)?;

@@ -11,6 +11,7 @@ mod evict_gang;
 mod extend_array;
 mod hardware;
 mod label_node;
+mod maintenance_window;
 mod member_left;
 mod node_faults;
 mod node_members;

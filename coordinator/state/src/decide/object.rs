@@ -1,5 +1,7 @@
 //! Creates, updates and deletes API objects. The API server has already validated their contents.
 
+use muster_model::maintenance::MAINTENANCE_WINDOWS;
+use muster_model::notification::WEBHOOKS;
 use muster_model::{ObjectKey, Reason};
 use serde_json::Value;
 
@@ -26,6 +28,12 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     }
     if key.resource == "retentionpolicies.muster.dev" {
         draft.require(Feature::Archive)?;
+    }
+    if key.resource == MAINTENANCE_WINDOWS {
+        super::maintenance_window::check(draft, put)?;
+    }
+    if key.resource == WEBHOOKS {
+        draft.require(Feature::Notifications)?;
     }
     if put.quota.as_ref().is_some_and(|quota| !quota.class_rules.is_empty()) {
         draft.require(Feature::Scheduling)?;

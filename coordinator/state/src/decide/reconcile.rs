@@ -4,7 +4,8 @@ use muster_model::{ObjectKey, Reason, Uid, UserName, seeded_bug};
 
 use super::{create_job, object};
 use crate::command::{
-    Accepted, Collect, CreateJob, DeleteObject, FailJob, PutObject, PutOwned, Reconcile, Step,
+    Accepted, Collect, CreateJob, DeleteObject, FailJob, JobNotice, PutObject, PutOwned, Reconcile,
+    Step,
 };
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -19,7 +20,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     let old = found.ok_or_else(|| Reason::ObjectNotFound { object: key.clone() })?;
     object::check_version(draft, key, *based_on)?;
 
-    let Step { create, put, delete, fail, status, phase, routing, events, release } = step;
+    let Step { create, put, delete, fail, status, phase, routing, events, job_events, release } =
+        step;
     for job in create {
         let owner = job.owner.clone().or_else(|| old.owner.clone());
         create_job::decide(draft, &CreateJob { owner, ..job.clone() })?;
@@ -44,6 +46,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
 
     for event in events {
         draft.object_event(key, uid, event);
+    }
+    for JobNotice { job, notice } in job_events {
+        if draft.job(*job).is_some() {
+            draft.event(*job, notice.severity, notice.reason.clone(), notice.message.clone());
+        }
     }
     if *release {
         release_object(draft, key)?;

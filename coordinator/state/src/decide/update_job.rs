@@ -1,7 +1,9 @@
 //! Applies an updated manifest to a job. The API server has already checked that the changes are
 //! allowed.
 
-use muster_model::{GangPhase, GangSpec, JobId, RankSet, Reason, RunPolicy, SchedulingPolicy};
+use muster_model::{
+    GangPhase, GangSpec, JobId, JobPhase, RankSet, Reason, RunPolicy, SchedulingPolicy,
+};
 
 use crate::accounts;
 use crate::command::UpdateJob;
@@ -10,6 +12,7 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
+use crate::notifications;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job};
 use crate::training;
@@ -19,12 +22,19 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         draft.job_id(&update.key).ok_or_else(|| Reason::JobNotFound { job: update.key.clone() })?;
     let mut job = draft.expect_job(id).clone();
     check_allowed(draft, &job, update)?;
+    notifications::check(draft, &job.key, &update.manifest, &job.manifest)?;
 
     let mut old = job.gang.run_policy.clone();
     let new = update.gang.run_policy.clone();
     let reopens = update.reopens && draft.expect_status(id).phase.is_final();
+    let mut step = job.gang.step();
     if reopens {
+        // A job that has succeeded is resumed in order to train on.
+        if draft.expect_status(id).phase == JobPhase::Succeeded {
+            step = job.gang.main_step();
+        }
         lifecycle::reopen(draft, id)?;
+        lifecycle::reopen_steps(&mut job);
         old.suspend = true;
     }
 
@@ -44,6 +54,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
 
     let is_active = !old.suspend && !new.suspend && !job.external;
     let is_scaled = update_gang(draft, &mut job, &update.gang, &requested, is_active)?;
+    let stored = draft.base.job(id).map_or(&update.gang, |stored| &stored.gang);
+    lifecycle::align_steps(draft, &mut job, stored, step);
     if old.suspend && !new.suspend && !job.external {
         let mut resumed = Usage::default();
         resumed.add(&job.gang);
@@ -182,6 +194,9 @@ fn update_gang(
         }
         job.gang = scaled;
     } else if job.gang != *requested {
+        if !new.can_flatten_steps() {
+            draft.require(Feature::JobSteps)?;
+        }
         job.gang = replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| {
             let reason =
                 format!("replicas of {} are still being stopped; repeat the change", job.key);

@@ -4,12 +4,13 @@ use muster_model::{AfterStop, CleanPodPolicy, ConditionType, GangPhase, JobId, J
 
 use super::settle::settle;
 use super::{
-    array, evict, placement, replica, set_condition, set_gang_phase, set_job_phase, stop, timers,
-    write_condition,
+    array, evict, placement, replica, set_condition, set_gang_phase, set_job_phase, steps, stop,
+    timers, write_condition,
 };
 use crate::dependencies;
 use crate::draft::Draft;
 use crate::messages;
+use crate::notifications;
 use crate::record::{Job, TimerKind};
 use crate::training;
 
@@ -19,8 +20,12 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
     if matches!(draft.expect_status(job).phase, JobPhase::Starting | JobPhase::Restarting) {
         replica::mark_running(draft, job);
     }
+    if draft.expect_job(job).gang.has_next_step() {
+        return steps::end(draft, job);
+    }
     complete(draft, job, JobPhase::Succeeded);
     let message = messages::succeeded(draft, job);
+    notifications::job_ended(draft, job, &message);
     set_condition(draft, job, ConditionType::Succeeded, true, message);
     placement::free_exited(draft, job);
     let is_stopping = matches!(draft.expect_gang(job).phase, GangPhase::Stopping { .. });
@@ -57,6 +62,7 @@ pub(crate) fn fail(draft: &mut Draft<'_>, job: JobId, message: String) {
 pub(super) fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, overdue: bool) {
     complete(draft, job, JobPhase::Failed);
     messages::failed(draft, job, &message);
+    notifications::job_ended(draft, job, &message);
     write_condition(draft, job, ConditionType::Failed, true, message, overdue);
     stop(draft, job, AfterStop::Release);
 }
@@ -109,6 +115,7 @@ pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
     draft.cancel_timer(job, TimerKind::Drain);
     draft.cancel_timer(job, TimerKind::Backoff);
     placement::free_exited(draft, job);
+    steps::advance_if_done(draft, job);
     set_gang_phase(draft, job, GangPhase::Released);
     dependencies::notify_dependents(draft, job);
     if purge_if_released(draft, job) {

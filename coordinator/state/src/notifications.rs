@@ -1,0 +1,156 @@
+//! The webhooks that jobs name.
+//!
+//! A Notification object is stored with the end of its job, so that neither a change of leader nor
+//! the deletion of the job loses it. Its controller calls the webhook and then deletes it.
+
+use std::collections::BTreeSet;
+
+use muster_model::annotations::{NOTIFY, of_manifest};
+use muster_model::notification::{
+    MAX_SUBSCRIPTIONS, NOTIFICATIONS, NotificationBody, NotificationSpec, Subscription, WEBHOOKS,
+    WebhookSpec,
+};
+use muster_model::{
+    FieldError, FieldPath, JobId, JobKey, JobPhase, ObjectKey, Problem, Reason, RequiredOutcome,
+    Uid,
+};
+use serde_json::{Value, json};
+
+use crate::draft::Draft;
+use crate::level::Feature;
+use crate::record::Object;
+
+/// Limit for the characters of a job's message that a webhook gets.
+const MAX_MESSAGE_CHARS: usize = 2000;
+
+/// Returns the items of a manifest's annotation.
+fn named_in(manifest: &str) -> Vec<String> {
+    // Most jobs name no webhook, and are not parsed.
+    if !manifest.contains("/notify") {
+        return Vec::new();
+    }
+    let manifest: Value = serde_json::from_str(manifest).unwrap_or_default();
+    let annotations = of_manifest(&manifest);
+    let items = annotations.get(NOTIFY).into_iter().flat_map(|text| text.split(','));
+    items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
+fn webhook_key(name: &str) -> ObjectKey {
+    ObjectKey { resource: WEBHOOKS.to_owned(), namespace: String::new(), name: name.to_owned() }
+}
+
+fn allows(webhook: &Object, job: &JobKey) -> bool {
+    webhook.spec::<WebhookSpec>().is_some_and(|spec| spec.allows(job.namespace.as_str()))
+}
+
+/// Checks the webhooks that `manifest` names and `old_manifest` does not.
+///
+/// # Errors
+/// An admin has not allowed one of them for the job's namespace.
+pub(crate) fn check(
+    draft: &Draft<'_>,
+    job: &JobKey,
+    manifest: &str,
+    old_manifest: &str,
+) -> Result<(), Reason> {
+    let items = named_in(manifest);
+    let old_items = named_in(old_manifest);
+    if items == old_items {
+        return Ok(());
+    }
+
+    let mut problems = Vec::new();
+    if items.len() > MAX_SUBSCRIPTIONS {
+        problems.push(format!("a job may name at most {MAX_SUBSCRIPTIONS} webhooks"));
+    }
+    for item in items.iter().take(MAX_SUBSCRIPTIONS).filter(|item| !old_items.contains(item)) {
+        match item.parse::<Subscription>() {
+            Err(error) => problems.push(format!("{item:?}: {error}")),
+            Ok(Subscription { webhook, .. }) => {
+                if !draft.object(&webhook_key(&webhook)).is_some_and(|found| allows(found, job)) {
+                    problems.push(not_allowed(draft, job, &webhook));
+                }
+            }
+        }
+    }
+
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let path = FieldPath::root().field("metadata").field("annotations").field(NOTIFY);
+    let error = |advice| FieldError::new(path.clone(), Problem::Forbidden, advice);
+    let errors = problems.into_iter().map(error).collect();
+    Err(Reason::Invalid { object: format!("{} {}", job.kind, job.name), errors })
+}
+
+fn not_allowed(draft: &Draft<'_>, job: &JobKey, webhook: &str) -> String {
+    let allowed = draft.base.objects_of(WEBHOOKS).filter(|(_, found)| allows(found, job));
+    let names: Vec<&str> = allowed.map(|(key, _)| key.name.as_str()).collect();
+    let advice = if names.is_empty() {
+        "ask an admin to create a Webhook".to_owned()
+    } else {
+        format!("name one of {}", names.join(", "))
+    };
+    format!("namespace {} has no webhook {webhook}; {advice}", job.namespace)
+}
+
+/// Stores a notification for each webhook that a job names for the way in which it has just ended.
+pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
+    let job = draft.expect_job(id);
+    let items = named_in(&job.manifest);
+    if items.is_empty() || !draft.supports(Feature::Notifications) {
+        return;
+    }
+
+    let (outcome, phase) = match draft.expect_status(id).phase {
+        JobPhase::Succeeded => (RequiredOutcome::Success, "Succeeded"),
+        _ => (RequiredOutcome::Failure, "Failed"),
+    };
+    let webhooks: BTreeSet<String> = (items.iter().take(MAX_SUBSCRIPTIONS))
+        .filter_map(|item| item.parse::<Subscription>().ok())
+        .filter(|subscription| [outcome, RequiredOutcome::Any].contains(&subscription.outcome))
+        .map(|subscription| subscription.webhook)
+        .collect();
+
+    let JobKey { namespace, kind, name } = job.key.clone();
+    let job_uid = job.uid.to_string();
+    let now = draft.now;
+    let seconds = i64::try_from(now.0 / 1000).unwrap_or_default();
+    let completion_time = jiff::Timestamp::from_second(seconds).unwrap_or_default().to_string();
+    for (position, webhook) in webhooks.into_iter().enumerate() {
+        // A job that is resumed ends again, at a later time.
+        let notification = format!("{job_uid}-{}-{position}", now.0);
+        let body = NotificationBody {
+            id: notification.clone(),
+            text: format!("{kind} {namespace}/{name} {}.", phase.to_lowercase()),
+            phase: phase.to_owned(),
+            kind: kind.to_string(),
+            namespace: namespace.to_string(),
+            name: name.to_string(),
+            uid: job_uid.clone(),
+            message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
+            completion_time: completion_time.clone(),
+        };
+        let manifest = json!({
+            "apiVersion": "muster.dev/v1",
+            "kind": "Notification",
+            "metadata": {"name": notification},
+            "spec": NotificationSpec { webhook, job: id, body },
+        });
+        let object = Object {
+            uid: Uid(notification.clone()),
+            created: now,
+            generation: 1,
+            json: manifest.to_string(),
+            held: false,
+            deleting: None,
+            quota: None,
+            status: None,
+            phase: String::new(),
+            owner: None,
+        };
+        let resource = NOTIFICATIONS.to_owned();
+        let key = ObjectKey { resource, namespace: String::new(), name: notification };
+        draft.set_object(key, Some(object));
+    }
+}
