@@ -8,10 +8,10 @@ use muster_model::queues::{
     PreemptionPolicy, PriorityClass, QueueName, Quota, ResourceGroup, SchedulerConfig, StopPolicy,
 };
 use muster_model::{
-    Action, ArrayPolicy, Attempt, Demand, JobId, JobView, Millis, Namespace, NodeId, NodeName,
-    NodeRules, NodeView, Nomination, PlacedReplica, Placement, Rank, RecentUsage, ResourceName,
-    Resources, RoleIndex, RoleName, RoleView, Saving, SchedulingPolicy, Slot, Timestamp,
-    TopologyRequest, UserName, Victim,
+    Action, ArrayPolicy, Attempt, Demand, Indexes, JobId, JobView, Millis, Namespace, NodeId,
+    NodeName, NodeRules, NodeView, Nomination, PlacedReplica, Placement, Rank, RecentUsage,
+    ResourceName, Resources, RoleIndex, RoleName, RoleView, Saving, SchedulingPolicy, Slot,
+    Timestamp, TopologyRequest, UserName, Victim,
 };
 
 use crate::Cluster;
@@ -199,7 +199,11 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         service_set: job.service.as_deref().map(Box::from),
         saving: if job.saves { Saving::OnRequest } else { Saving::Unknown },
         nomination: None,
-        indexes: Default::default(),
+        indexes: Indexes {
+            waiting: job.indexes.unwrap_or(0),
+            parallelism: job.indexes.unwrap_or(0),
+            ..Indexes::default()
+        },
         shares_admission: false,
         granted_time_limit: None,
     }
@@ -338,8 +342,8 @@ impl World {
                 job.view.placed.push(replica);
             }
         }
-        job.view.demand =
-            Demand::Replicas(indexes - job.done as u32 - job.view.placed.len() as u32);
+        job.view.indexes.waiting = indexes - job.done as u32 - job.view.placed.len() as u32;
+        job.view.demand = Demand::Replicas(job.view.indexes.waiting);
         job.done == u64::from(indexes)
     }
 
@@ -469,6 +473,7 @@ impl World {
         self.change(id, attempt, |world, job| {
             let Demand::Replicas(wanted) = job.view.demand else { panic!("job {id} is no array") };
             job.view.demand = Demand::Replicas(wanted.checked_sub(slots.len() as u32).unwrap());
+            job.view.indexes.waiting -= slots.len() as u32;
             job.view.admit_indexes(admission);
             job.view.nomination = None;
             let stopping = job.view.placed.iter().filter(|replica| replica.is_releasing).count();

@@ -1,8 +1,10 @@
 //! Tests of the state machine: scenarios, and random histories with shrinking.
 
 mod accounts;
+mod admission;
 mod archive;
 mod arrays;
+mod cancellation;
 mod checkpoints;
 mod claims;
 mod contents;

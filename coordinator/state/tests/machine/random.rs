@@ -11,6 +11,7 @@ use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
 
 use crate::world::{Shape, World, key};
+use crate::{admission, cancellation};
 
 #[derive(Debug, Clone)]
 enum Operation {
@@ -18,6 +19,9 @@ enum Operation {
     Delete { name: u8 },
     Suspend { name: u8, suspend: bool },
     Scale { name: u8, desired: u32 },
+    Throttle { name: u8, parallelism: u32 },
+    Cancel { name: u8, rank: u32 },
+    Extend { name: u8, seconds: u64 },
     Plan,
     Obey { node: u8, end: Option<(u8, ExitStatus)> },
     Lose { node: u8 },
@@ -137,6 +141,9 @@ fn step() -> impl Strategy<Value = Operation> {
         1 => (0u8..4).prop_map(|name| Operation::Delete { name }),
         1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Operation::Suspend { name, suspend }),
         1 => (0u8..4, 1u32..6).prop_map(|(name, desired)| Operation::Scale { name, desired }),
+        1 => (0u8..4, 1u32..6).prop_map(|(name, parallelism)| Operation::Throttle { name, parallelism }),
+        2 => (0u8..4, 0u32..5).prop_map(|(name, rank)| Operation::Cancel { name, rank }),
+        1 => (0u8..4, 1u64..200).prop_map(|(name, seconds)| Operation::Extend { name, seconds }),
         4 => Just(Operation::Plan),
         2 => Just(Operation::Archive),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
@@ -172,6 +179,15 @@ fn take(world: &mut World, step: Operation) {
         }
         Operation::Scale { name, desired } => {
             let _ = world.scale(&format!("job-{name}"), desired);
+        }
+        Operation::Throttle { name, parallelism } => {
+            let _ = cancellation::throttle(world, &format!("job-{name}"), parallelism);
+        }
+        Operation::Cancel { name, rank } => {
+            let _ = cancellation::cancel(world, &format!("job-{name}"), rank..rank + 1);
+        }
+        Operation::Extend { name, seconds } => {
+            let _ = admission::extend(world, &format!("job-{name}"), seconds, false);
         }
         Operation::Archive => {
             let jobs = world.state.tables().jobs.iter().map(|(id, _)| *id).collect();
