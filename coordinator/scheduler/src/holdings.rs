@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use muster_model::{Demand, JobId, Millis, NodeId, PlacedReplica, Saving, Timestamp};
+use muster_model::{Demand, JobId, Millis, Namespace, NodeId, PlacedReplica, Saving, Timestamp};
 
 use crate::job::Job;
 use crate::nodes::FOREVER;
 use crate::quotas::{QueueId, QuotaClaim};
+use crate::users::UserId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HoldingId {
@@ -79,8 +80,15 @@ pub(crate) struct Holdings {
     pub(crate) by_node: BTreeMap<NodeId, Vec<Resident>>,
     /// By grip and by the root of the queue's tree.
     tiers: BTreeMap<(Grip, Option<QueueId>), BTreeMap<Tier, Members>>,
+    by_user: BTreeMap<UserId, BTreeMap<Tier, BTreeSet<HoldingId>>>,
+    /// The replicas of each service that are not leaving.
+    services: BTreeMap<(Namespace, String), BTreeSet<HoldingId>>,
     known_nodes: BTreeSet<NodeId>,
     len: usize,
+    /// Counts the changes of holdings and nodes.
+    version: u64,
+    /// The version at which the holdings of each tree have last changed.
+    tree_versions: BTreeMap<Option<QueueId>, u64>,
 }
 
 impl Holdings {
@@ -88,7 +96,23 @@ impl Holdings {
         self.len
     }
 
+    /// A number that changes with the holdings of a tree. For `None`, it changes with any holding
+    /// or node.
+    pub(crate) fn version(&self, root: Option<QueueId>) -> u64 {
+        if root.is_none() {
+            return self.version;
+        }
+        self.tree_versions.get(&root).copied().unwrap_or(0)
+    }
+
+    fn note_change(&mut self, root: Option<QueueId>) {
+        self.version += 1;
+        self.tree_versions.insert(root, self.version);
+    }
+
+    /// Notes that a node is new or has changed.
     pub(crate) fn add_node(&mut self, node: NodeId) {
+        self.note_change(None);
         self.known_nodes.insert(node);
         self.by_node.entry(node).or_default();
     }
@@ -108,6 +132,14 @@ impl Holdings {
         let tiers = self.tiers.entry((holding.tier.grip, job.root(holding.id.part))).or_default();
         tiers.entry(holding.tier).or_default().insert((holding.since, holding.id));
         self.len += 1;
+        self.note_change(job.root(holding.id.part));
+        let of_user = self.by_user.entry(job.user).or_default();
+        of_user.entry(holding.tier).or_default().insert(holding.id);
+        if let Some(service) = service_of(job)
+            && holding.tier.grip != Grip::Leaving
+        {
+            self.services.entry(service).or_default().insert(holding.id);
+        }
         for replica in job.replicas(holding.id.part) {
             let residents = self.by_node.entry(replica.slot.node).or_default();
             settle_in(residents, holding, job.shape.gpu_millis(replica.role));
@@ -127,6 +159,13 @@ impl Holdings {
             self.tiers.remove(&key);
         }
         self.len -= 1;
+        self.note_change(key.1);
+        if let Some(of_user) = self.by_user.get_mut(&job.user) {
+            remove_from(of_user, holding.tier, holding.id);
+        }
+        if let Some(service) = service_of(job) {
+            remove_from(&mut self.services, service, holding.id);
+        }
         for replica in job.replicas(holding.id.part) {
             if let Some(residents) = self.by_node.get_mut(&replica.slot.node) {
                 residents.retain(|resident| resident.holding.id != holding.id);
@@ -147,6 +186,62 @@ impl Holdings {
     pub(crate) fn tiers(&self, grip: Grip) -> impl Iterator<Item = (&Tier, &Members)> {
         let trees = self.tiers.range((grip, None)..).take_while(move |((of, _), _)| *of == grip);
         trees.flat_map(|(_, tiers)| tiers)
+    }
+
+    /// The tiers with this grip that are not in one tree.
+    pub(crate) fn tiers_outside(
+        &self,
+        grip: Grip,
+        root: Option<QueueId>,
+    ) -> impl Iterator<Item = (&Tier, &Members)> {
+        let trees = self.tiers.range((grip, None)..).take_while(move |((of, _), _)| *of == grip);
+        trees.filter(move |((_, of), _)| *of != root).flat_map(|(_, tiers)| tiers)
+    }
+
+    /// The tiers with this grip in one queue of a tree.
+    pub(crate) fn tiers_of(
+        &self,
+        grip: Grip,
+        root: Option<QueueId>,
+        queue: Option<QueueId>,
+    ) -> impl Iterator<Item = (&Tier, &Members)> {
+        let tier = move |priority| Tier { grip, queue, priority };
+        let tiers = self.tiers.get(&(grip, root)).into_iter();
+        tiers.flat_map(move |tiers| tiers.range(tier(i32::MIN)..=tier(i32::MAX)))
+    }
+
+    /// Whether any holding is preemptible or an optional replica.
+    pub(crate) fn has_yielding_tiers(&self) -> bool {
+        self.tiers.range((Grip::Surplus, None)..(Grip::Firm, None)).next().is_some()
+    }
+
+    pub(crate) fn tiers_of_user(&self, user: UserId) -> impl Iterator<Item = Tier> {
+        self.by_user.get(&user).into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
+    pub(crate) fn of_user(
+        &self,
+        user: UserId,
+        tier: Tier,
+    ) -> impl DoubleEndedIterator<Item = HoldingId> {
+        self.by_user.get(&user).and_then(|tiers| tiers.get(&tier)).into_iter().flatten().copied()
+    }
+
+    /// The replicas of a job's service that are not leaving, the oldest first.
+    pub(crate) fn replicas_of_service(&self, job: &Job) -> impl Iterator<Item = HoldingId> {
+        let replicas = service_of(job).and_then(|service| self.services.get(&service));
+        replicas.into_iter().flatten().copied()
+    }
+}
+
+fn service_of(job: &Job) -> Option<(Namespace, String)> {
+    let (namespace, set) = job.view.service_set()?;
+    Some((namespace.clone(), set.to_owned()))
+}
+
+fn remove_from<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<HoldingId>>, key: K, id: HoldingId) {
+    if sets.get_mut(&key).is_some_and(|set| set.remove(&id) && set.is_empty()) {
+        sets.remove(&key);
     }
 }
 

@@ -142,13 +142,13 @@ impl<'c> Examiner<'c> {
         }
 
         if let Some(wait) = self.round.quotas.explain(&waiter.claims[choice]) {
-            return wait;
+            return self.round.with_preemption_rule(job, choice, wait);
         }
         match self.misfit(shape) {
             Wait::NotTriedYet => {
                 self.round.obstacle(job, choice).or(behind).unwrap_or(Wait::NotTriedYet)
             }
-            wait => wait,
+            wait => self.round.with_preemption_rule(job, choice, wait),
         }
     }
 

@@ -4,26 +4,32 @@
 //! waiting jobs in [`Order`]. A job starts, preempts others, or reserves its start. Elastic gangs
 //! get what is left. All of this is done on the real nodes and quotas, and undone at the end.
 
+mod failures;
 mod grounds;
 mod nominees;
 mod preempt;
+mod prices;
 mod reserve;
 mod resize;
+mod rules;
 mod search;
+mod selection;
 mod siblings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::{
-    Action, Demand, JobId, Millis, NodeId, Placement, RoleIndex, Slot, Timestamp, Wait,
+    Action, Demand, JobId, Millis, NodeId, Placement, PreemptionRule, RoleIndex, Slot, Timestamp,
+    Wait,
 };
 
-use self::preempt::Backoff;
+use self::failures::{Failure, Searcher};
+use self::grounds::Borrowers;
 use self::reserve::{Blocked, Booking, QuotaHold, Reservation};
+use self::rules::Standing;
 use crate::cluster::{Cluster, Plan, Records};
 use crate::holdings::{HoldingId, Resident};
 use crate::job::{Job, Waiter};
-use crate::line::Class;
 use crate::nodes::{Mark, Nodes, Shape};
 use crate::order::{Order, Turn, Turns};
 use crate::policy::DEFAULT_MIN_RUN_TIME;
@@ -43,7 +49,9 @@ pub(crate) struct Memory {
     bookings: BTreeMap<JobId, Booking>,
     /// Until when each evicted gang keeps its former nodes.
     homes: BTreeMap<JobId, Timestamp>,
-    backoffs: BTreeMap<Class, Backoff>,
+    /// The elastic gangs that were told to grow and have not been placed again.
+    growing: BTreeSet<JobId>,
+    failures: BTreeMap<Searcher, Failure>,
     next_sample: NodeId,
     /// The number of rounds that have tried the waiting jobs.
     rounds: usize,
@@ -79,7 +87,7 @@ impl Memory {
     /// Forgets what refers to the ids of queues and to flavors.
     pub(crate) fn forget_classes(&mut self) {
         self.bookings.clear();
-        self.backoffs.clear();
+        self.failures.clear();
     }
 }
 
@@ -101,6 +109,9 @@ pub(crate) struct Round<'c> {
     /// starts.
     served: BTreeMap<JobId, Served>,
     victims: BTreeSet<HoldingId>,
+    borrowers: Borrowers,
+    /// The rules that an outlook has looked up.
+    rules: BTreeMap<Standing, Option<PreemptionRule>>,
     abandoned: Vec<JobId>,
     /// The jobs that did not start and have not been given a reservation yet.
     blocked: Vec<Blocked<'c>>,
@@ -182,6 +193,8 @@ impl<'c> Round<'c> {
             actions: Vec::new(),
             served: BTreeMap::new(),
             victims: BTreeSet::new(),
+            borrowers: Borrowers::default(),
+            rules: BTreeMap::new(),
             abandoned: Vec::new(),
             blocked: Vec::new(),
             reservations: Vec::new(),
@@ -332,9 +345,15 @@ impl<'c> Round<'c> {
             return Outcome::Impossible;
         }
 
+        let candidate = |choice| Candidate { job, waiter, choice };
+        if choices.iter().all(|(_, fit)| *fit == Fit::UserLimit)
+            && choices.iter().any(|(choice, _)| self.preempt(candidate(*choice), turn))
+        {
+            return Outcome::AwaitsRoom;
+        }
+
         choices.retain(|(_, fit)| *fit != Fit::UserLimit);
         let Some(&(first, _)) = choices.first() else { return Outcome::UserLimit };
-        let candidate = |choice| Candidate { job, waiter, choice };
 
         // The queue may prefer a flavor that needs preemption to one that is free.
         let early = choices.iter().take_while(|(_, fit)| !fit.fits()).count();
@@ -447,7 +466,7 @@ impl<'c> Round<'c> {
         self.nodes.undo(self.mark);
         self.grants.iter().for_each(|grant| self.quotas.release(&grant.claim));
         let now = self.now;
-        self.memory.backoffs.retain(|_, backoff| !backoff.is_obsolete(now));
+        self.memory.failures.retain(|_, failure| !failure.is_obsolete(now));
         self.abandoned
     }
 }

@@ -4,6 +4,7 @@
 //! Preemptible jobs do take turns, but a job claims a turn only when it is new, or when it has
 //! waited twice as long as its victim.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use muster_model::queues::PreemptionPolicy;
@@ -11,8 +12,10 @@ use muster_model::{PreemptionCause, Timestamp};
 
 use super::{Candidate, Round};
 use crate::holdings::{Grip, Holding, Members, Tier};
+use crate::job::gpu_millis;
 use crate::line::Seniority;
 use crate::policy::{MAX_WAIT_FOR_TURNS, OVERDUE_AFTER, TIME_SLICE};
+use crate::quotas::{Fit, QueueId};
 
 /// Why the holdings of a tier might give way to a job. [`Round::cause`] decides for each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,47 +30,158 @@ pub(super) enum Grounds {
     Move,
 }
 
-/// Tiers with their members, and the grounds on which they might give way.
-pub(super) type Targets<'c> = BTreeMap<Tier, (Grounds, &'c Members)>;
+/// A tier in which a job can look for victims.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Target<'c> {
+    pub(super) grounds: Grounds,
+    pub(super) members: &'c Members,
+    /// The rank of its holdings' prices, which a search fills in.
+    pub(super) rank: u64,
+}
+
+pub(super) type Targets<'c> = BTreeMap<Tier, Target<'c>>;
+
+/// The queues of each tree that borrow and have firm holdings.
+#[derive(Debug, Default)]
+pub(super) struct Borrowers {
+    /// How many grants the round had made when the shares were read.
+    grants: usize,
+    /// By the share of their branch of the tree, the largest first.
+    by_root: BTreeMap<QueueId, Vec<(Reverse<u64>, QueueId)>>,
+}
 
 impl<'c> Round<'c> {
     fn can_preempt(&self, candidate: Candidate<'_>) -> bool {
         !self.records.forbids_preemption && !candidate.waiter.class().never_preempts
     }
 
-    /// The tiers in which a job can look for victims.
-    pub(super) fn targets(&mut self, candidate: Candidate<'c>) -> Targets<'c> {
+    /// A quick test that rules out most jobs of a cluster without preemptible ones.
+    pub(super) fn has_any_target(&mut self, candidate: Candidate<'c>) -> bool {
         let holdings = &self.records.holdings;
         let assignment = candidate.waiter.assignment();
         if !self.can_preempt(candidate) {
-            return Targets::new();
+            return false;
         }
-        let roots = if assignment.can_preempt {
-            [Some(assignment.root), assignment.root.map(|_| None)]
-        } else {
-            [None, None]
-        };
-        let roots = roots.into_iter().flatten();
-        let firm = roots.flat_map(|root| holdings.tiers_in(Grip::Firm, root));
-        let yielding = holdings.tiers(Grip::Surplus).chain(holdings.tiers(Grip::Preemptible));
+        if holdings.has_yielding_tiers() {
+            return true;
+        }
+
+        let own = holdings.tiers_of(Grip::Firm, assignment.root, assignment.queue);
+        let outside = assignment.root.into_iter().flat_map(|_| holdings.tiers_in(Grip::Firm, None));
+        own.chain(outside).any(|(tier, _)| self.policy_may_allow(candidate, tier))
+            || !self.rivals(candidate, false).is_empty()
+    }
+
+    /// The tiers in which a job can look for victims. There are none if they could not free the
+    /// quota or the limit that the job lacks.
+    pub(super) fn targets(&mut self, candidate: Candidate<'c>, fit: Fit) -> Targets<'c> {
+        let holdings = &self.records.holdings;
+        let assignment = candidate.waiter.assignment();
+        let root = assignment.root;
         let mut targets = Targets::new();
-        for (tier, members) in yielding.chain(firm) {
-            self.work += 1;
-            targets
-                .extend(self.grounds(candidate, tier).map(|grounds| (*tier, (grounds, members))));
+        let frees_limit = |tier: Tier| match tier.grip {
+            Grip::Leaving => true,
+            Grip::Changing => false,
+            _ => self.grounds(candidate, &tier).is_some_and(|grounds| grounds != Grounds::Turn),
+        };
+        if fit == Fit::UserLimit && !holdings.tiers_of_user(candidate.job.user).any(frees_limit) {
+            return targets;
+        }
+
+        for grip in [Grip::Surplus, Grip::Preemptible, Grip::Firm] {
+            let own = holdings.tiers_of(grip, root, assignment.queue);
+            self.add_targets(candidate, own, &mut targets);
+        }
+        for queue in self.rivals(candidate, !targets.is_empty()) {
+            let tiers = holdings.tiers_of(Grip::Firm, root, Some(queue));
+            self.add_targets(candidate, tiers, &mut targets);
+        }
+        for grip in [Grip::Surplus, Grip::Preemptible] {
+            let tiers = holdings.tiers_in(grip, root);
+            let others = tiers.filter(|(tier, _)| tier.queue != assignment.queue);
+            self.add_targets(candidate, others, &mut targets);
+        }
+        if fit == Fit::QuotaInUse && targets.is_empty() && !self.has_leaving_in(root, None) {
+            return targets;
+        }
+
+        for grip in [Grip::Surplus, Grip::Preemptible] {
+            self.add_targets(candidate, holdings.tiers_outside(grip, root), &mut targets);
+        }
+        if root.is_some() {
+            self.add_targets(candidate, holdings.tiers_in(Grip::Firm, None), &mut targets);
+        }
+        if fit == Fit::UserLimit {
+            // The jobs of one user would do nothing but take turns.
+            targets.retain(|_, target| target.grounds != Grounds::Turn);
         }
         targets
     }
 
-    /// The tiers whose holdings a job can move to other nodes.
-    pub(super) fn movable(&self, candidate: Candidate<'c>) -> Targets<'c> {
-        let tiers = self.records.holdings.tiers(Grip::Preemptible).filter(|(tier, _)| {
-            self.can_preempt(candidate) && tier.priority <= candidate.waiter.assignment().priority
-        });
-        tiers.map(|(tier, members)| (*tier, (Grounds::Move, members))).collect()
+    fn add_targets(
+        &mut self,
+        candidate: Candidate<'c>,
+        tiers: impl Iterator<Item = (&'c Tier, &'c Members)>,
+        targets: &mut Targets<'c>,
+    ) {
+        for (tier, members) in tiers {
+            self.work += 1;
+            if let Some(grounds) = self.grounds(candidate, tier) {
+                targets.insert(*tier, Target { grounds, members, rank: 0 });
+            }
+        }
     }
 
-    fn grounds(&self, candidate: Candidate<'_>, tier: &Tier) -> Option<Grounds> {
+    /// The other queues of a job's tree whose shares may allow it to preempt their jobs.
+    fn rivals(&mut self, candidate: Candidate<'_>, has_own_targets: bool) -> Vec<QueueId> {
+        let assignment = candidate.waiter.assignment();
+        let Some(root) = assignment.root else { return Vec::new() };
+        let may_shrink = has_own_targets || self.has_leaving_in(Some(root), assignment.queue);
+        let Some(least) = self.quotas.least_share_of_rivals(candidate.claim(), may_shrink) else {
+            return Vec::new();
+        };
+
+        if self.borrowers.grants != self.grants.len() {
+            self.borrowers = Borrowers { grants: self.grants.len(), by_root: BTreeMap::new() };
+        }
+        let borrowers = self.borrowers.by_root.entry(root).or_insert_with(|| {
+            let tiers = self.records.holdings.tiers_in(Grip::Firm, Some(root));
+            let queues = tiers.filter_map(|(tier, _)| tier.queue);
+            let queues = queues.filter(|queue| self.quotas.share(*queue) > 0);
+            let mut borrowers: Vec<_> =
+                queues.map(|queue| (Reverse(self.quotas.share_of_branch(queue)), queue)).collect();
+            borrowers.sort_unstable();
+            borrowers.dedup();
+            borrowers
+        });
+
+        let rivals = borrowers.iter().take_while(|(Reverse(share), _)| *share >= least);
+        rivals.map(|(_, queue)| *queue).filter(|queue| Some(*queue) != assignment.queue).collect()
+    }
+
+    /// Whether something may be leaving a tree, or one of its queues.
+    fn has_leaving_in(&self, root: Option<QueueId>, queue: Option<QueueId>) -> bool {
+        let is_inside = |tier: &Tier| queue.is_none() || tier.queue == queue;
+        let records = self.records;
+        let mut victims =
+            self.victims.iter().filter_map(|id| records.jobs[&id.job].holding(id.part));
+        records.holdings.tiers_in(Grip::Leaving, root).any(|(tier, _)| is_inside(tier))
+            || victims.any(|holding| is_inside(&holding.tier))
+    }
+
+    /// The tiers whose holdings a job can move to other nodes, if enough GPUs are free in all.
+    pub(super) fn movable(&mut self, candidate: Candidate<'c>) -> Targets<'c> {
+        let need = gpu_millis(candidate.shape());
+        if need == 0 || self.nodes.total_free_gpu_millis() < need {
+            return Targets::new();
+        }
+        let tiers = self.records.holdings.tiers(Grip::Preemptible);
+        let tiers = tiers.filter(|(tier, _)| tier.priority <= candidate.waiter.class().priority);
+        let grounds = Grounds::Move;
+        tiers.map(|(tier, members)| (*tier, Target { grounds, members, rank: 0 })).collect()
+    }
+
+    pub(super) fn grounds(&self, candidate: Candidate<'_>, tier: &Tier) -> Option<Grounds> {
         if yields_to(tier, candidate) {
             Some(Grounds::Yield)
         } else if self.policy_may_allow(candidate, tier) {
@@ -108,6 +222,8 @@ impl<'c> Round<'c> {
             }
             PreemptionPolicy::Any => true,
         };
+        let is_allowed = is_allowed
+            || tier.queue.is_none() && outranks && policies.within_queue != PreemptionPolicy::Never;
         let may_borrow = |other| self.quotas.share(other) > 0;
         assignment.can_preempt && is_allowed && (is_own || tier.queue.is_none_or(may_borrow))
     }
@@ -146,6 +262,13 @@ impl<'c> Round<'c> {
         (holding.saves && gives_turn).then(|| holding.since.plus(TIME_SLICE.max(self.min_run_time)))
     }
 
+    /// Until when a holding does not count toward the share for which it would be preempted. A
+    /// large job that was overdue would otherwise lose its place to the next small one at once.
+    pub(super) fn keeps_share_until(&self, holding: &Holding) -> Option<Timestamp> {
+        let end = holding.since.plus(holding.waited);
+        (holding.waited >= OVERDUE_AFTER && end > self.now).then_some(end)
+    }
+
     /// Why a holding gives way, given the victims that have been released so far.
     pub(super) fn cause(
         &mut self,
@@ -155,12 +278,20 @@ impl<'c> Round<'c> {
     ) -> Option<PreemptionCause> {
         let claim = candidate.claim();
         let victim = self.claim_of(holding.id)?;
-        let by_policy = || self.quotas.may_preempt(claim, &victim);
+        let mut by_policy = self.quotas.may_preempt(claim, &victim);
+        if by_policy == Some(PreemptionCause::FairShare)
+            && self.keeps_share_until(holding).is_some()
+        {
+            self.quotas.release(&victim);
+            by_policy = self.quotas.may_preempt(claim, &victim);
+            self.quotas.charge(&victim);
+        }
+
         match grounds {
-            Grounds::Policy => by_policy(),
+            Grounds::Policy => by_policy,
             Grounds::Turn => Some(PreemptionCause::FairShare),
             Grounds::Move => Some(PreemptionCause::Consolidation),
-            Grounds::Yield => by_policy().or_else(|| {
+            Grounds::Yield => by_policy.or_else(|| {
                 if victim.assignment.queue == claim.assignment.queue {
                     return Some(PreemptionCause::Opportunistic);
                 }
@@ -184,7 +315,7 @@ impl<'c> Round<'c> {
     }
 }
 
-fn yields_to(tier: &Tier, candidate: Candidate<'_>) -> bool {
+pub(super) fn yields_to(tier: &Tier, candidate: Candidate<'_>) -> bool {
     let class = candidate.waiter.class();
     tier.priority <= class.priority
         && (tier.grip == Grip::Surplus || tier.grip == Grip::Preemptible && !class.is_preemptible)

@@ -92,11 +92,13 @@ impl<'c> Round<'c> {
 
     /// Adds optional replicas, if every waiting job has had its turn, and completes the repairs.
     pub(super) fn enlarge(&mut self, repairs: Vec<Resized<'c>>, is_line_served: bool) {
+        self.memory.growing.retain(|id| self.records.jobs.contains_key(id));
         for mut gang in repairs {
             if is_line_served {
                 self.enlarge_placed(&mut gang);
             }
             let view = &gang.job.view;
+            self.memory.growing.remove(&view.id);
             let admission = view.settings.admission.clone();
             self.actions.push(Action::Rebind(Placement {
                 job: view.id,
@@ -127,6 +129,7 @@ impl<'c> Round<'c> {
             let slots = view.placed.iter().map(|replica| replica.slot).collect();
             let max_size = job.shape.size().saturating_add(view.optional);
             if self.enlarge_placed(&mut Resized { job, resize, slots, max_size }) {
+                self.memory.growing.insert(view.id);
                 self.actions.push(Action::Grow { job: view.id, attempt: view.attempt });
             }
         }
@@ -151,7 +154,12 @@ impl<'c> Round<'c> {
         };
         let kept: Vec<PlacedReplica> = (0..).zip(&taken).map(replica).collect();
         let repair = Repair { kept: &kept, min_size: size, max_size: size + extra, replaceable: 0 };
-        let until = job.end(&resize.claim.assignment, self.now);
+        // A gang that has stopped in order to grow has passed the reservations already. They now
+        // count on none of its replicas, and refusing it would only make it stop again.
+        let has_stopped_to_grow =
+            job.view.demand != Demand::Growth && self.memory.growing.contains(&job.view.id);
+        let end = job.end(&resize.claim.assignment, self.now);
+        let until = if has_stopped_to_grow { Timestamp(0) } else { end };
         let larger = self.nodes.repair(&resize.shape, &repair, until);
         let Some(slots) = larger.filter(|slots| slots.len() > kept.len()) else { return false };
         self.grant_difference(job, resize, taken.into_iter(), &slots);

@@ -64,9 +64,8 @@ impl<'c> Round<'c> {
         nodes: Option<&BTreeSet<NodeId>>,
         pricing: Pricing<'_, 'c>,
     ) -> (Vec<NodeId>, u64) {
-        let roles = (0..shape.roles().len()).filter(|role| shape.roles()[*role].replicas > 0);
-        let needs = roles.map(|role| shape.gpu_millis(RoleIndex(role)));
-        let need = needs.filter(|need| *need > 0).min().unwrap_or(0);
+        let need = least_gpu_millis(shape);
+        let has_role_without_gpus = gpu_millis_of_roles(shape).any(|need| need == 0);
         let by_node = &self.records.holdings.by_node;
         let mut ranked: Vec<(Price, NodeId)> = Vec::new();
         let mut offers: Vec<(Price, u64)> = Vec::new();
@@ -82,7 +81,9 @@ impl<'c> Round<'c> {
             }));
             if !offers.is_empty() {
                 let missing = need.saturating_sub(self.nodes.free_gpu_millis(node));
-                if let Some(price) = price_of_room(&mut offers, missing) {
+                let last_resort =
+                    has_role_without_gpus.then_some(Price { rank: u64::MAX, loss: 0 });
+                if let Some(price) = price_of_room(&mut offers, missing).or(last_resort) {
                     ranked.push((price, node));
                     releasable =
                         offers.iter().fold(releasable, |sum, (_, gpus)| sum.saturating_add(*gpus));
@@ -269,6 +270,16 @@ impl<'c> Round<'c> {
             }
         }
     }
+}
+
+/// The thousandths of GPUs that the smallest replica with GPUs needs, or 0.
+pub(super) fn least_gpu_millis(shape: &Shape) -> u64 {
+    gpu_millis_of_roles(shape).filter(|need| *need > 0).min().unwrap_or(0)
+}
+
+fn gpu_millis_of_roles(shape: &Shape) -> impl Iterator<Item = u64> {
+    let roles = (0..shape.roles().len()).filter(|role| shape.roles()[*role].replicas > 0);
+    roles.map(|role| shape.gpu_millis(RoleIndex(role)))
 }
 
 /// The price of the cheapest offers that free the missing thousandths of GPUs. If none are missing,

@@ -163,7 +163,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
     config
 }
 
-fn view(id: JobId, job: &JobSpec) -> JobView {
+pub(super) fn view(id: JobId, job: &JobSpec) -> JobView {
     let role = RoleView {
         name: RoleName("Worker".into()),
         replicas: job.replicas,
