@@ -1,18 +1,21 @@
 //! Groups the jobs of a runtime into gangs that run one after the other.
 
 use muster_model::{FieldPath, JobName, RoleIndex};
+use serde_json::Value;
 
-use super::blueprint::{Blueprint, LAUNCHER, NODE, Policy};
+use super::blueprint::{Blueprint, LAUNCHER, NODE, Policy, Step};
 use super::environment::Sizes;
 use super::{Prepared, assemble, read_step};
 use crate::jobs::kind::Job;
 use crate::jobs::roles;
 use crate::jobs::steps::{StepGang, Steps, Until, Workflow};
-use crate::parse::cursor::JsonCursor;
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 
 /// The longest host name.
 const MAX_NAME_LEN: usize = 63;
+
+const AS_ONE_GANG: &str = "all jobs run as one gang, and initializers in each of its pods";
 
 /// Reads the order and the policies of a runtime's jobs.
 pub(super) fn steps(blueprint: &Blueprint, findings: &mut Findings) -> Option<Steps> {
@@ -50,19 +53,30 @@ pub(super) fn build(
         return None;
     }
 
+    // As one gang, a job that waits for the end of the training would repeat it.
+    let awaits_training = |step: &usize| {
+        steps.steps[*step].depends_on.iter().any(|known| known.until == Until::Complete)
+            && training.iter().any(|own| steps.comes_after(*step, *own))
+    };
+    let can_be_one_gang = !others.iter().any(awaits_training);
+    let path = job.spec.field("runtimeRef").path().clone();
     if let Some(obstacle) = obstacle(job, blueprint, &steps, &training) {
-        let path = job.spec.field("runtimeRef").path().clone();
-        let follows = |step: &usize| training.iter().any(|own| steps.comes_after(*step, *own));
-        let needs_completion = |step: &usize| {
-            steps.steps[*step].depends_on.iter().any(|known| known.until == Until::Complete)
-        };
-        if others.iter().any(|step| follows(step) && needs_completion(step)) {
-            findings.forbidden(&path, obstacle);
+        if can_be_one_gang {
+            findings.note(&path, format!("{AS_ONE_GANG}: {obstacle}"));
         } else {
-            let effect = "all jobs run as one gang, and initializers in each of its pods";
-            findings.note(&path, format!("{effect}: {obstacle}"));
+            findings.forbidden(&path, obstacle);
         }
         return None;
+    }
+
+    if findings.is_on_kubernetes()
+        && let Some(problem) = unshared_volume(blueprint, trainer)
+    {
+        if can_be_one_gang {
+            findings.note(&path, format!("{AS_ONE_GANG}: {problem}"));
+            return None;
+        }
+        findings.note(&path, problem);
     }
 
     let mut groups: Vec<Vec<usize>> = others.iter().map(|step| vec![*step]).collect();
@@ -125,6 +139,40 @@ fn obstacle(
                 "the pod name {pod} has more than {MAX_NAME_LEN} characters; shorten the name of \
                  the TrainJob by {}",
                 pod.len() - MAX_NAME_LEN
+            ));
+        }
+    }
+    None
+}
+
+/// Describes an initializer whose only way to pass files to the trainer is an `emptyDir`. That
+/// works only in an init container, as which release 0.3 ran it.
+fn unshared_volume(blueprint: &Blueprint, trainer: usize) -> Option<String> {
+    fn volumes(step: &Step) -> &[Value] {
+        items(&step.job["template"]["spec"]["volumes"])
+    }
+    let is_scratch =
+        |volume: &Value| volume["emptyDir"].is_object() && volume["emptyDir"]["medium"] != "Memory";
+    let is_read_only = |volume: &Value| {
+        ["configMap", "secret", "projected", "downwardAPI"].iter().any(|it| volume[*it].is_object())
+    };
+
+    let trainer = &blueprint.steps[trainer];
+    for step in blueprint.steps.iter().filter(|step| trainer.after.contains(&step.name)) {
+        let has_too =
+            |volume: &&Value| volumes(trainer).iter().any(|it| it["name"] == volume["name"]);
+        let common: Vec<&Value> = volumes(step).iter().filter(has_too).collect();
+        let can_share = volumes(step)
+            .iter()
+            .any(|volume| !volume["emptyDir"].is_object() && !is_read_only(volume));
+        if let Some(volume) = common.into_iter().find(|volume| is_scratch(volume))
+            && !can_share
+        {
+            return Some(format!(
+                "{} passes files in the emptyDir {}, which other pods do not see; use a claim, \
+                 such as one of volumeClaimPolicies",
+                step.name,
+                volume["name"].as_str().unwrap_or_default()
             ));
         }
     }

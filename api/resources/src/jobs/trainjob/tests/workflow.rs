@@ -75,10 +75,29 @@ fn a_job_beside_the_trainer_is_awaited_only_on_kubernetes() {
     let runtime = runtime_of(&[step("node", &[]), step("evaluator", &[])]);
     assert_eq!(workflow(runtime.clone()), None);
 
+    assert_eq!(on_kubernetes(runtime).workflow.unwrap().steps.success.targets, [0, 1]);
+}
+
+fn on_kubernetes(runtime: Value) -> crate::Admitted {
     let manifest = with(own(&[]), &[("metadata.namespace", json!("team-a"))]);
     let resource = Resource::of_manifest(&manifest).unwrap();
-    let job = resource.admit_on_kubernetes(&manifest, Runtimes::with([runtime]), false).unwrap();
-    assert_eq!(job.admitted.workflow.unwrap().steps.success.targets, [0, 1]);
+    resource.admit_on_kubernetes(&manifest, Runtimes::with([runtime]), false).unwrap().admitted
+}
+
+#[test]
+fn an_initializer_that_shares_only_an_empty_dir_stays_an_init_container() {
+    let with_volumes = |volumes: Value| {
+        let volumes = [("template.spec.template.spec.volumes", volumes)];
+        let steps = [step("data", &[]), step("node", &["data:Complete"])];
+        on_kubernetes(runtime_of(&steps.map(|step| with(step, &volumes))))
+    };
+    let scratch = json!({"name": "scratch", "emptyDir": {}});
+    let claim = json!({"name": "rows", "persistentVolumeClaim": {"claimName": "rows"}});
+
+    let admitted = with_volumes(json!([scratch]));
+    assert_eq!(admitted.workflow, None);
+    assert!(admitted.warnings[0].to_string().contains("data passes files in the emptyDir scratch"));
+    assert!(with_volumes(json!([scratch, claim])).workflow.is_some());
 }
 
 #[test]
