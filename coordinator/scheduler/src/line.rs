@@ -83,7 +83,7 @@ pub(crate) struct Line {
 }
 
 impl Position {
-    fn keys(&self) -> (GroupKey, RowKey) {
+    pub(crate) fn keys(&self) -> (GroupKey, RowKey) {
         if self.is_strict_fifo {
             let class = Class { queue: self.class.queue, ..Class::default() };
             return (GroupKey { class, is_strict_fifo: true }, RowKey::default());

@@ -5,7 +5,11 @@
 //! second lane, by age alone, which gets a few turns whenever one of them has been overtaken.
 //!
 //! Every start changes the order, so it is a heap of queues, over heaps of groups, over heaps of
-//! rows. A key is brought up to date only when it reaches the top.
+//! rows. A key that can only get worse is brought up to date when it reaches the top.
+
+mod offers;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -14,9 +18,10 @@ use std::ops::Bound;
 
 use muster_model::{JobId, Millis, Timestamp};
 
+use self::offers::{COMMON_BAND, Offer, Offers, Seat};
 use crate::line::{Entry, GroupKey, Line, Row, RowKey, Seniority};
 use crate::policy::{MAX_WAIT_FOR_TURNS, OVERDUE_AFTER, OVERDUE_TURNS};
-use crate::quotas::Precedence;
+use crate::quotas::{Precedence, ShareBasis};
 use crate::users::{UserId, usage_of_start};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +70,7 @@ pub(crate) struct Turn {
     pub(crate) turn_priority: TurnPriority,
     /// Whether an overdue job of the same turn priority would otherwise be next.
     overtakes: bool,
+    queue: usize,
     group: usize,
     row: usize,
 }
@@ -87,12 +93,32 @@ const SCANS_BEFORE_SORTING: u32 = 4;
 
 const LANES: [Lane; 2] = [Lane::Fair, Lane::Overdue];
 
+/// Gives the precedence of a waiting job. It may only get worse during a round.
+pub(crate) type Ranking<'r> = &'r dyn Fn(JobId, ShareBasis) -> Precedence;
+
 pub(crate) struct Order<'l> {
-    queues: [Heap<(Precedence, Key)>; 2],
-    /// The groups of each queue.
-    groups_of: Vec<[Heap<Key>; 2]>,
+    lanes: [Offers; 2],
+    /// The queues of each band, by the index of their seats.
+    bands: Vec<Vec<usize>>,
+    queues: Vec<Queue>,
     groups: Vec<Group<'l>>,
+    /// The queues whose offers may have become better.
+    changed: Vec<usize>,
+    /// How often the round has charged quota, which can make any offer worse.
+    charges: usize,
     scale: Scale,
+}
+
+struct Queue {
+    groups: [Heap<Key>; 2],
+    /// The user of all its jobs, if they have the same one.
+    only_user: Option<UserId>,
+    /// If they have several, the user of its offer in the fair lane.
+    next_user: Option<UserId>,
+    seat: Seat,
+    offers: [Option<Offer>; 2],
+    /// The number of charges for which `offers` are valid.
+    valid_for: Option<usize>,
 }
 
 struct Group<'l> {
@@ -121,39 +147,45 @@ struct Scale {
 }
 
 impl<'l> Order<'l> {
-    pub(crate) fn new(
-        line: &'l Line,
-        now: Timestamp,
-        usage: Vec<u64>,
-        turns: Turns,
-        precedence: &dyn Fn(JobId) -> Precedence,
-    ) -> Self {
+    pub(crate) fn new(line: &'l Line, now: Timestamp, usage: Vec<u64>, turns: Turns) -> Self {
         let scale = Scale { now, usage, turns };
         let mut groups: Vec<Group<'l>> = Vec::with_capacity(line.groups.len());
-        let mut groups_of: Vec<[Heap<Key>; 2]> = Vec::new();
+        let mut queues: Vec<Queue> = Vec::new();
         for (key, rows) in &line.groups {
             let mut group = Group { key, rows, heads: BTreeMap::new(), lanes: Default::default() };
             if groups.last().is_none_or(|last| last.key.class.queue != key.class.queue) {
-                groups_of.push(Default::default());
+                queues.push(Queue::new(group.only_user()));
             }
-            for (heap, lane) in groups_of.last_mut().into_iter().flatten().zip(LANES) {
-                heap.extend(group.first(lane, &scale).map(|key| Reverse((key, groups.len()))));
+            if let Some(queue) = queues.last_mut() {
+                queue.only_user.take_if(|user| Some(*user) != group.only_user());
+                for (heap, lane) in queue.groups.iter_mut().zip(LANES) {
+                    heap.extend(group.first(lane, &scale).map(|key| Reverse((key, groups.len()))));
+                }
             }
             groups.push(group);
         }
-        let queues = LANES.map(|lane| {
-            let offers = groups_of.iter().enumerate().filter_map(|(index, heaps)| {
-                let Reverse((key, _)) = heaps[lane as usize].peek()?;
-                Some(Reverse(((precedence(key.job), *key), index)))
-            });
-            offers.collect()
-        });
-        Self { queues, groups_of, groups, scale }
+
+        let bands = assign_seats(&mut queues, scale.usage.len());
+        let lanes = [Offers::new(bands.len()), Offers::new(1)];
+        let changed = (0..queues.len()).collect();
+        Self { lanes, bands, queues, groups, changed, charges: 0, scale }
     }
 
     /// Returns the same turn until the job is passed or skipped, or the order changes.
-    pub(crate) fn next(&mut self, precedence: &dyn Fn(JobId) -> Precedence) -> Option<Turn> {
-        match LANES.map(|lane| self.first(lane, precedence)) {
+    pub(crate) fn next(&mut self, ranking: Ranking<'_>) -> Option<Turn> {
+        while let Some(index) = self.changed.pop() {
+            let queue = &mut self.queues[index];
+            queue.refresh(&mut self.groups, &self.scale, ranking);
+            queue.valid_for = Some(self.charges);
+            let seats = [queue.seat, Seat { band: COMMON_BAND, index }];
+            for ((lane, seat), offer) in self.lanes.iter_mut().zip(seats).zip(queue.offers) {
+                if let Some(offer) = offer {
+                    lane.update(seat, offer);
+                }
+            }
+        }
+
+        match LANES.map(|lane| self.first(lane, ranking)) {
             [Some(fair), Some(overdue)] if fair.turn_priority == overdue.turn_priority => {
                 let is_pinned = |turn: &Turn| self.scale.turns.pinned.contains(&turn.job);
                 if self.scale.turns.owed > 0 || is_pinned(&overdue) {
@@ -165,18 +197,32 @@ impl<'l> Order<'l> {
         }
     }
 
-    fn first(&mut self, lane: Lane, precedence: &dyn Fn(JobId) -> Precedence) -> Option<Turn> {
-        let Self { queues, groups_of, groups, scale } = self;
-        let ((precedence, key), queue) = settle(&mut queues[lane as usize], |queue| {
-            let heap = &mut groups_of[queue][lane as usize];
-            let (key, _) = settle(heap, |group| groups[group].first(lane, scale))?;
-            Some((precedence(key.job), key))
+    fn first(&mut self, lane: Lane, ranking: Ranking<'_>) -> Option<Turn> {
+        let Self { lanes, bands, queues, groups, charges, scale, .. } = self;
+        // Usage does not count in the overdue lane, so it has a single band.
+        let queue_at = |seat: Seat| match lane {
+            Lane::Fair => bands[seat.band][seat.index],
+            Lane::Overdue => seat.index,
+        };
+        let seat = lanes[lane as usize].best(|seat| {
+            let queue = &mut queues[queue_at(seat)];
+            if queue.valid_for.replace(*charges) != Some(*charges) {
+                queue.refresh(groups, scale, ranking);
+            }
+            queue.offers[lane as usize]
         })?;
-        let Reverse((_, group)) = *groups_of[queue][lane as usize].peek()?;
-        let Reverse((_, row)) = *groups[group].lanes[lane as usize].heap.peek()?;
+
+        let queue = queue_at(seat);
+        let Offer { precedence, key } = queues[queue].offers[lane as usize]?;
+        let (group, row) = queues[queue].next_row(groups, lane)?;
         let Key { priority, deference, job, .. } = key;
         let turn_priority = TurnPriority { precedence, priority, deference };
-        Some(Turn { job, lane, turn_priority, overtakes: false, group, row })
+        Some(Turn { job, lane, turn_priority, overtakes: false, queue, group, row })
+    }
+
+    /// Notes that the round has charged quota for a job.
+    pub(crate) fn count_charge(&mut self) {
+        self.charges += 1;
     }
 
     /// Counts the start of a job, or of one index of an array.
@@ -188,19 +234,38 @@ impl<'l> Order<'l> {
         } else if turn.lane == Lane::Overdue {
             turns.owed = turns.owed.saturating_sub(1);
         }
+
+        self.count_charge();
+        // Another user's job may be next in these queues now, and it may need to borrow less.
+        let common = self.bands[COMMON_BAND].iter();
+        self.changed.extend(common.filter(|queue| self.queues[**queue].next_user == Some(user)));
     }
 
     /// Goes on to the job behind this one.
     pub(crate) fn pass(&mut self, turn: &Turn) {
+        self.changed.push(turn.queue);
         let group = &mut self.groups[turn.group];
         let rest = &group.rows[turn.row].rest;
         let behind =
             |head| rest.range::<Entry, _>((Bound::Excluded(head), Bound::Unbounded)).next();
+        let before = LANES.map(|lane| group.key_of(turn.row, lane, &self.scale));
         group.heads.insert(turn.row, group.head(turn.row).and_then(behind));
+
+        // The job behind can have the better key, for example if it has waited for longer.
+        for (lane, before) in LANES.into_iter().zip(before) {
+            if let Some(key) = group.key_of(turn.row, lane, &self.scale)
+                && before.is_none_or(|before| key < before)
+            {
+                let rows = &mut group.lanes[lane as usize];
+                *rows = GroupLane { skipped_from: rows.skipped_from, ..GroupLane::default() };
+                self.queues[turn.queue].groups[lane as usize].push(Reverse((key, turn.group)));
+            }
+        }
     }
 
     /// Skips the job and those of its class, user and time limit.
     pub(crate) fn skip_row(&mut self, turn: &Turn) {
+        self.changed.push(turn.queue);
         self.groups[turn.group].heads.insert(turn.row, None);
     }
 
@@ -217,8 +282,8 @@ impl<'l> Order<'l> {
     /// The failure of a job in the fair lane leaves the overdue jobs of its class their try,
     /// because they have more rights.
     fn skip_from(&mut self, turn: &Turn, time_limit: Millis) {
-        let Group { rows, heads, lanes, .. } = &mut self.groups[turn.group];
-        heads.insert(turn.row, None);
+        self.skip_row(turn);
+        let Group { rows, lanes, .. } = &mut self.groups[turn.group];
         for lane in &mut lanes[..=turn.lane as usize] {
             lane.skipped_from =
                 Some(lane.skipped_from.map_or(time_limit, |from| from.min(time_limit)));
@@ -229,7 +294,7 @@ impl<'l> Order<'l> {
     /// Skips the groups that `keep` rejects, except for the next of each queue. It gets the number
     /// of a group, its key and one of its jobs.
     pub(crate) fn thin_out(&mut self, keep: &mut dyn FnMut(usize, &GroupKey, JobId) -> bool) {
-        for heap in self.groups_of.iter_mut().flatten() {
+        for heap in self.queues.iter_mut().flat_map(|queue| &mut queue.groups) {
             let next = heap.peek().map(|Reverse((_, group))| *group);
             heap.retain(|Reverse((key, group))| {
                 Some(*group) == next || keep(*group, self.groups[*group].key, key.job)
@@ -242,16 +307,102 @@ impl<'l> Order<'l> {
     }
 }
 
+/// Gives a band to each user who is the only one in several queues. Returns the queues of each
+/// band.
+fn assign_seats(queues: &mut [Queue], users: usize) -> Vec<Vec<usize>> {
+    let mut queues_of_user = vec![0usize; users];
+    for user in queues.iter().filter_map(|queue| queue.only_user) {
+        queues_of_user[user.0] += 1;
+    }
+
+    let mut bands = vec![Vec::new()];
+    let mut band_of_user = BTreeMap::new();
+    for (index, queue) in queues.iter_mut().enumerate() {
+        let band = match queue.only_user.filter(|user| queues_of_user[user.0] > 1) {
+            Some(user) => *band_of_user.entry(user).or_insert_with(|| {
+                bands.push(Vec::new());
+                bands.len() - 1
+            }),
+            None => COMMON_BAND,
+        };
+        queue.seat = Seat { band, index: bands[band].len() };
+        bands[band].push(index);
+    }
+    bands
+}
+
+impl Queue {
+    fn new(only_user: Option<UserId>) -> Self {
+        Self {
+            groups: Default::default(),
+            only_user,
+            next_user: None,
+            seat: Seat { band: COMMON_BAND, index: 0 },
+            offers: [None; 2],
+            valid_for: None,
+        }
+    }
+
+    fn refresh(&mut self, groups: &mut [Group<'_>], scale: &Scale, ranking: Ranking<'_>) {
+        let keys = LANES.map(|lane| {
+            settle(&mut self.groups[lane as usize], |group| groups[group].first(lane, scale))
+        });
+        self.offers = offers(keys, ranking);
+        if self.only_user.is_none() {
+            let next = self.next_row(groups, Lane::Fair);
+            self.next_user = next.and_then(|(group, row)| groups[group].rows[row].key.user);
+        }
+    }
+
+    /// The group and the row of the queue's offer.
+    fn next_row(&self, groups: &[Group<'_>], lane: Lane) -> Option<(usize, usize)> {
+        let Reverse((_, group)) = *self.groups[lane as usize].peek()?;
+        let Reverse((_, row)) = *groups[group].lanes[lane as usize].heap.peek()?;
+        Some((group, row))
+    }
+}
+
+/// The offers of a queue whose best jobs in the two lanes have these keys.
+fn offers(keys: [Option<Key>; 2], ranking: Ranking<'_>) -> [Option<Offer>; 2] {
+    let mut offers = keys.map(|key| {
+        let key = key?;
+        let is_pinned = key.seniority == Seniority::Pinned;
+        let basis = if is_pinned { ShareBasis::WithoutJob } else { ShareBasis::WithJob };
+        Some(Offer { precedence: ranking(key.job, basis), key })
+    });
+
+    // Only priority lets a job pass a pinned one of its queue. Otherwise, small jobs would always
+    // go first because they borrow less.
+    if let [Some(fair), Some(pinned)] = &mut offers
+        && pinned.key.seniority == Seniority::Pinned
+    {
+        let rank = |offer: &Offer| (offer.key.priority, offer.key.deference);
+        let worse = fair.precedence.max(pinned.precedence);
+        let later = if rank(fair) < rank(pinned) { &mut *pinned } else { &mut *fair };
+        later.precedence = worse;
+    }
+    offers
+}
+
 impl<'l> Group<'l> {
+    fn only_user(&self) -> Option<UserId> {
+        let user = self.rows.first()?.key.user;
+        if self.rows.last()?.key.user == user { user } else { None }
+    }
+
     fn head(&self, row: usize) -> Option<&'l Entry> {
         self.heads.get(&row).copied().unwrap_or(Some(&self.rows[row].first))
+    }
+
+    fn key_of(&self, row: usize, lane: Lane, scale: &Scale) -> Option<Key> {
+        scale.key(self.key, self.rows[row].key, self.head(row)?, lane)
     }
 
     /// The key of the group's next job, whose row is then on top of the lane's heap.
     fn first(&mut self, lane: Lane, scale: &Scale) -> Option<Key> {
         let GroupLane { mut heap, mut scans, skipped_from } =
             std::mem::take(&mut self.lanes[lane as usize]);
-        let key = |row: usize| scale.key(self.key, self.rows[row].key, self.head(row)?, lane);
+        let key = |row: usize| self.key_of(row, lane, scale);
         let is_current =
             heap.peek().is_some_and(|Reverse((stored, row))| key(*row) == Some(*stored));
         if scans <= SCANS_BEFORE_SORTING && !is_current {
@@ -264,7 +415,7 @@ impl<'l> Group<'l> {
             heap.clear();
             if scans > SCANS_BEFORE_SORTING { heap.extend(keys) } else { heap.extend(keys.max()) }
         }
-        let first = settle(&mut heap, key).map(|(key, _)| key);
+        let first = settle(&mut heap, key);
         self.lanes[lane as usize] = GroupLane { heap, scans, skipped_from };
         first
     }
@@ -295,15 +446,12 @@ impl Scale {
 
 /// Brings the top of a heap up to date and returns it. `current` gives an owner's present key, or
 /// `None` if it has no jobs left.
-fn settle<K: Ord + Copy>(
-    heap: &mut Heap<K>,
-    mut current: impl FnMut(usize) -> Option<K>,
-) -> Option<(K, usize)> {
+fn settle(heap: &mut Heap<Key>, mut current: impl FnMut(usize) -> Option<Key>) -> Option<Key> {
     loop {
         let mut top = heap.peek_mut()?;
         let Reverse((stored, index)) = *top;
         match current(index) {
-            Some(key) if key <= stored => return Some((key, index)),
+            Some(key) if key <= stored => return Some(key),
             Some(key) => *top = Reverse((key, index)),
             None => drop(PeekMut::pop(top)),
         }

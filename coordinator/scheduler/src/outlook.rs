@@ -79,7 +79,7 @@ fn lines<'c>(round: &Round<'c>) -> BTreeMap<Option<QueueId>, Vec<&'c Job>> {
     let mut lines: BTreeMap<Option<QueueId>, Vec<&Job>> = BTreeMap::new();
     let mut order = round.order();
     // Positions count within a queue, so the order among queues does not matter.
-    while let Some(turn) = order.next(&|_| Default::default()) {
+    while let Some(turn) = order.next(&|_, _| Default::default()) {
         let job: &Job = &records.jobs[&turn.job];
         let count = if let Demand::Replicas(count) = job.view.demand { count } else { 1 };
         let weight = job.min_weight().saturating_mul(count.min(MAX_COUNTED_INDEXES).into());

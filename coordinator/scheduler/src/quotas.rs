@@ -7,6 +7,7 @@
 mod claims;
 mod flavors;
 mod preemption;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -23,12 +24,10 @@ use muster_model::{
 
 pub use claims::HeldClaims;
 use flavors::Flavors;
+pub use shares::{Precedence, ShareBasis};
 pub use tree::QueueId;
 use tree::{Amount, Forest, Pool, UNIT};
 pub use usage::PoolUsage;
-
-/// How many levels of a tree [`Precedence`] tells apart. Deeper levels share the last.
-const PRECEDENCE_LEVELS: usize = 4;
 
 /// The configuration, and what the charged claims use of it.
 #[derive(Debug, Default)]
@@ -104,11 +103,6 @@ pub enum Fit {
     /// It fits once other jobs of its user end.
     UserLimit,
 }
-
-/// The order of claims of one tree before priorities count: the smaller goes first. It is the
-/// default for a claim that does not borrow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Precedence([u64; PRECEDENCE_LEVELS]);
 
 impl Fit {
     pub fn fits(self) -> bool {
@@ -324,34 +318,5 @@ impl Quotas {
         claim.assignment.queue.is_some_and(|id| {
             claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))
         })
-    }
-
-    /// The place of a claim that is not charged among the claims of other queues. Those that need
-    /// not borrow go first. With fair sharing, those that end up with the lowest share go next.
-    pub fn precedence(&self, claim: &QuotaClaim) -> Precedence {
-        let mut levels = [0; PRECEDENCE_LEVELS];
-        let Some(queue) = claim.assignment.queue else {
-            return Precedence(levels);
-        };
-        if !self.would_borrow(claim) {
-            return Precedence(levels);
-        }
-        let depth = self.forest.path(queue).count() - 1;
-        let is_fair = self.forest.shares_fairly(queue);
-        for (member, level) in self.forest.path(queue).zip((0..depth).rev()) {
-            let share = if is_fair {
-                self.forest.share(member, queue, &claim.amounts)
-            } else {
-                self.forest.would_borrow(member, queue, &claim.amounts).into()
-            };
-            let slot = &mut levels[level.min(PRECEDENCE_LEVELS - 1)];
-            *slot = share.max(*slot);
-        }
-        Precedence(levels)
-    }
-
-    /// The weighted share of a queue or cohort, in millionths. It is 0 within the nominal quota.
-    pub fn share(&self, member: QueueId) -> u64 {
-        self.forest.share(member, member, &[])
     }
 }

@@ -33,7 +33,7 @@ use crate::job::{Job, Waiter};
 use crate::nodes::{Mark, Nodes, Shape};
 use crate::order::{Order, Turn, Turns};
 use crate::policy::DEFAULT_MIN_RUN_TIME;
-use crate::quotas::{Fit, Precedence, QueueId, QuotaClaim, Quotas};
+use crate::quotas::{Fit, Precedence, QueueId, QuotaClaim, Quotas, ShareBasis};
 
 /// Limit for the starts of one round. The next round follows at once.
 const MAX_STARTS: usize = 512;
@@ -279,19 +279,19 @@ impl<'c> Round<'c> {
     pub(crate) fn order(&self) -> Order<'c> {
         let line = &self.records.line;
         let usage = self.records.users.usage(self.now);
-        Order::new(line, self.now, usage, self.memory.turns.clone(), &|job| self.precedence(job))
+        Order::new(line, self.now, usage, self.memory.turns.clone())
     }
 
     pub(crate) fn next_turn(&self, order: &mut Order<'c>) -> Option<Turn> {
-        order.next(&|job| self.precedence(job))
+        order.next(&|job, basis| self.precedence(job, basis))
     }
 
-    fn precedence(&self, job: JobId) -> Precedence {
+    fn precedence(&self, job: JobId, basis: ShareBasis) -> Precedence {
         if !self.quotas.config().has_queues() {
             return Precedence::default();
         }
         let claims = self.records.jobs[&job].waiter().into_iter().flat_map(|waiter| &waiter.claims);
-        claims.map(|claim| self.quotas.precedence(claim)).min().unwrap_or_default()
+        claims.map(|claim| self.quotas.precedence(claim, basis)).min().unwrap_or_default()
     }
 
     fn take_turn(&mut self, order: &mut Order<'c>, turn: &Turn) {
@@ -308,6 +308,9 @@ impl<'c> Round<'c> {
             self.try_job(job, waiter, turn)
         };
 
+        if matches!(outcome, Outcome::AwaitsRoom) {
+            order.count_charge();
+        }
         match outcome {
             Outcome::Started => {
                 order.count_start(turn, job.user, job.min_weight());

@@ -239,8 +239,9 @@ fn fair_sharing_divides_what_is_lent_by_weight() {
     let mut quotas = Quotas::new(config);
     let mut running: Vec<QuotaClaim> = (0..12).map(|_| start(&mut quotas, "b", 1, 0)).collect();
     let next = claim(&quotas, "a", 1, 0);
-    assert!(quotas.precedence(&claim(&quotas, "c", 1, 0)) < quotas.precedence(&next));
-    assert!(quotas.precedence(&next) < quotas.precedence(&running[0]));
+    let precedence = |claim: &QuotaClaim| quotas.precedence(claim, ShareBasis::WithJob);
+    assert!(precedence(&claim(&quotas, "c", 1, 0)) < precedence(&next));
+    assert!(precedence(&next) < precedence(&running[0]));
     while quotas.may_preempt(&next, &running[0]) == Some(PreemptionCause::FairShare) {
         quotas.release(&running.remove(0));
         quotas.charge(&next);

@@ -21,6 +21,17 @@ const FULL_SHARE: Amount = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueId(pub(super) usize);
 
+#[cfg(test)]
+impl QueueId {
+    pub(crate) fn of_index(index: usize) -> Self {
+        Self(index)
+    }
+
+    pub(crate) fn index(self) -> usize {
+        self.0
+    }
+}
+
 /// One resource in one flavor, by their indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pool {
