@@ -38,6 +38,8 @@ pub(crate) struct Records {
     pub(crate) nominees: BTreeSet<JobId>,
     /// The jobs that run in a queue that is being drained.
     pub(crate) draining: BTreeSet<JobId>,
+    /// The jobs that count toward the limit of long jobs.
+    pub(crate) long_jobs: BTreeSet<JobId>,
     pub(crate) forbids_preemption: bool,
     reviews: Reviews,
 }
@@ -188,6 +190,9 @@ impl Cluster {
             if held.assignment.is_draining && !is_stopping {
                 records.draining.insert(id);
             }
+            if held.assignment.is_long {
+                records.long_jobs.insert(id);
+            }
         }
         match &job.need {
             Need::Room(waiter) => {
@@ -220,6 +225,7 @@ impl Cluster {
         for set in [&mut records.resizing, &mut records.nominees, &mut records.draining] {
             set.remove(&id);
         }
+        records.long_jobs.remove(&id);
         Some(job)
     }
 }

@@ -6,6 +6,7 @@
 
 mod claims;
 mod flavors;
+mod long_jobs;
 mod preemption;
 mod shares;
 #[cfg(test)]
@@ -38,6 +39,8 @@ pub struct Quotas {
     forest: Forest,
     /// What each user holds in each scope that has limits. `None` is the whole cluster.
     users: BTreeMap<Option<QueueId>, BTreeMap<UserName, Held>>,
+    /// The thousandths of GPUs that long jobs hold.
+    long_milli_gpus: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,6 +66,8 @@ pub struct QueueAssignment {
     pub is_draining: bool,
     /// The limit of the running time that the queue or the cluster imposes.
     pub time_limit: Option<Millis>,
+    /// Whether the job counts toward the cluster's limit of long jobs.
+    pub is_long: bool,
     pub user: UserName,
     pub submitted: Timestamp,
 }
@@ -100,7 +105,7 @@ pub enum Fit {
     Borrowing,
     /// It fits once other jobs of its tree end or are preempted.
     QuotaInUse,
-    /// It fits once other jobs of its user end.
+    /// It fits once other jobs of its user end, or other long jobs.
     UserLimit,
 }
 
@@ -165,7 +170,7 @@ impl Quotas {
     /// for it.
     pub fn new(config: SchedulerConfig) -> Self {
         let queues = config.queues.clone().into_iter().collect();
-        Self { forest: Forest::new(&config), queues, config, users: BTreeMap::new() }
+        Self { forest: Forest::new(&config), queues, config, ..Self::default() }
     }
 
     pub fn config(&self) -> &SchedulerConfig {
@@ -211,6 +216,9 @@ impl Quotas {
                 self.forest.change(queue, pool, amount, apply_to_queue);
             }
         }
+        if claim.assignment.is_long {
+            self.long_milli_gpus = apply_to_user(self.long_milli_gpus, claim.held.milli_gpus);
+        }
         for (scope, _) in self.user_limits(claim.assignment.queue) {
             let users = self.users.entry(scope).or_default();
             let held = users.entry(claim.assignment.user.clone()).or_default();
@@ -220,6 +228,16 @@ impl Quotas {
                 users.remove(&claim.assignment.user);
             }
         }
+    }
+
+    /// Whether a queue or the cluster limits what each user may hold.
+    pub fn limits_users(&self, queue: Option<QueueId>) -> bool {
+        self.user_limits(queue).next().is_some()
+    }
+
+    /// Whether a claim that is not charged would take its user above a limit.
+    pub fn exceeds_user_limit(&self, claim: &QuotaClaim) -> bool {
+        self.user_excess(claim, true).is_some()
     }
 
     /// The scopes that limit the users of a queue.
@@ -235,7 +253,7 @@ impl Quotas {
 
     /// Whether a claim that is not charged could be charged now.
     pub fn fit(&self, claim: &QuotaClaim) -> Fit {
-        if self.user_excess(claim, true).is_some() {
+        if self.limit_excess(claim, true).is_some() {
             Fit::UserLimit
         } else if self.shortage(claim, Forest::available).is_some() {
             Fit::QuotaInUse
@@ -258,12 +276,12 @@ impl Quotas {
                 available,
             })
         };
-        self.user_excess(claim, true).or_else(quota_in_use).map(Wait::from)
+        self.limit_excess(claim, true).or_else(quota_in_use).map(Wait::from)
     }
 
     /// Why a claim could not be charged even if nothing else were.
     fn excess(&self, claim: &QuotaClaim) -> Option<QueueWait> {
-        self.user_excess(claim, false).or_else(|| {
+        self.limit_excess(claim, false).or_else(|| {
             let (pool, needs, max) = self.shortage(claim, Forest::capacity)?;
             Some(QueueWait::ExceedsQuota {
                 queue: self.queue_name(claim.assignment.queue?).clone(),
@@ -287,6 +305,10 @@ impl Quotas {
             .iter()
             .map(|&(pool, needs)| (pool, needs, room(&self.forest, queue, pool)));
         rooms.into_iter().find(|(_, needs, room)| needs > room)
+    }
+
+    fn limit_excess(&self, claim: &QuotaClaim, counts_usage: bool) -> Option<QueueWait> {
+        self.user_excess(claim, counts_usage).or_else(|| self.long_job_excess(claim, counts_usage))
     }
 
     fn user_excess(&self, claim: &QuotaClaim, counts_usage: bool) -> Option<QueueWait> {

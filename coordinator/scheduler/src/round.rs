@@ -6,6 +6,7 @@
 
 mod failures;
 mod grounds;
+mod holds;
 mod nominees;
 mod preempt;
 mod prices;
@@ -25,7 +26,8 @@ use muster_model::{
 
 use self::failures::{Failure, Searcher};
 use self::grounds::Borrowers;
-use self::reserve::{Blocked, Booking, QuotaHold, Reservation};
+use self::holds::Holds;
+use self::reserve::{Blocked, Booking, Reservation};
 use self::rules::Standing;
 use crate::cluster::{Cluster, Plan, Records};
 use crate::holdings::{HoldingId, Resident};
@@ -33,7 +35,7 @@ use crate::job::{Job, Waiter};
 use crate::nodes::{Mark, Nodes, Shape};
 use crate::order::{Order, Turn, Turns};
 use crate::policy::DEFAULT_MIN_RUN_TIME;
-use crate::quotas::{Fit, Precedence, QueueId, QuotaClaim, Quotas, ShareBasis};
+use crate::quotas::{Fit, Precedence, QuotaClaim, Quotas, ShareBasis};
 
 /// Limit for the starts of one round. The next round follows at once.
 const MAX_STARTS: usize = 512;
@@ -116,8 +118,7 @@ pub(crate) struct Round<'c> {
     /// The jobs that did not start and have not been given a reservation yet.
     blocked: Vec<Blocked<'c>>,
     reservations: Vec<Reservation<'c>>,
-    /// The first job of each queue that did not start.
-    quota_holds: BTreeMap<QueueId, QuotaHold<'c>>,
+    holds: Holds<'c>,
     /// Roughly the number of holdings that searches have looked at.
     work: usize,
     wake: Option<Timestamp>,
@@ -170,6 +171,7 @@ enum Outcome {
     AwaitsRoom,
     /// The job would not fit even if nothing else ran.
     Impossible,
+    /// The job exceeds a limit of its user or of long jobs, or a job ahead holds that limit.
     UserLimit,
     /// The job would start if it ended before a reservation is due.
     TooLong,
@@ -198,7 +200,7 @@ impl<'c> Round<'c> {
             abandoned: Vec::new(),
             blocked: Vec::new(),
             reservations: Vec::new(),
-            quota_holds: BTreeMap::new(),
+            holds: Holds::default(),
             work: 0,
             wake: None,
         }
@@ -355,8 +357,12 @@ impl<'c> Round<'c> {
             return Outcome::AwaitsRoom;
         }
 
+        let preferred = candidate(choices[0].0);
         choices.retain(|(_, fit)| *fit != Fit::UserLimit);
-        let Some(&(first, _)) = choices.first() else { return Outcome::UserLimit };
+        let Some(&first) = choices.first() else {
+            self.note_blocked(preferred, turn, Fit::UserLimit);
+            return Outcome::UserLimit;
+        };
 
         // The queue may prefer a flavor that needs preemption to one that is free.
         let early = choices.iter().take_while(|(_, fit)| !fit.fits()).count();
@@ -374,6 +380,9 @@ impl<'c> Round<'c> {
                     self.grant(candidate(choice), &slots, true);
                     return Outcome::Started;
                 }
+                if self.limit_holder(candidate(choice)).is_some() {
+                    return Outcome::UserLimit;
+                }
                 outcome = Outcome::TooLong;
             }
         }
@@ -381,9 +390,8 @@ impl<'c> Round<'c> {
         if choices[early..].iter().any(|(choice, _)| self.preempt(candidate(*choice), turn)) {
             return Outcome::AwaitsRoom;
         }
-        let with_quota = choices.iter().find(|(_, fit)| fit.fits());
-        let choice = with_quota.map_or(first, |(choice, _)| *choice);
-        self.note_blocked(candidate(choice), turn, with_quota.is_some());
+        let (choice, fit) = choices.iter().copied().find(|(_, fit)| fit.fits()).unwrap_or(first);
+        self.note_blocked(candidate(choice), turn, fit);
         outcome
     }
 

@@ -1,5 +1,6 @@
 //! Tests of whole rounds, on a model of a cluster that checks every action.
 
+mod liveness;
 mod maintenance;
 mod properties;
 mod reference;

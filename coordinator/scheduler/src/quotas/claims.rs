@@ -90,6 +90,14 @@ impl Quotas {
             local.map(|local| local.stop).into_iter().chain(definition.map(|queue| queue.stop));
 
         let name = queue.map(|id| self.queue_name(id));
+        let time_limit = match admission {
+            Some(admission) => admission.time_limit,
+            None if is_placed || job.service_set.is_some() => None,
+            None => config
+                .granted_time_limit(name, job.time_limit, job.granted_time_limit)
+                .ok()
+                .flatten(),
+        };
         QueueAssignment {
             queue,
             root: queue.map(|id| self.forest.root(id)),
@@ -103,14 +111,8 @@ impl Quotas {
             was_preempted: job.was_preempted,
             is_strict_fifo: definition.is_some_and(|queue| queue.is_strict_fifo),
             is_draining: is_placed && stops.any(|stop| stop == StopPolicy::HoldAndDrain),
-            time_limit: match admission {
-                Some(admission) => admission.time_limit,
-                None if is_placed || job.service_set.is_some() => None,
-                None => config
-                    .granted_time_limit(name, job.time_limit, job.granted_time_limit)
-                    .ok()
-                    .flatten(),
-            },
+            time_limit,
+            is_long: self.is_long(job, time_limit),
             user: job.user.clone(),
             submitted: job.submitted,
         }

@@ -52,6 +52,14 @@ impl Quotas {
         Precedence(levels)
     }
 
+    /// Whether a claim that is not charged would get its quota if its queue were idle and no other
+    /// queue of its tree borrowed.
+    pub fn fits_without_borrowers(&self, claim: &QuotaClaim) -> bool {
+        let Some(queue) = claim.assignment.queue else { return true };
+        let room = |pool| self.forest.available_without_borrowers(queue, pool);
+        claim.amounts.iter().all(|&(pool, needs)| needs <= room(pool))
+    }
+
     /// The weighted share of a queue or cohort, in millionths. It is 0 within the nominal quota.
     pub fn share(&self, member: QueueId) -> u64 {
         self.forest.share(member, member, &[])

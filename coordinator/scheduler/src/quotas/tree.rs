@@ -49,6 +49,8 @@ pub(super) struct Account {
     borrowing_limit: Option<Amount>,
     lending_limit: Option<Amount>,
     pub(super) usage: Amount,
+    /// The sum of what its queues use above their nominal quotas.
+    borrowed: Amount,
 }
 
 #[derive(Debug, Default)]
@@ -177,11 +179,14 @@ impl Forest {
         mut amount: Amount,
         apply: fn(Amount, Amount) -> Amount,
     ) {
+        let own = self.account(queue, pool);
+        let borrowed = apply(own.usage, amount).saturating_sub(own.quota).abs_diff(own.borrowed);
         let mut next = Some(queue);
         while let Some(node) = next.map(|id| &mut self.nodes[id.0]) {
             let Some(account) = node.accounts.get_mut(&pool) else { return };
             let before = account.usage.saturating_sub(account.kept);
             account.usage = apply(account.usage, amount);
+            account.borrowed = apply(account.borrowed, borrowed);
             amount = account.usage.saturating_sub(account.kept).abs_diff(before);
             next = node.parent;
         }
@@ -190,6 +195,14 @@ impl Forest {
     /// How much more a member can use now.
     pub(super) fn available(&self, id: QueueId, pool: Pool) -> Amount {
         self.room(id, pool, |account| account.usage)
+    }
+
+    /// How much a queue could use if it were idle and no other queue of its tree borrowed.
+    pub(super) fn available_without_borrowers(&self, queue: QueueId, pool: Pool) -> Amount {
+        let own = self.account(queue, pool);
+        let root = self.account(self.root(queue), pool);
+        let freed = own.usage + root.borrowed - own.borrowed;
+        (root.quota + own.kept.saturating_sub(own.usage) + freed).saturating_sub(root.usage)
     }
 
     /// How much a member could use if its whole tree were idle.

@@ -4,13 +4,11 @@
 //! would still run then. It is computed when the first later job could start, which on a full
 //! cluster is rare.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::{JobId, Millis, NodeId, Resources, Slot, Timestamp, Wait};
 
 use super::grounds::Grounds;
-use super::preempt::MAX_WORK;
 use super::search::{Offer, Price, Pricing, WIDENING};
 use super::{Candidate, Round};
 use crate::holdings::{Grip, Holding, Tier};
@@ -26,26 +24,23 @@ const MAX_BLOCKED: usize = 256;
 
 /// With more holdings than this, a job looks for better nodes only once in [`RENEWAL_INTERVAL`].
 const FEW_HOLDINGS: usize = 1024;
-const RENEWAL_INTERVAL: Millis = Millis(60_000);
-
-/// Limit for the holdings of one tier that are considered for the time at which quota is free.
-const MAX_QUOTA_HOLDERS: usize = 512;
+pub(super) const RENEWAL_INTERVAL: Millis = Millis(60_000);
 
 /// When a job is expected to fit.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Due {
-    time: Timestamp,
+    pub(super) time: Timestamp,
     /// Whether it depends on a job without a time limit.
-    is_guess: bool,
+    pub(super) is_guess: bool,
 }
 
 /// What a job's reservation is remembered by between rounds.
 #[derive(Debug, Clone)]
 pub(super) struct Booking {
-    due: Due,
-    /// Empty if the job waits for quota.
-    nodes: BTreeSet<NodeId>,
-    renew_at: Timestamp,
+    pub(super) due: Due,
+    /// Empty if the job waits for quota or for a limit.
+    pub(super) nodes: BTreeSet<NodeId>,
+    pub(super) renew_at: Timestamp,
 }
 
 #[derive(Clone, Copy)]
@@ -64,23 +59,10 @@ pub(super) struct Reservation<'c> {
     is_binding: bool,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct QuotaHold<'c> {
-    candidate: Candidate<'c>,
-    has_quota: bool,
-}
-
 impl<'c> Round<'c> {
-    pub(super) fn note_blocked(&mut self, candidate: Candidate<'c>, turn: &Turn, has_quota: bool) {
-        if let Some(queue) = candidate.waiter.assignment().queue
-            && let Entry::Vacant(first) = self.quota_holds.entry(queue)
-        {
-            first.insert(QuotaHold { candidate, has_quota });
-            if turn.lane == Lane::Overdue && !has_quota {
-                self.memory.turns.pinned.insert(candidate.id());
-            }
-        }
-        if has_quota && self.blocked.len() < MAX_BLOCKED {
+    pub(super) fn note_blocked(&mut self, candidate: Candidate<'c>, turn: &Turn, fit: Fit) {
+        self.hold_for(candidate, turn, fit);
+        if fit.fits() && self.blocked.len() < MAX_BLOCKED {
             self.blocked.push(Blocked { candidate, turn: *turn });
         }
     }
@@ -126,6 +108,10 @@ impl<'c> Round<'c> {
         (!own.due.is_guess).then_some(own.due.time)
     }
 
+    pub(super) fn due_on_nodes(&self, job: JobId) -> Option<Due> {
+        self.reservations.iter().find(|own| own.job == job).map(|own| own.due)
+    }
+
     pub(super) fn is_reserved(&self, node: NodeId, until: Timestamp) -> bool {
         self.reservations.iter().any(|reservation| {
             reservation.is_binding
@@ -145,9 +131,8 @@ impl<'c> Round<'c> {
         };
         let reservers = self.reservations.iter().filter(|reservation| reservation.is_binding);
         let reservers = reservers.filter_map(|reservation| reservation.holder);
-        let of_queue = assignment.queue.and_then(|queue| self.quota_holds.get(&queue));
-        let mut holders =
-            reservers.map(|held| held.candidate).chain(of_queue.map(|hold| hold.candidate));
+        let of_queue = assignment.queue.and_then(|queue| self.holds.first_of(queue));
+        let mut holders = reservers.map(|held| held.candidate).chain(of_queue);
         if candidate.waiter.class().is_preemptible
             && holders.all(|holder| self.surely_gives_way(holder, &tier))
         {
@@ -180,7 +165,7 @@ impl<'c> Round<'c> {
     /// unknown and may never come, overdue jobs behind it get other nodes.
     fn deserves_reservation(&mut self, blocked: Blocked<'c>) -> bool {
         let candidate = blocked.candidate;
-        let is_overdue = candidate.waiter.waited(self.now) >= OVERDUE_AFTER;
+        let is_overdue = self.is_overdue(candidate);
         self.reservations.iter().all(|other| {
             other.job != candidate.id()
                 && (is_overdue && other.due.is_guess
@@ -234,7 +219,11 @@ impl<'c> Round<'c> {
 
     /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess. A
     /// service has no price: resources that were kept idle until it ends might stay idle for ever.
-    fn price_of_wait(&self, candidate: Candidate<'_>, holding: &Holding) -> Option<Price> {
+    pub(super) fn price_of_wait(
+        &self,
+        candidate: Candidate<'_>,
+        holding: &Holding,
+    ) -> Option<Price> {
         let mut end = holding.end;
         if self.is_leaving(holding) {
             end = self.now;
@@ -338,100 +327,6 @@ impl<'c> Round<'c> {
         }
         true
     }
-
-    /// Returns a job ahead whose quota this one would still use when that job is due: the first of
-    /// its own queue, or, if it borrows, the first of a queue that waits for quota that it has
-    /// lent.
-    pub(super) fn quota_holder(
-        &mut self,
-        candidate: Candidate<'c>,
-        until: Timestamp,
-    ) -> Option<(JobId, Due)> {
-        let claim = candidate.claim();
-        let assignment = candidate.waiter.assignment();
-        let own = self.quota_holds.get(&assignment.queue?).copied();
-        let lenders = self.quota_holds.values().filter(|hold| {
-            let other = hold.candidate.waiter.assignment();
-            !hold.has_quota
-                && other.root == assignment.root
-                && other.queue != assignment.queue
-                && !self.quotas.would_borrow(hold.candidate.claim())
-        });
-
-        let borrows = self.quotas.would_borrow(claim);
-        let holds: Vec<QuotaHold<'c>> =
-            own.into_iter().chain(lenders.take_while(|_| borrows).copied()).collect();
-        holds.into_iter().find_map(|QuotaHold { candidate: holder, has_quota }| {
-            if holder.id() == candidate.id() || holder.waiter.waited(self.now) < PATIENCE {
-                return None;
-            }
-            self.quotas.charge(holder.claim());
-            let competes = self.quotas.fit(claim) == Fit::QuotaInUse;
-            self.quotas.release(holder.claim());
-            let due = match (competes, has_quota) {
-                (false, _) => return None,
-                (true, true) => self.reservations.iter().find(|own| own.job == holder.id())?.due,
-                (true, false) => self.quota_due(holder),
-            };
-            let is_binding = !due.is_guess || has_lost_patience(holder, due, self.now);
-            (is_binding && due.time < until).then_some((holder.id(), due))
-        })
-    }
-
-    /// When enough jobs of its tree have ended for a job to get its quota.
-    fn quota_due(&mut self, candidate: Candidate<'c>) -> Due {
-        let booking =
-            self.memory.bookings.get(&candidate.id()).filter(|booking| booking.nodes.is_empty());
-        let is_busy = self.work > MAX_WORK;
-        if let Some(booking) = booking.filter(|booking| is_busy || booking.renew_at > self.now) {
-            return booking.due;
-        }
-
-        let mut due = Due { time: self.now, is_guess: false };
-        if is_busy {
-            return due;
-        }
-
-        let records = self.records;
-        let root = candidate.waiter.assignment().root;
-        let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
-        let ids = tiers.flat_map(|(_, members)| members.iter().rev().take(MAX_QUOTA_HOLDERS));
-        let holdings = ids.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part));
-        let mut has_services = false;
-        let offer = |holding: Holding| {
-            let price = self.price_of_wait(candidate, &holding);
-            has_services |= price.is_none();
-            Some(Offer { price: price?, holding })
-        };
-
-        let mut offers: Vec<Offer> = holdings.filter_map(offer).collect();
-        offers.sort_unstable_by_key(Offer::key);
-        let last = offers.iter().position(|offer| {
-            self.discharge(offer.holding.id);
-            self.quotas.fit(candidate.claim()).fits()
-        });
-        let released = &offers[..last.map_or(offers.len(), |last| last + 1)];
-        for offer in released.iter() {
-            self.charge(offer.holding.id);
-        }
-        self.work += offers.len();
-
-        // Without an answer, jobs that start in this round hold the quota, and the next round knows
-        // more.
-        if let Some(last) = last {
-            let price = offers[last].price;
-            due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };
-            let renew_at = self.now.plus(RENEWAL_INTERVAL);
-            self.memory
-                .bookings
-                .insert(candidate.id(), Booking { due, nodes: BTreeSet::new(), renew_at });
-        } else if has_services {
-            // The quota may never be free, so the job must not hold back the others.
-            due = Due { time: FOREVER, is_guess: true };
-        }
-
-        due
-    }
 }
 
 impl Reservation<'_> {
@@ -445,6 +340,6 @@ impl Reservation<'_> {
 
 /// Whether resources should stay idle for a job whose start is only a guess. The further away it
 /// seems, the longer others may overtake.
-fn has_lost_patience(candidate: Candidate<'_>, due: Due, now: Timestamp) -> bool {
+pub(super) fn has_lost_patience(candidate: Candidate<'_>, due: Due, now: Timestamp) -> bool {
     candidate.waiter.waited(now) >= Millis(due.time.since(now).0 / 2).clamp(PATIENCE, OVERDUE_AFTER)
 }

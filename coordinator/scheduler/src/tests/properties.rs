@@ -40,6 +40,7 @@ prop_compose! {
             service: None,
             needs_rack: needs_rack && !is_array,
             queue: queue.map(str::to_owned),
+            was_suspended: false,
         }
     }
 }
@@ -71,7 +72,8 @@ prop_compose! {
             from: Timestamp(from * MINUTE),
             until: Timestamp((from + minutes) * MINUTE),
         });
-        WorldSpec { nodes, queues, gpus_per_user, jobs, outages: outage.into_iter().collect() }
+        let outages = outage.into_iter().collect();
+        WorldSpec { nodes, queues, gpus_per_user, jobs, outages, ..WorldSpec::default() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs the tables of `scenarios.md`, which explains their format.
 
-use muster_model::queues::PreemptionPolicy;
+use muster_model::queues::{LongJobs, PreemptionPolicy};
 use muster_model::{JobId, Millis, NodeId, Timestamp};
 
 use super::world::{HOUR, JobSpec, MINUTE, Outage, QueueSpec, Run, World, WorldSpec};
@@ -34,6 +34,10 @@ fn check(scenario: &str) -> Vec<String> {
         match subject.split(' ').collect::<Vec<_>>()[..] {
             ["nodes"] => spec.nodes = words.iter().map(|gpus| gpus.parse().unwrap()).collect(),
             ["GPUs", "per", "user"] => spec.gpus_per_user = Some(text.parse().unwrap()),
+            ["GPUs", "of", "jobs", "over", limit] => {
+                let longer_than = Millis(time(limit).0);
+                spec.long_jobs = Some(LongJobs { longer_than, max_gpus: text.parse().unwrap() });
+            }
             ["queue", name] => spec.queues.push(queue(name, &words)),
             ["node", node, "is", "down"] => {
                 let (from, until) = text.split_once('-').unwrap();

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::queues::{
-    ClusterQueue, CohortName, Flavor, FlavorName, FlavorQuotas, LocalQueue, Member, Preemption,
-    PreemptionPolicy, PriorityClass, QueueName, Quota, ResourceGroup, SchedulerConfig, StopPolicy,
+    ClusterQueue, CohortName, Flavor, FlavorName, FlavorQuotas, LocalQueue, LongJobs, Member,
+    Preemption, PreemptionPolicy, PriorityClass, QueueName, Quota, ResourceGroup, SchedulerConfig,
+    StopPolicy,
 };
 use muster_model::{
     Action, ArrayPolicy, Attempt, Demand, Indexes, JobId, JobView, Millis, Namespace, NodeId,
@@ -48,6 +49,8 @@ pub(super) struct JobSpec {
     /// The set, if the job is a replica of a service.
     pub(super) service: Option<String>,
     pub(super) queue: Option<String>,
+    /// Whether the job has run and was suspended until it is `submitted`.
+    pub(super) was_suspended: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -69,6 +72,7 @@ pub(super) struct WorldSpec {
     pub(super) nodes: Vec<u64>,
     pub(super) queues: Vec<QueueSpec>,
     pub(super) gpus_per_user: Option<u32>,
+    pub(super) long_jobs: Option<LongJobs>,
     pub(super) jobs: Vec<JobSpec>,
     pub(super) outages: Vec<Outage>,
 }
@@ -122,6 +126,7 @@ fn class_name(job: &JobSpec) -> String {
 fn config(spec: &WorldSpec) -> SchedulerConfig {
     let mut config = SchedulerConfig::default();
     config.limits.gpus_per_user = spec.gpus_per_user;
+    config.long_jobs = spec.long_jobs;
     for job in &spec.jobs {
         let value = job.priority;
         let never_preempts = job.never_preempts;
@@ -176,7 +181,7 @@ pub(super) fn view(id: JobId, job: &JobSpec) -> JobView {
 
     JobView {
         id,
-        attempt: Attempt(0),
+        attempt: Attempt(job.was_suspended.into()),
         namespace: Namespace::default_namespace(),
         user: UserName(job.user.clone()),
         submitted: job.submitted,
