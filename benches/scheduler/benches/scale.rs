@@ -10,13 +10,10 @@ mod fixtures;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_model::queues::{
-    ClusterQueue, CohortName, Flavor, FlavorName, FlavorQuotas, LocalQueue, Member, Preemption,
-    PreemptionPolicy, PriorityClass, QueueName, Quota, ResourceGroup, SchedulerConfig, StopPolicy,
-};
+use muster_model::queues::{FlavorName, PriorityClass, QueueName, SchedulerConfig};
 use muster_model::{
-    Action, Admission, Demand, JobId, JobView, Millis, NodeId, Nomination, PlacedReplica, Rank,
-    ResourceName, RoleIndex, Slot, Timestamp,
+    Action, Admission, Demand, JobId, JobView, Millis, NodeId, Nomination, ResourceName, Slot,
+    Timestamp,
 };
 use muster_scheduler::Cluster;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -132,29 +129,15 @@ impl Bench {
 
         let queue_count = if self.has_queues { QUEUE_COUNT } else { 0 };
         for index in 0..queue_count {
-            let name = format!("queue-{index}");
-            let flavor = FlavorName("default".into());
-            config.flavors.insert(flavor.clone(), Flavor::default());
-            let quota =
-                Quota { nominal: u64::from(NODE_COUNT) * 8 / QUEUE_COUNT, ..Quota::default() };
-            let quotas = BTreeMap::from([(ResourceName::nvidia_gpu(), quota)]);
-            let queue = ClusterQueue {
-                member: Member {
-                    parent: Some(CohortName(format!("cohort-{}", index / 10))),
-                    groups: vec![ResourceGroup { flavors: vec![FlavorQuotas { flavor, quotas }] }],
-                    weight: None,
-                },
-                namespace_selector: Some(Vec::new()),
-                preemption: Preemption {
-                    within_queue: PreemptionPolicy::LowerPriority,
-                    reclaim: PreemptionPolicy::Any,
-                    while_borrowing_up_to: None,
-                },
-                ..ClusterQueue::default()
+            let spec = fixtures::QueueSpec {
+                name: format!("queue-{index}"),
+                cohort: format!("cohort-{}", index / 10),
+                resource: "nvidia.com/gpu",
+                nominal: u64::from(NODE_COUNT) * 8 / QUEUE_COUNT,
+                borrowing_limit: None,
+                weight: None,
             };
-            config.queues.insert(QueueName(name.clone()), queue);
-            let local = LocalQueue { queue: QueueName(name.clone()), stop: StopPolicy::None };
-            config.local_queues.entry("default".into()).or_default().insert(name, local);
+            fixtures::add_queue(&mut config, spec);
         }
 
         config
@@ -214,14 +197,7 @@ impl Bench {
     }
 
     fn place(&mut self, id: JobId, slots: &[Slot], admission: Admission, since: Timestamp) {
-        let replica = |(rank, slot): (u32, &Slot)| PlacedReplica {
-            rank: Rank(rank),
-            role: RoleIndex(0),
-            slot: *slot,
-            since,
-            is_releasing: false,
-        };
-        let placed = (0..).zip(slots).map(replica).collect();
+        let placed = fixtures::placed(slots, since);
         let admission = Some(admission);
         self.cluster.set_job(JobView {
             placed,
