@@ -590,6 +590,13 @@ fn the_trainer_client_works_unmodified() {
 }
 
 #[test]
+#[ignore = "long: needs the SDKs, and trains"]
+fn the_trainer_client_lists_an_initializer_and_reads_its_log() {
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    clients.python_script("trainer_initializer.py", &[]);
+}
+
+#[test]
 #[ignore = "verify: needs kubectl and the SDKs"]
 fn the_katib_client_works_unmodified() {
     let Some(clients) = Clients::of(Instance::up()) else { return };

@@ -12,6 +12,7 @@ mod gpu_sites;
 mod gpu_test;
 mod job_steps;
 mod launchers;
+mod long_jobs;
 mod maintenance;
 mod model_pins;
 mod model_versions;

@@ -112,6 +112,7 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         parallelism: at_a_time,
         metrics: None,
         elastic,
+        steps: None,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::jobs::kind::{Job, Kind};
 use crate::jobs::kubernetes::Platform;
 use crate::jobs::steps::Workflow;
 use crate::jobs::trainjob::Runtimes;
-use crate::jobs::{restart_arguments, update};
+use crate::jobs::{restart_arguments, step_chain, update};
 use crate::metadata;
 use crate::object::{self, AdmittedObject};
 use crate::parse::cursor::JsonCursor;
@@ -54,7 +54,7 @@ pub struct Admitted {
     pub manifest: Value,
     /// The gang that the job expands to.
     pub gang: GangSpec,
-    /// The gangs that run instead of `gang`, if the job has ordered steps.
+    /// The gangs that run instead of `gang` on Kubernetes, if the job has ordered steps.
     pub workflow: Option<Workflow>,
     /// Warnings for the manifest's author.
     pub warnings: Vec<Warning>,
@@ -295,6 +295,12 @@ pub(crate) fn admit_job(
         group::warn_about_differences(&job.group, gang, &mut findings);
     }
 
+    if let Some(workflow) = &workflow
+        && !findings.is_on_kubernetes()
+    {
+        gang = gang.and_then(|flat| step_chain::of_train_job(flat, workflow, &mut findings));
+    }
+
     if let (Some(gang), Some(name)) = (&gang, &name) {
         check_replica_names(gang, name, &mut findings);
     }
@@ -338,7 +344,7 @@ fn annotate_folder<'g>(
             "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot",
         );
     };
-    for role in gangs.flat_map(|gang| &mut gang.roles) {
+    for role in gangs.flat_map(GangSpec::all_roles_mut) {
         role.pod.annotations.insert(FOLDER.to_owned(), digest.to_owned());
     }
 }
@@ -359,8 +365,8 @@ fn check_launcher(kind: &dyn Kind, gang: &GangSpec, findings: &mut Findings) {
 fn check_replica_names(gang: &GangSpec, name: &JobName, findings: &mut Findings) {
     const MAX_LABEL_LEN: usize = 63;
     let longest = gang
-        .roles
-        .iter()
+        .gangs()
+        .flat_map(|gang| &gang.roles)
         .map(|role| role.replica_name(name, role.replicas.saturating_sub(1)))
         .max_by_key(String::len);
     let Some(longest) = longest.filter(|longest| longest.len() > MAX_LABEL_LEN) else {

@@ -3,6 +3,7 @@
 pub(crate) mod cluster_training_runtime;
 pub(crate) mod injection;
 pub(crate) mod jax;
+pub(crate) mod job_set;
 pub(crate) mod kind;
 pub(crate) mod kubernetes;
 pub(crate) mod launcher;
@@ -17,6 +18,7 @@ pub(crate) mod roles;
 pub(crate) mod run_policy;
 pub(crate) mod schema;
 pub(crate) mod status;
+pub(crate) mod step_chain;
 pub mod steps;
 pub(crate) mod tensorflow;
 pub(crate) mod training_runtime;

@@ -293,3 +293,48 @@ spec:
   runtimeRef: {name: two-roles}
   podTemplateOverrides: [{targetJobs: [{name: node}], metadata: {labels: {team: a}}}]
   podSpecOverrides: [{targetJobs: [{name: node}], nodeSelector: {zone: a}}]
+---
+apiVersion: jobset.x-k8s.io/v1alpha2
+kind: JobSet
+metadata: {name: set}
+spec:
+  suspend: true
+  managedBy: kueue.x-k8s.io/multikueue
+  activeDeadlineSeconds: 60
+  ttlSecondsAfterFinished: 30
+  network: {subdomain: net}
+  coordinator: {replicatedJob: train, jobIndex: 1, podIndex: 1}
+  successPolicy: {operator: Any, targetReplicatedJobs: [train]}
+  failurePolicy:
+    maxRestarts: 2
+    rules:
+    - {action: FailJobSet, targetReplicatedJobs: [prepare]}
+    - {action: RestartJobSet, onJobFailureReasons: [DeadlineExceeded]}
+    - {action: RestartJobSet, onJobFailureMessagePatterns: [memory]}
+  volumeClaimPolicies: [{templates: [{metadata: {name: data}}]}]
+  replicatedJobs:
+  - name: prepare
+    template:
+      spec:
+        completionMode: NonIndexed
+        template: {spec: {containers: [{name: a, image: busybox, volumeMounts: [{name: data, mountPath: /data}]}]}}
+  - name: train
+    groupName: slices
+    replicas: 2
+    dependsOn: [{name: prepare, status: Complete}]
+    template:
+      spec:
+        parallelism: 3
+        completions: 2
+        backoffLimit: 1
+        activeDeadlineSeconds: 10
+        template: {metadata: {labels: {team: a}, annotations: {note: b}}, spec: {containers: [{name: a, image: busybox}]}}
+---
+apiVersion: jobset.x-k8s.io/v1alpha2
+kind: JobSet
+metadata: {name: in-order}
+spec:
+  startupPolicy: {startupPolicyOrder: InOrder}
+  replicatedJobs:
+  - {name: driver, template: {spec: {template: {spec: {containers: [{name: a, image: busybox}]}}}}}
+  - {name: worker, template: {spec: {parallelism: 2, template: {spec: {containers: [{name: a, image: busybox}]}}}}}

@@ -84,12 +84,26 @@ impl fmt::Display for DataKind {
 }
 
 /// What the coordinator knows about the directory of a claim on a replica's node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimCopy {
     /// Whether the directory has had files, so that an empty one must not take its place.
     pub must_exist: bool,
     /// Whether it is a separate directory for the ranks on this node.
     pub is_extra: bool,
+    /// The files that earlier steps of the job have left on other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inputs: Option<ClaimInputs>,
+}
+
+/// The directories of a claim that a node copies into its own before a replica starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimInputs {
+    /// The position of the step. A node copies the files once for each.
+    pub step: usize,
+    /// The address of each node's agent by the node's name. It is empty if the node has none.
+    pub sources: BTreeMap<String, String>,
+    /// The Unix group of the namespace, if it has one.
+    pub group: Option<u32>,
 }
 
 impl PodSpec {

@@ -12,6 +12,7 @@ use crate::names::JobName;
 use crate::policy::{RestartPolicy, RunPolicy};
 use crate::resources::Resources;
 use crate::scheduling::SchedulingPolicy;
+use crate::steps::Steps;
 use crate::template::{EnvTemplate, FileTemplate, Template};
 
 /// A replica type's name in its canonical case, such as `Master`.
@@ -196,6 +197,9 @@ pub struct GangSpec {
     /// The allowed sizes, if the gang is elastic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elastic: Option<Elastic>,
+    /// The gangs that run before and after this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<Box<Steps>>,
 }
 
 impl GangSpec {

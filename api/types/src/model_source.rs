@@ -15,6 +15,13 @@ pub const MODEL_SERVER_IMAGE: &str = "muster.dev/model-server";
 /// Where KServe's servers expect their model.
 pub const MODEL_DIR: &str = "/mnt/models";
 
+/// The setting of a remote location that says what a repository of Hugging Face's hub is wanted
+/// as: [`HUB_DATASET`], or [`HUB_WEIGHTS`]. Without it, it is a model for a server.
+pub const HUB_CONTENT: &str = "MUSTER_HUB_CONTENT";
+pub const HUB_DATASET: &str = "dataset";
+/// A model with only one set of weights.
+pub const HUB_WEIGHTS: &str = "weights";
+
 /// The name of a model's volume, before its number.
 const VOLUME_PREFIX: &str = "muster-model-";
 

@@ -101,6 +101,17 @@ async fn resolve_pod(
     let rank = &pod["metadata"]["annotations"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let job = Target { kind: text(&owner["kind"]), name: text(&owner["name"]) };
+    // The pod of a finished step has a rank of another gang than the job's current one.
+    let labels = &pod["metadata"]["labels"];
+    if job.kind == "TrainJob" || job.kind == "JobSet" {
+        let step = text(&labels["jobset.sigs.k8s.io/replicatedjob-name"]);
+        let suffix = target.name.strip_prefix(&format!("{}-", job.name)).unwrap_or_default();
+        let index = suffix.rsplit('-').next().unwrap_or_default();
+        let replica =
+            if job.kind == "JobSet" { suffix.to_owned() } else { format!("{step}-{index}") };
+        return Ok(Some((job, replica)));
+    }
+
     let rank = text(&rank[RANK]).parse::<usize>().unwrap_or_default();
     let kind = job.kind.clone();
     let name = job.name.clone();

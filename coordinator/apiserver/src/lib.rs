@@ -27,7 +27,7 @@ pub use objects::disk_pressure::DISK_PRESSURE;
 pub use objects::{
     LeaderView, PodTemplates, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,
-    replica_pod, replica_summaries, stored_object, waiting_event,
+    pod_ranks, replica_pod, replica_summaries, stored_object, waiting_event,
 };
 pub use pending::{PendingReasons, Reader, has_only_amd_gpus, outlook_text, wait_text};
 pub use random::name_suffix;

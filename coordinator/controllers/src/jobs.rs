@@ -1,5 +1,7 @@
 //! Creates and renders jobs, for both the API server and the controllers.
 
+mod steps;
+
 use muster_kinds::{Admitted, JobView, PodGroups, RoleCounts, Runtimes, show};
 use muster_model::{GangPhase, JobId, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
@@ -63,7 +65,7 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
     let gang = state.gang(id)?;
     // Only manifests that parsed are stored.
     let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or(Value::Null);
-    Some(show(&JobView {
+    let mut shown = show(&JobView {
         key: &job.key,
         manifest: &manifest,
         uid: &job.uid,
@@ -77,7 +79,11 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
         ready,
         progress: status.progress.as_ref().map(|progress| progress.json.as_str()),
         roles: if job.external { Vec::new() } else { role_counts(job, gang) },
-    }))
+    });
+    if job.gang.steps.is_some() && !job.external {
+        steps::add_steps(&mut shown["status"], job, status, gang);
+    }
+    Some(shown)
 }
 
 fn role_counts(job: &Job, gang: &Gang) -> Vec<RoleCounts> {

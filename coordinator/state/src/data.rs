@@ -7,6 +7,7 @@ mod claims;
 mod commands;
 mod inventory;
 mod placement;
+mod steps;
 
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
@@ -18,6 +19,7 @@ pub use self::commands::DataCommand;
 pub(crate) use self::commands::{decide, forget_namespace, forget_node};
 pub use self::inventory::{DataUpdate, FoundData, Inventory, RecordsByPlace};
 pub(crate) use self::placement::{apply_to_view, bind_data};
+pub(crate) use self::steps::adopt_claims;
 use crate::codec::{CodecError, KeyCodec};
 use crate::level::{Feature, Level};
 use crate::record::{Job, Node};

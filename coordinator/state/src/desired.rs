@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, Watcher};
+use muster_model::steps::RESTART_ATTEMPT;
+use muster_model::{
+    AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, VolumeSource, Watcher,
+};
 use muster_model::{
     GangPhase, GenerationContext, JobId, LaunchSpec, Millis, NodeId, ReplicaId, ReplicaPhase,
     Timestamp, TrainingOrder,
@@ -301,6 +304,21 @@ impl State {
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
         launch_role.env.extend(self.restore_variable(id.job));
         self.adapt_to_restart(job, replica, &mut launch_role);
+        for volume in &mut launch_role.pod.volumes {
+            // Admission does not know the uid of the job that downloads a model for itself.
+            if let VolumeSource::Model(model) = &mut volume.source
+                && model.revision.is_empty()
+            {
+                model.revision = job.uid.to_string();
+            }
+        }
+        let earlier = job.generation_before(spec.step());
+        let restarts = replica.fence.generation.0.saturating_sub(earlier.0 + 1);
+        for metadata in [&mut launch_role.pod.labels, &mut launch_role.pod.annotations] {
+            if let Some(attempt) = metadata.get_mut(RESTART_ATTEMPT) {
+                *attempt = restarts.to_string();
+            }
+        }
 
         if let Some(index) = role.pod.options().array_index(index_in_role) {
             launch_role.env.extend(["MUSTER_ARRAY_INDEX", "SLURM_ARRAY_TASK_ID"].map(|name| {

@@ -141,7 +141,8 @@ impl Indexes {
         new: Option<&Replica>,
     ) {
         let request = |replica: &Replica| {
-            job.map(|job| job.gang.role(replica.role).pod.request()).unwrap_or_default()
+            let role = job.map(|job| job.gang_of(replica.fence.attempt).role(replica.role));
+            role.map(|role| role.pod.request()).unwrap_or_default()
         };
         if let Some(old) = old {
             remove_from(&mut self.replicas_by_node, &old.node, &id);
@@ -183,7 +184,8 @@ impl Indexes {
             return;
         }
         let mut gpus = self.shared_gpus.remove(&replica.node).unwrap_or_default();
-        change(&mut gpus, replica.shared_gpu, job.gang.role(replica.role).gpu_share());
+        let role = job.gang_of(replica.fence.attempt).role(replica.role);
+        change(&mut gpus, replica.shared_gpu, role.gpu_share());
         if !gpus.is_empty() {
             self.shared_gpus.insert(replica.node, gpus);
         }

@@ -10,7 +10,7 @@ use muster_model::{
 
 use crate::draft::Draft;
 use crate::health::MatchedFault;
-use crate::lifecycle::{eviction_due, set_condition};
+use crate::lifecycle::{eviction_due, set_condition, step_name};
 use crate::record::{Failure, Node};
 use crate::run_time::{LimitSource, ending_limit};
 use crate::training;
@@ -382,7 +382,10 @@ pub(crate) fn ended_by_early_signal(
 
 pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
     let (setting, length) = time_limit(draft, job);
-    format!("{} was active for longer than {setting} ({length}).", subject(draft, job))
+    let spec = &draft.expect_job(job).gang;
+    let step = spec.steps.as_ref().map(|_| format!(", in step {}", step_name(spec)));
+    let step = step.unwrap_or_default();
+    format!("{} was active for longer than {setting} ({length}){step}.", subject(draft, job))
 }
 
 /// Returns the name and the length of the time limit that ends a job.

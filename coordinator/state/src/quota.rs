@@ -100,8 +100,26 @@ impl Usage {
         after
     }
 
-    /// Adds a gang's usage.
-    pub(crate) fn add(&mut self, gang: &GangSpec) {
+    /// Adds a job's usage. That of a job with steps is the most that any of them needs, because a
+    /// quota is not checked again between steps.
+    pub(crate) fn add(&mut self, spec: &GangSpec) {
+        if spec.steps.is_none() {
+            return self.add_gang(spec);
+        }
+        let mut peak = Self::default();
+        for gang in spec.gangs() {
+            let mut step = Self::default();
+            step.add_gang(gang);
+            peak.requests = peak.requests.max(&step.requests);
+            peak.gpu_shares = peak.gpu_shares.max(step.gpu_shares);
+            peak.replicas = peak.replicas.max(step.replicas);
+        }
+        self.requests.add(&peak.requests);
+        self.gpu_shares += peak.gpu_shares;
+        self.replicas += peak.replicas;
+    }
+
+    fn add_gang(&mut self, gang: &GangSpec) {
         for (index, role) in gang.roles.iter().enumerate() {
             let desired = gang.elastic_of(RoleIndex(index)).map(|elastic| elastic.desired);
             let replicas = u64::from(desired.unwrap_or(role.replicas.min(gang.places(0))));

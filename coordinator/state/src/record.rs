@@ -21,6 +21,7 @@ use crate::level::Level;
 use crate::quota::Quota;
 use crate::restore::RestorePoint;
 use crate::run_time::{RunTime, TimeExtension};
+use crate::steps::FinishedStep;
 
 /// The singleton record with cluster-wide counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -85,6 +86,9 @@ pub struct Job {
     /// account of its namespace, to which its files belong.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_as_owner: bool,
+    /// One record for each step before the current one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub finished_steps: Vec<FinishedStep>,
 }
 
 impl Job {

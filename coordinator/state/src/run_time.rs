@@ -44,6 +44,12 @@ pub struct TimeLeft {
     pub deadline: Option<Timestamp>,
 }
 
+impl RunTime {
+    pub(crate) fn total(self, now: Timestamp) -> Millis {
+        Millis(self.earlier.0 + self.since.map_or(0, |since| now.since(since).0))
+    }
+}
+
 /// Where a time limit comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LimitSource {
@@ -87,7 +93,15 @@ fn first_limit(
             limit(LimitSource::ExecutionLimit, job.gang.scheduling.execution_limit, earlier),
         ],
     };
-    let limits = own.into_iter().chain([limit(LimitSource::Queue, of_queue, earlier)]);
+
+    let before_step = job.finished_steps.last().map_or(Millis(0), |step| step.run_time);
+    let in_step = Millis(earlier.0.saturating_sub(before_step.0)).min(since_resume);
+    let steps = if extended.is_none() { job.gang.steps.as_ref() } else { None };
+    let of_step = steps.and_then(|steps| steps.rules.time_limit);
+    let limits = own.into_iter().chain([
+        limit(LimitSource::ActiveDeadline, of_step, in_step),
+        limit(LimitSource::Queue, of_queue, earlier),
+    ]);
     limits.flatten().min_by_key(TimeLimit::remaining)
 }
 

@@ -148,7 +148,10 @@ fn apply_progress(
 /// Called when a generation starts preparing.
 pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
     timeline::begin(draft, job);
-    edit(draft, job, |edit| edit.begin_restore());
+    let spec = &draft.expect_job(job).gang;
+    if spec.step() <= spec.main_step() {
+        edit(draft, job, |edit| edit.begin_restore());
+    }
     old_agents::check(draft, job);
 }
 
@@ -211,7 +214,8 @@ pub(crate) fn on_stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
         let will_resume = matches!(next, AfterStop::Requeue | AfterStop::Resize)
             || status.phase == JobPhase::Suspended
             || status.conditions.iter().any(|condition| condition.overdue);
-        if will_resume && edit.draft.expect_job(job).deleting.is_none() {
+        let has_work_left = !lifecycle::is_step_done(edit.draft, job);
+        if will_resume && has_work_left && edit.draft.expect_job(job).deleting.is_none() {
             edit.drop_deferred_request();
             // The gang stops even if it cannot save.
             let _ = edit.request();

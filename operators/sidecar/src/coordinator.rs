@@ -266,5 +266,6 @@ fn gang_spec(roles: &[Role]) -> GangSpec {
         parallelism: None,
         metrics: None,
         elastic: None,
+        steps: None,
     }
 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use muster_agent_core::launch::network_variables;
 use muster_model::{
-    ContainerSpec, Datum, EnvSource, LaunchSpec, ModelLocation, SourceKind, SourceRef,
+    ContainerSpec, Datum, EnvSource, HUB_CONTENT, LaunchSpec, ModelLocation, SourceKind, SourceRef,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -35,7 +35,8 @@ const BUCKET_SETTINGS: [&[&str]; 10] = [
     &[EMULATOR_VARIABLE],
     &[GOOGLE_KEY],
 ];
-const HUB_SETTINGS: [&[&str]; 2] = [&["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"], &["HF_ENDPOINT"]];
+const HUB_SETTINGS: [&[&str]; 3] =
+    [&["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"], &["HF_ENDPOINT"], &[HUB_CONTENT]];
 /// The settings of buckets apply as well, since a registry may keep its files in one.
 const MLFLOW_SETTINGS: [&[&str]; 5] = [
     &[MLFLOW_SERVER],

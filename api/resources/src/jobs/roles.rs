@@ -249,6 +249,7 @@ pub(crate) fn assemble<'m>(
         parallelism,
         metrics: None,
         elastic: None,
+        steps: None,
     })
 }
 

@@ -12,7 +12,8 @@
 //! run as init containers of the waiting jobs.
 
 mod blueprint;
-mod claims;
+pub(crate) mod claims;
+mod download;
 mod environment;
 mod patches;
 pub(crate) mod runtimes;
@@ -326,7 +327,8 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
         return None;
     };
 
-    let blueprint = Blueprint::read(found);
+    let extended = download::add_initializers(job, found, findings);
+    let blueprint = Blueprint::read(extended.as_ref().unwrap_or(found));
     if blueprint.is_deprecated {
         findings.note(name.path(), format!("the runtime {text} is deprecated"));
     }
@@ -490,12 +492,14 @@ fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> Rep
         Some(value) => check(value, &POD_TEMPLATE, template.path(), findings),
         None => findings.required(template.path(), "the runtime has no pod template for this job"),
     }
+    let mut pod = pods::read(&template, rules, findings);
+    download::replace_initializer(&mut pod, node.path(), findings);
     ReplicaSpec {
         role: &step.name,
         declared_count: Some(step.pods),
         // In a Job, `Never` only means that a failed pod is replaced by a new one.
         restart: RestartPolicy::OnFailure,
-        pod: pods::read(&template, rules, findings),
+        pod,
         node,
     }
 }

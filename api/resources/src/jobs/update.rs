@@ -89,8 +89,10 @@ pub(crate) fn replaces_spec(stored: &Value, status: &Value, new: &Value, kind: &
 /// Whether a job with this status has succeeded or failed.
 fn has_ended(status: &Value) -> bool {
     status["conditions"].as_array().into_iter().flatten().any(|condition| {
-        matches!(condition["type"].as_str(), Some("Succeeded" | "Complete" | "Failed"))
-            && condition["status"] == "True"
+        matches!(
+            condition["type"].as_str(),
+            Some("Succeeded" | "Complete" | "Completed" | "Failed")
+        ) && condition["status"] == "True"
     })
 }
 

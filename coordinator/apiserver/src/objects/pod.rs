@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, MissingRef, Rank, ReplicaId,
-    ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration, Wait,
+    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, MissingRef, Rank,
+    ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration,
+    Wait,
 };
-use muster_proto::v1 as wire;
-use muster_state::{IndexPhase, Job, Replica, State};
+use muster_state::{FinishedReplica, FinishedStep, IndexPhase, Job, Replica, State};
 use serde_json::{Value, json};
 
 use super::pod_template::{PodTemplate, PodTemplates};
@@ -20,24 +20,48 @@ use crate::pending::{PendingReasons, pending_message};
 /// Every pod of a waiting job repeats the reason, so pods show only this many characters of it.
 const MAX_MESSAGE_CHARS: usize = 1024;
 
-/// Returns the wire reference to a replica's pod.
-fn pod_ref(job: &Job, replica: &Replica, id: ReplicaId) -> wire::Ref {
-    wire::Ref {
-        kind: "Pod".into(),
-        namespace: job.key.namespace.to_string(),
-        name: name(job, replica, id),
-        uid: pod_uid(job, id.rank, replica.fence.attempt),
-    }
+/// Returns the ranks under which the pods of a job are known: those of its finished steps, and
+/// those of its gang.
+pub fn pod_ranks(job: &Job) -> impl Iterator<Item = Rank> + use<> {
+    job.finished_ranks().chain((0..job.gang.size()).map(Rank))
 }
 
-fn name(job: &Job, replica: &Replica, id: ReplicaId) -> String {
-    let index = job.gang.place(id.rank).map_or(0, |(_, index)| index);
-    job.gang.role(replica.role).replica_name(&job.key.name, index)
-}
-
-/// Returns the name of a rank's pod.
+/// Returns the name of the pod of one of [`pod_ranks`].
 pub fn pod_name(job: &Job, rank: Rank) -> String {
-    job.gang.replica_name(&job.key.name, rank).unwrap_or_default()
+    let name = match job.finished_replica(rank) {
+        Some(finished) => finished.gang.replica_name(&job.key.name, finished.rank),
+        None => job.gang.replica_name(&job.key.name, rank),
+    };
+    name.unwrap_or_default()
+}
+
+/// A replica that has a node, in the current step or in a finished one.
+pub(crate) struct PlacedReplica<'s> {
+    pub(crate) gang: &'s GangSpec,
+    pub(crate) rank: Rank,
+    pub(crate) replica: &'s Replica,
+    /// How often the replica's step had restarted when the replica was started.
+    pub(crate) restarts: u32,
+    finished: Option<&'s FinishedStep>,
+}
+
+impl<'s> PlacedReplica<'s> {
+    pub(crate) fn find(state: &'s State, id: ReplicaId) -> Option<Self> {
+        let job = state.job(id.job)?;
+        let restarts = |replica: &Replica, step| {
+            replica.fence.generation.0.saturating_sub(job.generation_before(step).0 + 1)
+        };
+        if let Some(FinishedReplica { position, step, gang, rank, replica }) =
+            job.finished_replica(id.rank)
+        {
+            let restarts = restarts(replica, position);
+            return Some(Self { gang, rank, replica, restarts, finished: Some(step) });
+        }
+
+        let replica = state.replica(id)?;
+        let restarts = restarts(replica, job.gang.step());
+        Some(Self { gang: &job.gang, rank: id.rank, replica, restarts, finished: None })
+    }
 }
 
 /// Returns the uid of a pod. It changes with each placement, because a pod never moves and `kubectl
@@ -90,8 +114,8 @@ pub(crate) fn own_fields(state: &State, waits: &PendingReasons, id: ReplicaId) -
 }
 
 /// Returns the labels that a rank has in addition to those of its role's template.
-fn own_labels(job: &Job, role: &RoleSpec, rank: Rank) -> BTreeMap<String, String> {
-    let mut labels = replica_labels(&job.key, &job.gang, rank);
+fn own_labels(job: &Job, gang: &GangSpec, role: &RoleSpec, rank: Rank) -> BTreeMap<String, String> {
+    let mut labels = replica_labels(&job.key, gang, rank);
     labels.retain(|name, value| role.pod.labels.get(name) != Some(value));
     labels
 }
@@ -115,7 +139,7 @@ fn pending_pod(
         "namespace": job.key.namespace,
         "uid": pod_uid(job, id.rank, attempt.next()),
         "creationTimestamp": rfc3339(job.created),
-        "labels": own_labels(job, job.gang.role(role), id.rank),
+        "labels": own_labels(job, &job.gang, job.gang.role(role), id.rank),
         "annotations": {RANK: id.rank.to_string()},
         "ownerReferences": owner_references(job),
     });
@@ -312,16 +336,16 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
 fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
     let job = state.job(id.job)?;
     let gang = state.gang(id.job)?;
-    let replica = state.replica(id)?;
-    let role = job.gang.role(replica.role);
-    let index = job.gang.place(id.rank).map_or(0, |(_, index)| index);
-    let reference = pod_ref(job, replica, id);
-    let labels = own_labels(job, role, id.rank);
+    let PlacedReplica { gang: gang_spec, rank, replica, restarts, finished } =
+        PlacedReplica::find(state, id)?;
+    let role = gang_spec.role(replica.role);
+    let index = gang_spec.place(rank).map_or(0, |(_, index)| index);
+    let labels = own_labels(job, gang_spec, role, rank);
 
     let annotations = json!({
         ATTEMPT: replica.fence.attempt.to_string(),
         GENERATION: replica.fence.generation.to_string(),
-        RANK: id.rank.to_string(),
+        RANK: rank.to_string(),
         ROLE_INDEX: index.to_string(),
     });
 
@@ -333,9 +357,10 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
         ReplicaPhase::Exited { .. } => "Failed",
     };
 
-    let stopping = matches!(gang.phase, GangPhase::Stopping { .. })
+    let stopping = finished.is_none() && matches!(gang.phase, GangPhase::Stopping { .. })
         || matches!(replica.index_phase(), Some(IndexPhase::Stopping { .. }));
     let placed = replica.index.as_ref().map(|index| index.since);
+    let placed = placed.or(finished.and_then(|step| step.opened));
     let spec = json!({
         "priority": gang.admission.as_ref().map_or(0, |admission| admission.priority),
         "nodeName": node.map(|node| node.name.as_str()),
@@ -353,6 +378,11 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
         statuses[0]["lastState"] = std::mem::replace(&mut statuses[0]["state"], waiting);
     }
 
+    let mut init_statuses = init_container_statuses(role, replica);
+    for status in statuses.iter_mut().chain(&mut init_statuses) {
+        status["restartCount"] = restarts.into();
+    }
+
     let condition = |kind: &str, is_true: bool| {
         json!({
             "type": kind,
@@ -365,9 +395,9 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
-            "name": reference.name,
-            "namespace": reference.namespace,
-            "uid": reference.uid,
+            "name": role.replica_name(&job.key.name, index),
+            "namespace": job.key.namespace,
+            "uid": pod_uid(job, rank, replica.fence.attempt),
             "creationTimestamp": rfc3339(job.created),
             "labels": labels,
             "annotations": annotations,
@@ -387,7 +417,7 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
             "hostIP": node.map(|node| node.address.as_str()),
             "podIP": node.map(|node| node.address.as_str()),
             "containerStatuses": statuses,
-            "initContainerStatuses": init_container_statuses(role, replica),
+            "initContainerStatuses": init_statuses,
         },
     }))
 }

@@ -75,6 +75,11 @@ impl PodTemplates {
 
     pub(crate) fn template(&mut self, state: &State, id: ReplicaId) -> Option<Arc<PodTemplate>> {
         let job = state.job(id.job)?;
+        if let Some(finished) = job.finished_replica(id.rank) {
+            let role = finished.gang.role(finished.replica.role);
+            return Some(Arc::new(PodTemplate::of(job, role)));
+        }
+
         let version = state.tables_of(id.job).jobs.version(&id.job);
         let cached = self.0.entry(id.job).or_default();
         if cached.roles.is_empty() || cached.version != version {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_kinds::{Resource, Source};
-use muster_model::{JobId, Uid};
-use muster_state::State;
+use muster_model::{JobId, ReplicaId, Uid};
+use muster_state::{Job, State};
 
 use super::history::{CachedEntry, Key};
 use super::read::Filter;
@@ -109,6 +109,8 @@ impl Archive {
         let objects: Vec<RenderedObject> = match resource.source() {
             Source::Pods if !render::is_pod(state, id) => {
                 let replicas = state.replicas_of(id).map(|(replica, _)| replica);
+                let finished = state.job(id).into_iter().flat_map(Job::finished_ranks);
+                let replicas = replicas.chain(finished.map(|rank| ReplicaId { job: id, rank }));
                 let templates = &mut PodTemplates::default();
                 replicas
                     .filter_map(|replica| render::pod(state, waits, templates, replica))

@@ -476,6 +476,9 @@ fn render(
                 // If the gang has shrunk, its former pods must be removed too.
                 let size = pods.inputs.get(&id).map_or(0, |old| old.size).max(inputs.size);
                 replicas.extend((0..size).map(|rank| ReplicaId { job: id, rank: Rank(rank) }));
+                let finished = pods.inputs.get(&id).into_iter().chain([&inputs]);
+                let finished = finished.flat_map(|inputs| &inputs.finished);
+                replicas.extend(finished.map(|rank| ReplicaId { job: id, rank: *rank }));
                 pods.inputs.insert(id, inputs);
             }
         } else {

@@ -19,6 +19,7 @@ use super::context::{ResourceRequest, RestContext};
 use super::read::{bad_request, target_entry};
 use super::response::{HttpResponse, driver_status};
 use super::write::uid;
+use crate::objects::PlacedReplica;
 
 /// Number of chunks buffered before backpressure reaches the agent.
 const CHANNEL_CAPACITY: usize = 64;
@@ -46,6 +47,7 @@ struct LogSource {
     job_uid: String,
     replica: String,
     generation: u32,
+    has_restarted: bool,
     node: NodeId,
     is_prepared: bool,
     containers: Vec<String>,
@@ -101,7 +103,7 @@ pub(super) async fn log(
     options.container =
         if *container == source.main { String::new() } else { container.to_owned() };
     let generation = if query.flag("previous") {
-        source.generation.checked_sub(1).filter(|generation| *generation > 0).ok_or_else(|| {
+        source.has_restarted.then(|| source.generation - 1).ok_or_else(|| {
             ApiStatus::bad_request(format!(
                 "previous terminated container {container:?} in pod {name:?} not found"
             ))
@@ -158,12 +160,14 @@ fn find_source(
         state.replicas_of(job).next().map(|(id, _)| id)
     })?;
     let job = state.job(replica.job)?;
-    let record = state.replica(replica)?;
-    let pod = &job.gang.role(record.role).pod;
+    let PlacedReplica { gang, rank, replica: record, restarts, .. } =
+        PlacedReplica::find(state, replica)?;
+    let pod = &gang.role(record.role).pod;
     let containers = pod.init_containers.iter().chain(&pod.containers);
     Some(LogSource {
         job_uid: job.uid.to_string(),
-        replica: job.gang.rank_name(replica.rank),
+        replica: gang.rank_name(rank),
+        has_restarted: restarts > 0,
         generation: record.fence.generation.0,
         node: state.node_with_files(job, record.node),
         is_prepared: !matches!(record.phase, ReplicaPhase::Assigned),

@@ -62,6 +62,8 @@ pub(super) fn is_pod(state: &State, id: JobId) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PodInputs {
     pub(super) size: u32,
+    /// See [`Job::finished_ranks`].
+    pub(super) finished: Vec<Rank>,
     fingerprint: String,
 }
 
@@ -73,7 +75,7 @@ pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Op
     let wait = pending.map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
     let fence = gang.fence();
     let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
-    Some(PodInputs { size: job.gang.size(), fingerprint })
+    Some(PodInputs { size: job.gang.size(), finished: job.finished_ranks().collect(), fingerprint })
 }
 
 /// Renders the pod of a replica, which is pending until the replica is placed.

@@ -53,9 +53,15 @@ impl Accepted {
                                 job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
                             let elastic = if is_elastic { new.gang.elastic } else { None };
                             let array = job.gang.scheduling.array;
+                            let mut run_policy = new.gang.run_policy;
+                            if job.gang.steps.is_some() || new.gang.steps.is_some() {
+                                // These depend on the step, and no update may change them.
+                                run_policy.backoff_limit = job.gang.run_policy.backoff_limit;
+                                run_policy.active_deadline = job.gang.run_policy.active_deadline;
+                            }
                             GangSpec {
                                 scheduling: SchedulingPolicy { array, ..new.gang.scheduling },
-                                run_policy: new.gang.run_policy,
+                                run_policy,
                                 elastic,
                                 ..job.gang.clone()
                             }

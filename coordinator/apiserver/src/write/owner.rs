@@ -30,7 +30,10 @@ const CONTROL_FIELDS: [&str; 15] = [
 
 /// Whether two gangs differ in more than their size, resources, placement and policies.
 pub(super) fn changes_programs(old: &GangSpec, new: &GangSpec) -> bool {
-    old.metrics != new.metrics || !old.roles.iter().map(program).eq(new.roles.iter().map(program))
+    let programs = |spec: &GangSpec| -> Vec<RoleSpec> {
+        spec.gangs().flat_map(|gang| &gang.roles).map(program).collect()
+    };
+    old.main_gang().metrics != new.main_gang().metrics || programs(old) != programs(new)
 }
 
 /// Clears the fields of a role that do not affect what it runs.

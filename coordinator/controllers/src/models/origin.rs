@@ -165,7 +165,7 @@ fn artifact(
 
 /// Returns an origin with a job and its commit.
 fn made_by(job: &Job) -> VersionOrigin {
-    let variables = &job.gang.roles[0].pod.main_container().env;
+    let variables = &job.gang.main_gang().roles[0].pod.main_container().env;
     let value_of = |name: &str| match &variables.iter().rfind(|it| it.name == name)?.source {
         EnvSource::Value(value) => Some(value.clone()),
         _ => None,
@@ -179,7 +179,7 @@ fn made_by(job: &Job) -> VersionOrigin {
 }
 
 fn job_inputs(job: &Job) -> BTreeMap<String, String> {
-    let pod = &job.gang.roles[0].pod;
+    let pod = &job.gang.main_gang().roles[0].pod;
     let container = pod.main_container();
     let mut inputs = BTreeMap::new();
     inputs

@@ -73,7 +73,7 @@ pub(super) fn checkpoint(
 
 pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
     let job = find_job(scope, name)?;
-    let pod = &job.gang.roles[0].pod;
+    let pod = &job.gang.main_gang().roles[0].pod;
     let start = pod.main_container().working_dir.as_deref().unwrap_or(".");
     if start.starts_with('/') {
         return locate(scope, job, &join(start, path));
@@ -94,7 +94,7 @@ pub(super) fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, M
     if let Some((_, inside)) = path.split_once(&format!("/folders/{}/copy/", job.uid)) {
         return in_sent_folder(scope, job, inside.to_owned());
     }
-    let pod = &job.gang.roles[0].pod;
+    let pod = &job.gang.main_gang().roles[0].pod;
     let mounts = pod.main_container().mounts.iter().filter_map(|mount| {
         let rest = path.strip_prefix(mount.path.trim_end_matches('/'))?;
         (rest.is_empty() || rest.starts_with('/')).then_some((mount, rest))
@@ -135,7 +135,7 @@ fn node_name(scope: Scope<'_>, job: &Job, id: Option<NodeId>) -> Result<String, 
 
 /// Reaches a bucket in the way in which the job that uploaded to it did.
 fn bucket_of_job(job: &Job, uri: String) -> ModelLocation {
-    let ContainerSpec { env, env_from, .. } = job.gang.roles[0].pod.main_container();
+    let ContainerSpec { env, env_from, .. } = job.gang.main_gang().roles[0].pod.main_container();
     let mut settings = BTreeMap::new();
     let mut sources: Vec<_> = env_from.iter().map(|from| &from.source).collect();
     for variable in env {

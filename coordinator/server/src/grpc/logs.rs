@@ -63,7 +63,9 @@ async fn check_names(context: &ApiContext, id: JobId, names: &[String]) -> Resul
     let known = context
         .read(move |state| {
             let job = state.job(id)?;
-            Some(job.gang.ranks().map(|(rank, ..)| job.gang.rank_name(rank)).collect::<Vec<_>>())
+            let gangs = job.gang.gangs();
+            let names = gangs.flat_map(|gang| gang.ranks().map(|(rank, ..)| gang.rank_name(rank)));
+            Some(names.collect::<Vec<_>>())
         })
         .await?
         .unwrap_or_default();
@@ -320,6 +322,27 @@ fn index_logs(
         .collect()
 }
 
+/// Returns the logs of the steps that have succeeded: their last ones, or those of `wanted` if it
+/// is not 0.
+fn finished_logs(state: &State, job: &Job, wanted: u32) -> Vec<AvailableLog> {
+    let mut logs = Vec::new();
+    for finished in job.finished_ranks().filter_map(|rank| job.finished_replica(rank)) {
+        let last = finished.replica.fence.generation.0;
+        let generation = if wanted == 0 { last } else { wanted };
+        if job.generation_before(finished.position).0 < generation && generation <= last {
+            let node = state.node_with_files(job, finished.replica.node);
+            logs.push(AvailableLog {
+                key: (finished.gang.rank_name(finished.rank), generation),
+                node: (generation == last).then_some(node),
+                job_uid: job.uid.to_string(),
+                // The loss of an initializer's node must not hide the output of the training.
+                may_be_missing: state.node(node).is_none_or(|node| !node.phase.is_ready()),
+            });
+        }
+    }
+    logs
+}
+
 fn available_logs(
     state: &State,
     seen: Option<&State>,
@@ -341,36 +364,36 @@ fn available_logs(
         wanted => wanted,
     };
     let current = generation == gang.generation.0;
+    let before_step = job.generation_before(job.gang.step()).0;
 
     // A job that is suspended or queued again keeps its output. A client that follows it waits for
     // the next generation.
     let is_idle = !request.follow && matches!(gang.phase, GangPhase::Released | GangPhase::Waiting);
-    let logs = job
-        .gang
-        .ranks()
-        .filter_map(|(rank, ..)| {
-            let replica = state.replica(ReplicaId { job: id, rank });
-            // A replica has a log from the moment it is ordered; its init containers write to it
-            // first. The agent receives the order before the request for the log.
-            let ordered =
-                replica.is_some_and(|replica| replica.current_fence().generation.0 == generation);
+    let logs = job.gang.ranks().filter_map(|(rank, ..)| {
+        let replica = state.replica(ReplicaId { job: id, rank });
+        // A replica has a log from the moment it is ordered; its init containers write to it
+        // first. The agent receives the order before the request for the log.
+        let ordered =
+            replica.is_some_and(|replica| replica.current_fence().generation.0 == generation);
 
-            // A replica that has succeeded may not run again in later generations, and one that
-            // survives a restart continues its old log.
-            let generation = match replica.filter(|replica| replica.phase.is_success() || ordered) {
-                Some(done) if current => done.fence.generation.0,
-                _ => generation,
-            };
-            (generation > 0 && (ordered || !current || is_finished || is_idle)).then(|| {
-                AvailableLog {
-                    key: (job.gang.rank_name(rank), generation),
-                    node: replica.map(|replica| state.node_with_files(job, replica.node)),
-                    job_uid: job.uid.to_string(),
-                    may_be_missing: current && gang.phase == GangPhase::Waiting,
-                }
-            })
+        // A replica that has succeeded may not run again in later generations, and one that
+        // survives a restart continues its old log.
+        let generation = match replica.filter(|replica| replica.phase.is_success() || ordered) {
+            Some(done) if current => done.fence.generation.0,
+            _ => generation,
+        };
+        (generation > before_step && (ordered || !current || is_finished || is_idle)).then(|| {
+            AvailableLog {
+                key: (job.gang.rank_name(rank), generation),
+                node: replica.map(|replica| state.node_with_files(job, replica.node)),
+                job_uid: job.uid.to_string(),
+                may_be_missing: current && gang.phase == GangPhase::Waiting,
+            }
         })
-        .filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0));
+    });
+    let logs = finished_logs(state, job, request.generation).into_iter().chain(logs);
+    let logs =
+        logs.filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0));
 
     Some(JobLogs { logs: logs.collect(), is_finished: is_finished || request.generation != 0 })
 }

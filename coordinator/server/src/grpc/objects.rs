@@ -7,7 +7,7 @@ use muster_apiserver::queues::{Overview, workload_object};
 use muster_apiserver::{
     AccessRequest, Caller, LeaderView, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_at, object_event, object_key, objects_of,
-    pod_name, replica_pod, status_of, stored_object, waiting_event, with_code,
+    pod_name, pod_ranks, replica_pod, status_of, stored_object, waiting_event, with_code,
 };
 use muster_driver::DriverError;
 use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
@@ -164,8 +164,7 @@ impl ApiContext {
         let mut jobs = jobs_behind_name(state, Some(namespace.as_str()), name).into_iter();
         jobs.find_map(|id| {
             let job = state.job(id).filter(|job| has_pods(job))?;
-            let mut ranks = job.gang.ranks().map(|(rank, ..)| rank);
-            let rank = ranks.find(|rank| pod_name(job, *rank) == name)?;
+            let rank = pod_ranks(job).find(|rank| pod_name(job, *rank) == name)?;
             Some(to_wire(&replica_pod(state, &self.pending_reasons, ReplicaId { job: id, rank })?))
         })
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use muster_apimachinery::LabelSelector;
-use muster_apiserver::{PodTemplates, status_of};
+use muster_apiserver::{PodTemplates, pod_ranks, status_of};
 use muster_kinds::Resource;
-use muster_model::{JobId, Rank, ReplicaId};
+use muster_model::{JobId, ReplicaId};
 use muster_proto::{MAX_MESSAGE_BYTES, v1 as wire};
 use muster_state::State;
 use prost::Message as _;
@@ -103,13 +103,13 @@ impl Iterator for PodList {
 
 /// Returns the pods of a job in rank order. A standalone pod is its own only pod.
 fn pods_of(context: ApiContext, state: State, id: JobId) -> impl Iterator<Item = wire::Object> {
-    let size = state.job(id).map_or(0, |job| job.gang.size());
+    let ranks = state.job(id).map(pod_ranks);
     let mut templates = PodTemplates::default();
-    (0..size).filter_map(move |rank| {
+    ranks.into_iter().flatten().filter_map(move |rank| {
         if state.job(id)?.gang.is_own_replica() {
             return context.job(&state, id);
         }
-        let replica = ReplicaId { job: id, rank: Rank(rank) };
+        let replica = ReplicaId { job: id, rank };
         Some(to_wire(&templates.pod(&state, &context.pending_reasons, replica)?))
     })
 }

@@ -13,6 +13,7 @@ use muster_model::{
 };
 
 use super::claims::{Claim, Sites, selects};
+use super::steps::{follows_step, is_written_earlier, nodes_for_training};
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::draft::Draft;
 use crate::record::Job;
@@ -62,7 +63,25 @@ fn pins<'j>(
         if follows_checkpoints || state.is_per_node(job.key.namespace.as_str(), name) {
             continue;
         }
-        let Some(nodes) = claim.main_nodes(spec.role(roles[0]))? else { continue };
+        let first_role = spec.role(roles[0]);
+        let main_nodes = claim.main_nodes(first_role);
+        if follows_step(job, draft.expect_gang(job.id), name) {
+            // The training may go anywhere. Another step spares the copy if it fits beside it.
+            let is_free = match &main_nodes {
+                Ok(Some(nodes)) => {
+                    spec.step() == spec.main_step() || !fits(state, spec, &roles, nodes)
+                }
+                Ok(None) => true,
+                Err(wait) => {
+                    matches!(wait.problem, ClaimProblem::Excluded | ClaimProblem::Cordoned)
+                }
+            };
+            if is_free {
+                continue;
+            }
+        }
+        let nodes = main_nodes?.or_else(|| nodes_for_training(state, spec, first_role, name));
+        let Some(nodes) = nodes else { continue };
         if nodes.len() == state.tables().nodes.len() {
             continue;
         }
@@ -360,7 +379,7 @@ impl State {
     }
 
     /// The key of the copy of a claim that a node sees, whether or not it is recorded.
-    fn claim_key_on(&self, namespace: &str, name: &str, node: NodeId) -> DataKey {
+    pub(super) fn claim_key_on(&self, namespace: &str, name: &str, node: NodeId) -> DataKey {
         let key = DataKey::claim(namespace, name, Place::Node(node));
         key.at(self.place_of(key.kind, node))
     }
@@ -375,12 +394,13 @@ impl State {
         let copy = |name: &str| {
             let key = self.claim_key_on(job.key.namespace.as_str(), name, node);
             let record = self.tables().data.get(&key)?;
+            let inputs = self.claim_inputs(job, name, node);
             if self.is_per_node(&key.namespace, name) {
-                return Some((name.to_owned(), ClaimCopy { must_exist: false, is_extra: false }));
+                return Some((name.to_owned(), ClaimCopy { inputs, ..ClaimCopy::default() }));
             }
             let is_extra = record.role == DataRole::Extra;
             let must_exist = !is_extra && record.phase != DataPhase::Reserved && record.has_files();
-            Some((name.to_owned(), ClaimCopy { must_exist, is_extra }))
+            Some((name.to_owned(), ClaimCopy { must_exist, is_extra, inputs }))
         };
         role.pod.claims().into_keys().filter_map(copy).collect()
     }
@@ -419,9 +439,14 @@ impl State {
                 Ok(None) => format!("later jobs see the files on the node of {replica}"),
                 Err(_) => format!("{replica} waits for the node that has its files"),
             };
+            let content = if is_written_earlier(spec, name) {
+                "starts as a copy of what the earlier steps wrote"
+            } else {
+                "is empty at first"
+            };
             warnings.push(format!(
                 "claim {name} is not shared between nodes: {main}, but replicas on other nodes get \
-                 a separate directory, which is empty at first. To share it, start the agents with \
+                 a separate directory, which {content}. To share it, start the agents with \
                  --claims-dir on a file system that all of them mount"
             ));
         }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    GangPhase, JobId, JobPhase, NodeId, Rank, RecentUsage, ReplicaId, ReplicaPhase, RoleIndex,
-    Slot, Timestamp, UsageRate, UserName,
+    GangPhase, GangSpec, JobId, JobPhase, NodeId, Rank, RecentUsage, ReplicaId, ReplicaPhase,
+    RoleIndex, Slot, Timestamp, UsageRate, UserName,
 };
 
 use super::{Draft, Overlay};
@@ -101,8 +101,8 @@ fn moves(draft: &Draft<'_>) -> Vec<Move> {
 }
 
 /// The rate of one replica of each role.
-fn rates(job: &Job) -> Vec<UsageRate> {
-    job.gang.roles.iter().map(|role| UsageRate::of(&role.pod.request(), role.gpu_share())).collect()
+fn rates(gang: &GangSpec) -> Vec<UsageRate> {
+    gang.roles.iter().map(|role| UsageRate::of(&role.pod.request(), role.gpu_share())).collect()
 }
 
 fn has_independent_replicas(job: &Job) -> bool {
@@ -139,7 +139,7 @@ impl<'d> Ledger<'d, '_> {
         let attempt = self.draft.gang(job.id)?.attempt;
         let old = self.allocations.get(key).filter(|old| old.record.attempt == attempt)?;
         let mut allocation = Allocation { record: old.record_at(self.draft.now), ..old.clone() };
-        let rates = rates(job);
+        let rates = rates(job.gang_of(attempt));
         for Holding { slot, role } in moves.iter().filter_map(|moved| moved.old) {
             allocation.release(self.gpu_type(slot.node), rates[role.0]);
         }
@@ -184,7 +184,7 @@ impl<'d> Ledger<'d, '_> {
 
         let mut allocation =
             Allocation { record, replicas: 0, milli_gpus: BTreeMap::new(), milli_cpus: 0 };
-        let rates = rates(job);
+        let rates = rates(&job.gang);
         for holding in holdings {
             allocation.take(self.gpu_type(holding.slot.node), rates[holding.role.0]);
         }
@@ -247,7 +247,10 @@ impl<'d> Ledger<'d, '_> {
         let job = draft.job(key.job).filter(|job| job.deleting.is_none());
 
         let is_placed = draft.gang(key.job).is_some_and(|gang| gang.phase.is_placed());
+        let mut finished = job.iter().flat_map(|job| &job.finished_steps);
+        let ends_step = finished.any(|step| step.fence.attempt == record.attempt);
         match (status.map(|status| status.phase), job) {
+            _ if ends_step => EndReason::Succeeded,
             (Some(JobPhase::Succeeded), _) => EndReason::Succeeded,
             (Some(JobPhase::Failed), _) if is_overdue => EndReason::TimeLimit,
             (Some(JobPhase::Failed), _) => EndReason::Failed,

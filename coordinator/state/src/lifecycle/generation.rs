@@ -6,6 +6,7 @@ use muster_model::{
 
 use super::{placement, repair, set_gang_phase, stop};
 use crate::contents;
+use crate::data;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::record::{
@@ -96,6 +97,7 @@ fn track_nodes(draft: &mut Draft<'_>, job: JobId) {
 
 /// Opens the generation: the addresses are final and every replica starts.
 pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
+    data::adopt_claims(draft, job);
     let leader = draft
         .replica(replica_id(job, muster_model::Rank(0)))
         .expect("a gang has at least one replica");

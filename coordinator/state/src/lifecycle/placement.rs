@@ -5,7 +5,7 @@ use muster_model::{
 };
 
 use super::settle::settle;
-use super::{array, repair, set_gang_phase, set_job_phase};
+use super::{array, repair, set_gang_phase, set_job_phase, steps};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::messages;
@@ -137,6 +137,7 @@ pub(super) fn delete_replicas(draft: &mut Draft<'_>, job: JobId) {
 
 /// Releases a stopped gang's placement and queues the gang again.
 pub(super) fn requeue(draft: &mut Draft<'_>, job: JobId) {
+    steps::advance_if_done(draft, job);
     delete_replicas(draft, job);
     set_gang_phase(draft, job, GangPhase::Waiting);
     set_job_phase(draft, job, JobPhase::Queued);

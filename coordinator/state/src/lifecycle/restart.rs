@@ -109,7 +109,7 @@ fn fatal_message(
         return Some(messages::no_progress(draft, job, failure, runs));
     }
     let history = RestartHistory {
-        restarts: status.restarts,
+        restarts: status.restarts.saturating_sub(draft.expect_job(job).earlier_restarts()),
         program_streak: status.program_streak,
         repeats_at_startup: failures::fails_repeatedly_at_startup(status)
             && !moves::is_first_move(draft, job),

@@ -20,15 +20,11 @@ pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
         status.started = Some(draft.now);
     }
     if draft.supports(Feature::RunTime) {
-        let earlier = status.run_time.map_or(Millis(0), |run_time| total(draft, run_time));
+        let earlier = status.run_time.map_or(Millis(0), |run_time| run_time.total(draft.now));
         status.run_time = Some(RunTime { earlier, since: None, before_resume: earlier });
     }
     draft.set_status(job, Some(status));
     update(draft, job);
-}
-
-fn total(draft: &Draft<'_>, run_time: RunTime) -> Millis {
-    Millis(run_time.earlier.0 + run_time.since.map_or(0, |since| draft.now.since(since).0))
 }
 
 fn is_running(draft: &Draft<'_>, job: JobId) -> bool {
@@ -47,7 +43,7 @@ pub(crate) fn update(draft: &mut Draft<'_>, job: JobId) {
         if is_running {
             RunTime { since: run_time.since.or(Some(draft.now)), ..run_time }
         } else {
-            RunTime { earlier: total(draft, run_time), since: None, ..run_time }
+            RunTime { earlier: run_time.total(draft.now), since: None, ..run_time }
         }
     });
     if (started, run_time) != (old.started, old.run_time) {

@@ -1,6 +1,6 @@
 //! Decides a gang's next transition from its phase and its tally.
 
-use muster_model::{AfterStop, GangPhase, JobId, JobPhase};
+use muster_model::{AfterStop, GangPhase, JobId, JobPhase, RoleIndex};
 
 use super::{array, finish, generation, placement, restart, set_job_phase, stop, survivors};
 use crate::draft::Draft;
@@ -76,9 +76,15 @@ fn after_stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     }
 }
 
-fn has_succeeded(draft: &Draft<'_>, job: JobId) -> bool {
+pub(super) fn has_succeeded(draft: &Draft<'_>, job: JobId) -> bool {
     let spec = &draft.expect_job(job).gang;
     let gang: &Gang = draft.expect_gang(job);
+    if let Some(steps) = spec.steps.as_ref().filter(|steps| !steps.rules.awaited.is_empty()) {
+        let is_done = |role: &RoleIndex| gang.tally[role.0].succeeded == spec.role(*role).replicas;
+        let mut awaited = steps.rules.awaited.iter();
+        return if steps.rules.needs_one { awaited.any(is_done) } else { awaited.all(is_done) };
+    }
+
     let succeeded = gang.tally[spec.success.role().0].succeeded;
     spec.has_succeeded(succeeded, |rank| {
         draft.replica(replica_id(job, rank)).is_some_and(|replica| replica.phase.is_success())

@@ -92,6 +92,10 @@ impl<'d> LocalCheckpoints<'d> {
     pub(crate) fn of(draft: &'d Draft<'d>, job: JobId) -> Option<Self> {
         let training = draft.training(job)?;
         let holders = training.holders.as_ref()?;
+        let spec = &draft.job(job)?.gang;
+        if spec.step() != spec.main_step() {
+            return None;
+        }
         let (_, kept) = training.last_with_checkpoints()?;
         let mut intact = kept.iter().filter(|checkpoint| checkpoint.damage.is_none());
         let redundancy = if kept.last()?.id.generation != holders.generation {

@@ -44,7 +44,7 @@ fn register(world: &mut World, id: NodeId, version: &str) {
     world.command(Body::RegisterNode(register)).into_result().unwrap();
 }
 
-fn listed_world(cores: &[u64]) -> (World, Vec<NodeId>) {
+pub(crate) fn listed_world(cores: &[u64]) -> (World, Vec<NodeId>) {
     let (mut world, nodes) = unlisted_world(cores);
     for node in &nodes {
         list(&mut world, *node, None);

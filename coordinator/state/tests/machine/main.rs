@@ -27,6 +27,7 @@ mod run_time;
 mod scenarios;
 mod sequences;
 mod shared_gpus;
+mod steps;
 mod stored_schema;
 mod updates;
 mod upgrades;

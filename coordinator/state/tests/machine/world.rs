@@ -151,6 +151,7 @@ impl Shape {
             },
             parallelism: self.parallelism,
             metrics: None,
+            steps: None,
             elastic: self.min_workers.map(|min_workers| Elastic {
                 min: min_workers,
                 desired: self.workers,

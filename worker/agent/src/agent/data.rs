@@ -5,6 +5,7 @@
 //! is inside is only opened or renamed relative to that directory, without following a link.
 
 mod inventory;
+mod merge;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,8 @@ use muster_trust::Credentials;
 use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags};
 
+pub(super) use self::merge::MergeError;
+use self::merge::Merges;
 use self::sizes::Sizes;
 pub(super) use self::transfer::DataTree;
 use self::transfer::Transfers;
@@ -55,6 +58,7 @@ pub(super) struct NodeData {
     credentials: Credentials,
     sizes: Sizes,
     transfers: Transfers,
+    merges: Merges,
     /// Held while deleting, so that a repeated request is not confirmed before an earlier one that
     /// hangs. That one could otherwise delete the files of a later job.
     deleting: Mutex<()>,
@@ -67,6 +71,7 @@ impl NodeData {
             credentials,
             sizes: Sizes::default(),
             transfers: Transfers::default(),
+            merges: Merges::default(),
             deleting: Mutex::new(()),
         })
     }

@@ -1,6 +1,8 @@
-//! Brings the input artifacts of a pipeline step to this node before the step starts.
+//! Brings the inputs of a step to this node before the step starts: the artifacts of a pipeline,
+//! or what the earlier steps of a job wrote to its claims.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,7 @@ use muster_shim::Failure;
 use tonic::{Code, Status};
 use tracing::warn;
 
+use super::data::{MergeError, NodeData};
 use super::link::{Link, explain};
 use super::step_folders::StepFolders;
 use crate::runtime::{InputCopy, Inputs};
@@ -19,12 +22,20 @@ use crate::runtime::{InputCopy, Inputs};
 /// How long an input may be out of reach, as it is while an agent restarts or a leader is elected.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const CLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks the coordinator where inputs are, and copies those that are on other nodes.
-#[derive(Debug)]
 pub(super) struct StepInputs {
     pub(super) folders: StepFolders,
     pub(super) link: Link,
+    /// It is set once the runtime is open, before the agent takes any order.
+    pub(super) data: Arc<OnceLock<Arc<NodeData>>>,
+}
+
+impl std::fmt::Debug for StepInputs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StepInputs").finish_non_exhaustive()
+    }
 }
 
 /// Why the inputs of a step are not all here.
@@ -34,6 +45,35 @@ struct Obstacle {
 }
 
 impl StepInputs {
+    async fn provide_claims(
+        &self,
+        spec: &LaunchSpec,
+        progress: &(dyn Fn(String) + Sync),
+    ) -> Result<(), Failure> {
+        let namespace = spec.job.namespace.as_str();
+        for (claim, copy) in &spec.claims {
+            let Some(inputs) = &copy.inputs else { continue };
+            let data =
+                self.data.get().ok_or_else(|| Failure::transient("the agent is starting"))?;
+            progress(format!("copying what earlier steps wrote to claim {claim}"));
+
+            let mut deadline = None;
+            while let Err(error) = data.merge_claim(&spec.job_uid, namespace, claim, inputs).await {
+                let now = Instant::now();
+                let reason = format!("it lacks what earlier steps wrote to claim {claim}: {error}");
+                if matches!(error, MergeError::NotServed(_)) {
+                    return Err(Failure::permanent(reason));
+                }
+                if now >= *deadline.get_or_insert(now + UNREACHABLE_TIMEOUT) {
+                    return Err(Failure::transient(reason));
+                }
+                progress(format!("waiting: {reason}"));
+                tokio::time::sleep(CLAIM_RETRY_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
     /// `inputs` holds a description of an input for the path of each folder.
     async fn try_provide(
         &self,
@@ -133,6 +173,8 @@ impl Inputs for StepInputs {
         spec: &LaunchSpec,
         progress: &(dyn Fn(String) + Sync),
     ) -> Result<Vec<InputCopy>, Failure> {
+        self.provide_claims(spec, progress).await?;
+
         // The shim reports an invalid annotation.
         let mut inputs = BTreeMap::new();
         for (uri, name) in spec.role.pod.options().step_inputs().unwrap_or_default() {

@@ -4,6 +4,7 @@
 //! named after each pod, while MPIJob and JobSet create one named after the job. Here every replica
 //! gets both kinds of names.
 
+use muster_model::steps::SUBDOMAIN;
 use muster_model::{GenerationContext, LaunchSpec, Naming, RoleNaming};
 
 use super::mention::texts;
@@ -35,7 +36,8 @@ pub fn hosts(spec: &LaunchSpec, own_address: &str, opened: &GenerationContext) -
 
 /// Writes the names on two lines, because some C libraries read at most 511 bytes per line.
 fn write(text: &mut String, spec: &LaunchSpec, address: &str, name: &str) {
-    let qualified = format!("{name}.{}", spec.job.name);
+    let subdomain = spec.role.pod.annotations.get(SUBDOMAIN);
+    let qualified = format!("{name}.{}", subdomain.map_or(spec.job.name.as_str(), String::as_str));
     for service in [name, &qualified] {
         text.push_str(address);
         for domain in DOMAIN_SUFFIXES {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_blobs::Digest;
+use muster_model::{HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS};
 use percent_encoding::utf8_percent_encode;
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, LINK};
@@ -94,12 +95,18 @@ pub(super) async fn list(
     let web = Web::new(headers)?;
     let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
     let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
+    let content = remote.settings.get(HUB_CONTENT);
+    let (api, downloads) = if content == Some(HUB_DATASET) {
+        (format!("{hub}/api/datasets/{repository}"), format!("{hub}/datasets/{repository}"))
+    } else {
+        (format!("{hub}/api/models/{repository}"), format!("{hub}/{repository}"))
+    };
     let resolved = match remote.resolved.clone() {
         Some(commit) => Some(commit),
-        None => commit(&web, &format!("{hub}/api/models/{repository}/revision/{revision}")).await?,
+        None => commit(&web, &format!("{api}/revision/{revision}")).await?,
     };
     let revision = resolved.clone().unwrap_or(revision);
-    let mut url = format!("{hub}/api/models/{repository}/tree/{revision}?recursive=true");
+    let mut url = format!("{api}/tree/{revision}?recursive=true");
 
     let mut files = Vec::new();
     for _ in 0..MAX_PAGES {
@@ -109,7 +116,7 @@ pub(super) async fn list(
         for entry in entries.into_iter().filter(|entry| entry.r#type == "file") {
             let path = utf8_percent_encode(&entry.path, ESCAPED_IN_PATH).to_string();
             files.push(RemoteFile {
-                address: format!("{hub}/{repository}/resolve/{revision}/{path}"),
+                address: format!("{downloads}/resolve/{revision}/{path}"),
                 size: entry.size,
                 checksum: entry.checksum(),
                 version: entry.oid,
@@ -120,9 +127,9 @@ pub(super) async fn list(
         match next {
             _ if files.len() > MAX_FILES => break,
             // Only the query is taken, so that the token stays with the hub.
-            Some(query) => url = format!("{hub}/api/models/{repository}/tree/{revision}?{query}"),
+            Some(query) => url = format!("{api}/tree/{revision}?{query}"),
             None => {
-                if remote.is_for_transformers {
+                if remote.is_for_transformers || content == Some(HUB_WEIGHTS) {
                     keep_one_set_of_weights(&mut files);
                 }
                 return Ok(Source { server: Server::Web(web), files, resolved });

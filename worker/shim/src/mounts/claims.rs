@@ -74,7 +74,8 @@ pub(super) fn directory(
     })?;
 
     // Without a record, the coordinator has not chosen this node for the claim.
-    let may_differ = claim != ARTIFACT_CLAIM && recorded.is_none_or(|copy| copy.is_extra);
+    let is_separate = recorded.is_none_or(|copy| copy.is_extra && copy.inputs.is_none());
+    let may_differ = claim != ARTIFACT_CLAIM && is_separate;
     let notice = (may_differ && !launch.spec.only_node && !is_shared(&path)).then(|| {
         format!(
             "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \

@@ -8,11 +8,11 @@
 use muster_model::{PodSpec, VolumeSource};
 use serde_json::{Value, json};
 
-use super::blueprint::{Blueprint, Step};
+use super::blueprint::Blueprint;
 
 /// Returns the names of the claim templates that all pods share. Per-pod templates for specific
 /// jobs are unsupported: mounting one fails as an unknown volume.
-pub(super) fn names(policies: &Value) -> Vec<String> {
+pub(crate) fn names(policies: &Value) -> Vec<String> {
     let policies = policies.as_array().into_iter().flatten();
     let shared = policies
         .filter(|policy| policy["targetReplicatedJobs"].as_array().is_none_or(Vec::is_empty));
@@ -30,24 +30,29 @@ fn claim(template: &str, job: &str) -> String {
 /// Adds the volumes to the pods that mount them.
 pub(super) fn add(blueprint: &mut Blueprint, job: &str) {
     for step in &mut blueprint.steps {
-        for template in &blueprint.claims {
-            if mounts(step, template) {
-                add_volume(step, template, job);
-            }
+        add_to(&mut step.job, &blueprint.claims, job);
+    }
+}
+
+/// Adds the volumes that the pod template of a Job's `spec` mounts.
+pub(crate) fn add_to(spec: &mut Value, templates: &[String], job: &str) {
+    for template in templates {
+        if mounts(spec, template) {
+            add_volume(spec, template, job);
         }
     }
 }
 
-fn mounts(step: &Step, volume: &str) -> bool {
-    let lists = ["initContainers", "containers"].map(|list| &step.job["template"]["spec"][list]);
+fn mounts(spec: &Value, volume: &str) -> bool {
+    let lists = ["initContainers", "containers"].map(|list| &spec["template"]["spec"][list]);
     let containers = lists.into_iter().filter_map(Value::as_array).flatten();
     let mut mounts =
         containers.filter_map(|container| container["volumeMounts"].as_array()).flatten();
     mounts.any(|mount| mount["name"] == volume)
 }
 
-fn add_volume(step: &mut Step, template: &str, job: &str) {
-    let Some(spec) = step.job.pointer_mut("/template/spec") else { return };
+fn add_volume(spec: &mut Value, template: &str, job: &str) {
+    let Some(spec) = spec.pointer_mut("/template/spec") else { return };
     if spec["volumes"].is_null() {
         spec["volumes"] = json!([]);
     }
@@ -59,7 +64,7 @@ fn add_volume(step: &mut Step, template: &str, job: &str) {
 }
 
 /// Marks the claims that belong to the job, so that no PersistentVolumeClaim is required for them.
-pub(super) fn mark(pod: &mut PodSpec, templates: &[String], job: &str) {
+pub(crate) fn mark(pod: &mut PodSpec, templates: &[String], job: &str) {
     for volume in &mut pod.volumes {
         if let VolumeSource::Claim { name, of_job, .. } = &mut volume.source {
             *of_job = templates.contains(&volume.name) && *name == claim(&volume.name, job);

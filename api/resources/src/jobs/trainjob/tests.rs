@@ -1,4 +1,5 @@
 mod claims;
+mod on_muster;
 mod processes;
 mod workflow;
 
@@ -347,7 +348,8 @@ fn jobs_that_others_wait_for_run_in_front_of_them() {
         "dataset": {"storageUri": "hf://a/b", "env": [{"name": "X", "value": "y"}]},
         "model": {"storageUri": "s3://c", "secretRef": {"name": "keys"}},
     });
-    let gang = gang(with_initializers(), &own(&[("spec.initializer", initializer)]));
+    let mut gang = gang(with_initializers(), &own(&[("spec.initializer", initializer)]));
+    gang.flatten_steps();
     assert_eq!(gang.roles.len(), 1);
     let pod = &gang.role(RoleIndex(0)).pod;
     let shown: Vec<String> = pod

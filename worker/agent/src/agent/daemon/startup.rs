@@ -73,7 +73,10 @@ impl Agent {
 
         let link = Link::new(&config.coordinator, credentials)?;
         let steps = step_folders(&config, &machine, &link)?;
-        let (folders, images) = open_caches(&config, &machine, &link, containers, &steps, &tasks)?;
+        let inputs =
+            StepInputs { folders: steps.clone(), link: link.clone(), data: Arc::default() };
+        let data_of_inputs = Arc::clone(&inputs.data);
+        let (folders, images) = open_caches(&config, &machine, &link, containers, inputs, &tasks)?;
 
         let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
         let topology = machine::topology(&machine.gpus, &sysfs);
@@ -93,6 +96,7 @@ impl Agent {
         let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let data = node_data(&config, &claims, &folders, &link);
+        data_of_inputs.get_or_init(|| Arc::clone(&data));
         let trees = TreeSource { steps: steps.clone(), data, runtime: Arc::clone(&runtime) };
         // Without TLS, every local user could connect.
         let served = certificate.is_some().then(|| trees.clone());
@@ -320,7 +324,7 @@ fn open_caches(
     machine: &Machine,
     link: &Link,
     containers: Containers,
-    steps: &StepFolders,
+    inputs: StepInputs,
     tasks: &Tasks,
 ) -> Result<(SentFolders, Arc<MappedImages>), Error> {
     let caches = node_caches(config);
@@ -332,7 +336,7 @@ fn open_caches(
         images.confine_installers();
     }
 
-    let images = images.with_inputs(StepInputs { folders: steps.clone(), link: link.clone() });
+    let images = images.with_inputs(inputs);
     let images =
         Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
     // This also removes partial builds and deletions left by a killed agent.

@@ -143,7 +143,8 @@ impl NodeData {
         transfers.retain(|_, transfer| {
             transfer.result.lock().is_none() || transfer.asked.lock().elapsed() < ABANDON_TIMEOUT
         });
-        if transfers.values().any(|transfer| transfer.result.lock().is_none()) {
+        let is_merging = self.merges.prune();
+        if is_merging || transfers.values().any(|transfer| transfer.result.lock().is_none()) {
             return;
         }
         for kind in [DataKind::Claim, DataKind::Home] {
@@ -219,7 +220,7 @@ impl NodeData {
 
 impl Layout {
     /// The directory in which transfers arrive. Nodes may share the directory of claims.
-    fn arrivals(&self, kind: DataKind) -> PathBuf {
+    pub(super) fn arrivals(&self, kind: DataKind) -> PathBuf {
         self.root(kind).join(format!("{ARRIVALS_PREFIX}{}", self.node))
     }
 
@@ -278,7 +279,7 @@ impl Layout {
         io::Error::other(format!("node {} has its own files under that name", self.node))
     }
 
-    fn create_parent(
+    pub(super) fn create_parent(
         &self,
         kind: DataKind,
         namespace: &str,
@@ -355,7 +356,7 @@ fn nest(files: &Path, directory: &File, node: &str) -> io::Result<()> {
     Err(ErrorKind::DirectoryNotEmpty.into())
 }
 
-fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 

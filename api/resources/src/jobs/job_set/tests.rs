@@ -1,0 +1,121 @@
+use muster_model::Rank;
+
+use super::*;
+use crate::replica_labels;
+use crate::testing::{admit, admitted, context};
+
+/// A replicated job of `jobs` Jobs with two pods each. Each dependency is `name:status`.
+fn replicated(name: &str, jobs: u32, after: &[&str]) -> Value {
+    let dependency = |text: &&str| {
+        let (name, status) = text.split_once(':').unwrap();
+        json!({"name": name, "status": status})
+    };
+    let pod =
+        json!({"spec": {"containers": [{"name": "a", "image": "busybox", "command": ["a"]}]}});
+    json!({
+        "name": name,
+        "replicas": jobs,
+        "dependsOn": after.iter().map(dependency).collect::<Vec<_>>(),
+        "template": {"spec": {"parallelism": 2, "completions": 2, "template": pod}},
+    })
+}
+
+fn job_set(jobs: &[Value]) -> Value {
+    json!({
+        "apiVersion": "jobset.x-k8s.io/v1alpha2",
+        "kind": "JobSet",
+        "metadata": {"name": "set"},
+        "spec": {"replicatedJobs": jobs},
+    })
+}
+
+/// Lists the roles of each step, with a `!` after those that it waits for.
+fn steps(manifest: &Value) -> Vec<String> {
+    let gang = admitted(manifest).gang;
+    let describe = |position| {
+        let gang = gang.clone().at_step(position);
+        let awaited = &gang.steps.as_ref().unwrap().rules.awaited;
+        let roles = gang.roles.iter().enumerate().map(|(index, role)| {
+            format!("{}{}", role.name, if awaited.contains(&RoleIndex(index)) { "!" } else { "" })
+        });
+        roles.collect::<Vec<_>>().join(" ")
+    };
+    (0..gang.gangs().count()).map(describe).collect()
+}
+
+fn refusal(manifest: &Value) -> String {
+    admit(manifest, &context()).unwrap_err().to_string()
+}
+
+#[test]
+fn jobs_without_an_order_between_them_are_one_gang() {
+    let mut manifest = job_set(&[
+        replicated("data", 1, &[]),
+        replicated("model", 1, &[]),
+        replicated("server", 1, &[]),
+        replicated("train", 2, &["data:Complete", "model:Complete", "server:Ready"]),
+        replicated("upload", 1, &["train:Complete"]),
+        replicated("none", 0, &[]),
+    ]);
+    let expected = ["data-0! model-0!", "server-0! train-0! train-1!", "upload-0!"];
+    assert_eq!(steps(&manifest), expected);
+    assert_eq!(admitted(&manifest).gang.step(), 1);
+
+    manifest["spec"]["successPolicy"] =
+        json!({"operator": "All", "targetReplicatedJobs": ["upload"]});
+    assert_eq!(steps(&manifest)[1], "server-0 train-0! train-1!");
+}
+
+#[test]
+fn a_job_without_pods_passes_its_dependencies_on() {
+    let manifest = job_set(&[
+        replicated("first", 1, &[]),
+        replicated("none", 0, &["first:Complete"]),
+        replicated("last", 1, &["none:Complete"]),
+    ]);
+    assert_eq!(steps(&manifest), ["first-0!", "last-0!"]);
+}
+
+#[test]
+fn pods_have_the_names_and_labels_of_upstream() {
+    let mut manifest = job_set(&[replicated("driver", 1, &[]), replicated("workers", 2, &[])]);
+    manifest["spec"]["replicatedJobs"][1]["groupName"] = json!("slices");
+    manifest["spec"]["network"] = json!({"subdomain": "net"});
+    manifest["spec"]["coordinator"] = json!({"replicatedJob": "driver", "podIndex": 1});
+    let job = admitted(&manifest);
+    assert_eq!(job.gang.replica_name(&job.key.name, Rank(5)).unwrap(), "set-workers-1-1");
+
+    let labels = replica_labels(&job.key, &job.gang, Rank(5));
+    let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    assert_eq!(
+        labels.join(" ").replace("jobset.sigs.k8s.io", ""),
+        "batch.kubernetes.io/job-completion-index=1 batch.kubernetes.io/job-name=set-workers-1 \
+         job-name=set-workers-1 /coordinator=set-driver-0-1.net /global-replicas=3 \
+         /group-name=slices /group-replicas=2 /job-global-index=2 /job-group-index=1 /job-index=1 \
+         /jobset-name=set /replicatedjob-name=workers /replicatedjob-replicas=2 /restart-attempt=0"
+    );
+}
+
+#[test]
+fn what_cannot_run_is_refused_by_name() {
+    let cycle = [replicated("a", 1, &["b:Complete"]), replicated("b", 1, &["a:Complete"])];
+    let long_server = [
+        replicated("server", 1, &[]),
+        replicated("a", 1, &["server:Ready"]),
+        replicated("b", 1, &["server:Ready", "a:Complete"]),
+    ];
+    let mut in_turns = replicated("a", 1, &[]);
+    in_turns["template"]["spec"]["completions"] = json!(3);
+
+    for (jobs, expected) in [
+        (&cycle[..], "in a cycle (a -> b -> a)"),
+        (&long_server, "server would have to keep running from one step into the next"),
+        (&[in_turns], "raise parallelism to completions"),
+        (&[replicated("a", 513, &[])], "at most 512 Jobs"),
+        (&[replicated("A", 1, &[])], "use lower-case letters"),
+        (&[], "describe at least one job"),
+    ] {
+        let message = refusal(&job_set(jobs));
+        assert!(message.contains(expected), "{message}");
+    }
+}

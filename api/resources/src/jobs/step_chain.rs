@@ -1,0 +1,286 @@
+//! Orders the gangs of a workflow for a Muster cluster, where a job runs one gang at a time.
+//!
+//! Gangs that must run at the same time are merged: those that wait for each other to be `Ready`,
+//! and those without an order between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::steps::{Step, StepRules};
+use muster_model::{
+    FieldPath, GangSpec, PodSpec, RoleIndex, RoleSpec, SchedulingPolicy, SuccessRule, VolumeSource,
+};
+
+use crate::jobs::steps::{Until, Workflow};
+use crate::parse::findings::Findings;
+
+/// How often a download is repeated if the manifest sets no limit, which is the default of
+/// upstream's Jobs. A wrong address looks like an outage, and those are otherwise retried for ever.
+const DOWNLOAD_RESTARTS: u32 = 6;
+
+/// What a workflow was made from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A training runtime. Its initializers take turns, so that a failure repeats only one.
+    Runtime,
+    JobSet,
+}
+
+/// A dependency between two gangs of a workflow.
+#[derive(Debug, Clone, Copy)]
+struct Edge {
+    earlier: usize,
+    later: usize,
+    until: Until,
+}
+
+/// Returns the gang of a TrainJob, which is `flat` unless its jobs can run as separate steps.
+pub(crate) fn of_train_job(
+    flat: GangSpec,
+    workflow: &Workflow,
+    findings: &mut Findings,
+) -> Option<GangSpec> {
+    let path = FieldPath::root().field("spec").field("runtimeRef");
+    let gang = chain(workflow, Origin::Runtime, &path, findings)?;
+    if gang.gangs().count() == 1 {
+        return Some(flat);
+    }
+
+    let initializers = gang.gangs().take(gang.step()).flat_map(|earlier| &earlier.roles);
+    for role in initializers {
+        let shared = |is_kind| shared_volume(&role.pod, &gang.roles[0].pod, is_kind);
+        let advice = "use a claim, such as one of volumeClaimPolicies";
+        let name = &role.name;
+        if let Some(volume) = shared(is_scratch) {
+            if !gang.has_next_step() {
+                let warning = format!(
+                    "{name} passes files in the emptyDir {volume}, so the initializers run in \
+                     every node at each start; to run them once, {advice}"
+                );
+                findings.note(&path, warning);
+                return Some(flat);
+            }
+            let warning = format!("the nodes do not see the emptyDir {volume} of {name}; {advice}");
+            findings.note(&path, warning);
+        } else if let Some(volume) = shared(is_host_path) {
+            let warning = format!(
+                "{name} runs once, so all machines must share the hostPath {volume}; if they do \
+                 not, {advice}"
+            );
+            findings.note(&path, warning);
+        } else if role.pod.options().folder().is_some() && role.pod.claims().is_empty() {
+            let warning = format!(
+                "what {name} writes to the job's folder stays on its machine; to pass files to \
+                 the nodes, {advice}"
+            );
+            findings.note(&path, warning);
+        }
+    }
+    Some(gang)
+}
+
+fn is_scratch(source: &VolumeSource) -> bool {
+    matches!(source, VolumeSource::EmptyDir { memory: false, .. })
+}
+
+fn is_host_path(source: &VolumeSource) -> bool {
+    matches!(source, VolumeSource::HostPath { .. })
+}
+
+/// Returns the name of a volume of some kind that two pods have.
+fn shared_volume<'p>(
+    first: &'p PodSpec,
+    second: &PodSpec,
+    is_kind: fn(&VolumeSource) -> bool,
+) -> Option<&'p str> {
+    let mut of_kind = first.volumes.iter().filter(|volume| is_kind(&volume.source));
+    let found = of_kind.find(|volume| {
+        second.volumes.iter().any(|other| other.name == volume.name && is_kind(&other.source))
+    });
+    found.map(|volume| volume.name.as_str())
+}
+
+/// Joins the gangs of a workflow into one job with steps. `path` is the field for messages.
+pub(crate) fn chain(
+    workflow: &Workflow,
+    origin: Origin,
+    path: &FieldPath,
+    findings: &mut Findings,
+) -> Option<GangSpec> {
+    let edges = edges(workflow);
+    let levels = match levels(workflow, origin, &edges) {
+        Ok(levels) => levels,
+        Err(gang) => {
+            let advice = format!(
+                "{} would have to keep running from one step into the next, which is not \
+                 supported; let the jobs that wait for it to be Ready start together",
+                workflow.steps.steps[workflow.gangs[gang].steps[0]].name
+            );
+            findings.forbidden(path, advice);
+            return None;
+        }
+    };
+
+    let mut groups: BTreeMap<(usize, Option<usize>), Vec<usize>> = BTreeMap::new();
+    for (gang, level) in levels.iter().copied().enumerate() {
+        let is_tied = edges
+            .iter()
+            .any(|edge| edge.until == Until::Ready && [edge.earlier, edge.later].contains(&gang));
+        let takes_turns = origin == Origin::Runtime && level < levels[workflow.main] && !is_tied;
+        groups.entry((level, takes_turns.then_some(gang))).or_default().push(gang);
+    }
+    let mut groups: Vec<Vec<usize>> = groups.into_values().collect();
+
+    let main = match origin {
+        Origin::Runtime => groups.iter().position(|group| group.contains(&workflow.main))?,
+        Origin::JobSet => largest(workflow, &groups)?,
+    };
+    if origin == Origin::Runtime {
+        // Templates refer to the roles of the training by their indexes.
+        groups[main].sort_by_key(|gang| *gang != workflow.main);
+    }
+
+    let mut steps = Vec::new();
+    for (position, group) in groups.iter().enumerate() {
+        steps.push(merge(workflow, origin, group, position + 1 == groups.len()));
+    }
+    Some(GangSpec::from_steps(steps, main, workflow.run_policy.clone(), scheduling(workflow)))
+}
+
+fn edges(workflow: &Workflow) -> Vec<Edge> {
+    let gang_of = |step| workflow.gangs.iter().position(|gang| gang.steps.contains(&step));
+    let mut edges = Vec::new();
+    for (later, gang) in workflow.gangs.iter().enumerate() {
+        let mut pending = gang.steps.clone();
+        let mut visited = BTreeSet::new();
+        while let Some(step) = pending.pop() {
+            if !visited.insert(step) {
+                continue;
+            }
+            for dependency in &workflow.steps.steps[step].depends_on {
+                match gang_of(dependency.step) {
+                    // A job without pods passes its dependencies on.
+                    None => pending.push(dependency.step),
+                    Some(earlier) if earlier == later => {}
+                    Some(earlier) => edges.push(Edge { earlier, later, until: dependency.until }),
+                }
+            }
+        }
+    }
+    edges
+}
+
+/// Numbers the gangs so that those with the same number run at the same time. Returns a gang that
+/// prevents this as the error.
+fn levels(workflow: &Workflow, origin: Origin, edges: &[Edge]) -> Result<Vec<usize>, usize> {
+    let count = workflow.gangs.len();
+    let is_awaited =
+        |gang| edges.iter().any(|edge| edge.earlier == gang && edge.until == Until::Complete);
+    let mut levels = vec![0; count];
+    loop {
+        let before = levels.clone();
+        for Edge { earlier, later, until } in edges.iter().copied() {
+            let gap = usize::from(until == Until::Complete);
+            levels[later] = levels[later].max(levels[earlier] + gap);
+            if until == Until::Ready && !is_awaited(earlier) {
+                levels[earlier] = levels[later];
+                if levels[earlier] >= count {
+                    return Err(earlier);
+                }
+            }
+        }
+
+        // A gang that nothing waits for accompanies the training, or else the last step.
+        let latest = match origin {
+            Origin::Runtime => levels[workflow.main],
+            Origin::JobSet => levels.iter().copied().max().unwrap_or(0),
+        };
+        for (gang, level) in levels.iter_mut().enumerate() {
+            if edges.iter().all(|edge| edge.earlier != gang) {
+                *level = latest.max(*level);
+            }
+        }
+
+        if levels == before {
+            return Ok(levels);
+        }
+        // Gangs of several jobs may wait for each other although the jobs do not.
+        if let Some(gang) = levels.iter().position(|level| *level > 2 * count) {
+            return Err(gang);
+        }
+    }
+}
+
+/// Returns the position of the group that most likely trains: the one with the most replicas that
+/// use GPUs, or else with the most replicas.
+fn largest(workflow: &Workflow, groups: &[Vec<usize>]) -> Option<usize> {
+    let replicas = |group: &[usize], counts: fn(&RoleSpec) -> bool| -> u32 {
+        let roles = group.iter().flat_map(|gang| &workflow.gangs[*gang].gang.roles);
+        roles.filter(|role| counts(role)).map(|role| role.replicas).sum()
+    };
+    let size = |group| (replicas(group, RoleSpec::uses_gpus), replicas(group, |_| true));
+    (0..groups.len()).max_by_key(|position| size(&groups[*position]))
+}
+
+/// Merges gangs into one step.
+fn merge(workflow: &Workflow, origin: Origin, group: &[usize], is_last: bool) -> Step {
+    let policy = &workflow.steps.success;
+    let is_awaited = |step: usize| {
+        let mut dependencies = workflow.steps.steps.iter().flat_map(|other| &other.depends_on);
+        dependencies.any(|known| known.step == step && known.until == Until::Complete)
+            || (policy.needs_all || is_last) && policy.targets.contains(&step)
+    };
+    let is_training = |gang: usize| origin == Origin::Runtime && gang == workflow.main;
+
+    let mut merged = GangSpec { roles: Vec::new(), ..workflow.gangs[group[0]].gang.clone() };
+    let mut awaited = Vec::new();
+    for index in group.iter().copied() {
+        let member = &workflow.gangs[index];
+        for (position, (role, step)) in member.gang.roles.iter().zip(&member.steps).enumerate() {
+            let decides = if is_training(index) {
+                member.gang.success.role() == RoleIndex(position)
+            } else {
+                is_awaited(*step)
+            };
+            if decides {
+                awaited.push(RoleIndex(merged.roles.len()));
+            }
+            merged.roles.push(role.clone());
+        }
+    }
+    if awaited.is_empty() {
+        awaited.extend((0..merged.roles.len()).map(RoleIndex));
+    }
+
+    let policies = || group.iter().map(|gang| &workflow.gangs[*gang].gang.run_policy);
+    merged.success = SuccessRule::All(awaited[0]);
+    if !is_training(group[0]) {
+        // A restart is of the whole gang, so it gets the most restarts that any member allows.
+        let limits: Option<Vec<u32>> = policies().map(|policy| policy.backoff_limit).collect();
+        merged.run_policy.backoff_limit = limits.and_then(|limits| limits.into_iter().max());
+    }
+    if merged.roles.iter().any(|role| role.pod.models().next().is_some()) {
+        merged.run_policy.backoff_limit.get_or_insert(DOWNLOAD_RESTARTS);
+    }
+    if origin == Origin::Runtime && awaited.len() == 1 {
+        awaited.clear();
+    }
+
+    let time_limit = policies().filter_map(|policy| policy.active_deadline).min();
+    Step::new(merged, StepRules { awaited, needs_one: is_last && !policy.needs_all, time_limit })
+}
+
+/// Returns the one scheduling policy of all steps. That of the main gang takes precedence.
+fn scheduling(workflow: &Workflow) -> SchedulingPolicy {
+    let mut policy = workflow.gangs[workflow.main].gang.scheduling.clone();
+    for other in workflow.gangs.iter().map(|gang| gang.gang.scheduling.clone()) {
+        policy.queue = policy.queue.or(other.queue);
+        policy.priority_class = policy.priority_class.or(other.priority_class);
+        policy.workload_priority_class =
+            policy.workload_priority_class.or(other.workload_priority_class);
+        policy.role_topology.extend(other.role_topology);
+        policy.gates.extend(other.gates);
+    }
+    policy.gates.sort_unstable();
+    policy.gates.dedup();
+    policy
+}

@@ -1,0 +1,174 @@
+//! Initializers whose download a Muster cluster does itself.
+//!
+//! The node fetches `STORAGE_URI` into its cache of models, as for a service, and the initializer
+//! copies it from there to the place where upstream's image writes it.
+
+use muster_model::annotations::RuntimeChoice;
+use muster_model::{
+    ContainerSpec, EnvSource, EnvVar, FieldPath, HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR,
+    ModelLocation, ModelSource, PodSpec, StorageUri, StorageUriError, Volume, VolumeMount,
+    VolumeSource, without_query,
+};
+use serde_json::{Value, json};
+
+use super::runtimes::Runtimes;
+use crate::jobs::kind::Job;
+use crate::parse::findings::Findings;
+
+/// The fields of `spec.initializer`.
+const CONTENTS: [&str; 2] = ["dataset", "model"];
+const IMAGES: &str = "ghcr.io/kubeflow/trainer";
+const WORKSPACE: &str = "/workspace";
+const CLAIM: &str = "initializer";
+const SCHEMES: [&str; 5] = ["hf", "s3", "gs", "http", "https"];
+const COPY: &str = r#"mkdir -p "$2" && cp -RLf "$1"/. "$2" && echo "Downloaded $3 to $2""#;
+
+/// Upstream's variables, and their usual names.
+const VARIABLES: [(&str, &str); 5] = [
+    ("ACCESS_TOKEN", "HF_TOKEN"),
+    ("ACCESS_KEY_ID", "AWS_ACCESS_KEY_ID"),
+    ("SECRET_ACCESS_KEY", "AWS_SECRET_ACCESS_KEY"),
+    ("ENDPOINT", "AWS_ENDPOINT_URL"),
+    ("REGION", "AWS_REGION"),
+];
+/// Upstream's variables that have no effect.
+const IGNORED_VARIABLES: [&str; 2] = ["IGNORE_PATTERNS", "ROLE_ARN"];
+
+/// Returns a built-in runtime with the initializers that a job asks for, or `None` if the runtime
+/// stays as it is.
+pub(super) fn add_initializers(
+    job: &Job<'_>,
+    runtime: &Value,
+    findings: &mut Findings,
+) -> Option<Value> {
+    let initializer = job.spec.field("initializer");
+    let contents: Vec<&str> =
+        CONTENTS.into_iter().filter(|content| initializer.field(content).is_set()).collect();
+    if contents.is_empty()
+        || findings.is_on_kubernetes()
+        || Runtimes::shipped().iter().all(|shipped| shipped != runtime)
+    {
+        return None;
+    }
+
+    let mounts = json!([{"name": CLAIM, "mountPath": WORKSPACE}]);
+    let mut jobs = Vec::new();
+    let mut dependencies = Vec::new();
+    for content in contents {
+        let uri = initializer.field(content).field("storageUri");
+        match uri.nonempty().map(|text| text.split_once("://")) {
+            None => findings.required(uri.path(), "name what to download, such as hf://OWNER/NAME"),
+            Some(Some((scheme, _))) if !SCHEMES.contains(&scheme) => {
+                findings.not_supported(uri.path(), scheme, &SCHEMES);
+            }
+            Some(_) => {}
+        }
+
+        let name = format!("{content}-initializer");
+        let container =
+            json!({"name": name, "image": format!("{IMAGES}/{name}"), "volumeMounts": mounts});
+        let pod = json!({"spec": {"containers": [container]}});
+        jobs.push(json!({"name": name, "template": {"spec": {"template": pod}}}));
+        dependencies.push(json!({"name": name, "status": "Complete"}));
+    }
+
+    let mut runtime = runtime.clone();
+    let set = &mut runtime["spec"]["template"]["spec"];
+    for mut own in set["replicatedJobs"].as_array()?.iter().cloned() {
+        let written = own["dependsOn"].as_array().into_iter().flatten();
+        own["dependsOn"] = dependencies.iter().chain(written).cloned().collect();
+        own["template"]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] =
+            mounts.clone();
+        jobs.push(own);
+    }
+    set["replicatedJobs"] = jobs.into();
+    set["volumeClaimPolicies"] = json!([{"templates": [{"metadata": {"name": CLAIM}}]}]);
+    Some(runtime)
+}
+
+/// Replaces upstream's initializer in a pod, unless its image is asked for or needed.
+pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings: &mut Findings) {
+    let wants_image = pod.options().runtime() == Ok(Some(RuntimeChoice::Container));
+    let Some(container) = pod.containers.get_mut(pod.main) else { return };
+    let Some((content, written)) = content_of(container).zip(storage_uri(container)) else {
+        return;
+    };
+    let is_known = written.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme));
+    if findings.is_on_kubernetes() || wants_image || !is_known {
+        return;
+    }
+
+    // As upstream, this downloads the whole repository of a data set whose address names a folder.
+    let uri = match written.strip_prefix("hf://") {
+        Some(rest) if content == "dataset" && !rest.contains(':') => {
+            format!("hf://{}", rest.split('/').take(2).collect::<Vec<_>>().join("/"))
+        }
+        _ => written,
+    };
+    if let Err(error) = StorageUri::parse(&uri) {
+        let path = FieldPath::root().field("spec").field("initializer");
+        let path = path.field(content).field("storageUri");
+        let advice = match error {
+            StorageUriError::Form(_) if content == "dataset" && uri.starts_with("hf:") => {
+                "must have the form hf://OWNER/DATASET".to_owned()
+            }
+            other => other.to_string(),
+        };
+        return findings.invalid(&path, without_query(&uri), advice);
+    }
+    for variable in container.env.iter().filter(|it| IGNORED_VARIABLES.contains(&&*it.name)) {
+        findings.note(path, format!("{} has no effect on Muster's download", variable.name));
+    }
+
+    add_usual_variables(container);
+    let target = format!("{WORKSPACE}/{content}");
+    let shown = without_query(&uri);
+    container.command =
+        ["sh", "-c", COPY, "sh", MODEL_DIR, &target, shown].map(str::to_owned).into();
+    container.args.clear();
+    container.image = "busybox".to_owned();
+
+    let volume = format!("muster-{content}");
+    container.mounts.push(VolumeMount {
+        volume: volume.clone(),
+        path: MODEL_DIR.to_owned(),
+        read_only: true,
+        ..VolumeMount::default()
+    });
+    let wanted = if content == "dataset" { HUB_DATASET } else { HUB_WEIGHTS };
+    let settings = [(HUB_CONTENT.to_owned(), wanted.to_owned())].into();
+    let location =
+        ModelLocation::Remote { uri: uri.clone(), secret: None, secret_key: None, settings };
+    let source = ModelSource { uri, location, revision: String::new(), is_copied: false };
+    pod.volumes.push(Volume { name: volume, source: VolumeSource::Model(Box::new(source)) });
+}
+
+/// Returns what a container downloads, if it runs one of upstream's initializers.
+fn content_of(container: &ContainerSpec) -> Option<&'static str> {
+    let name = container.image.strip_prefix(IMAGES)?.split([':', '@']).next()?;
+    let content = CONTENTS.into_iter().find(|content| name == format!("/{content}-initializer"))?;
+    container.command.is_empty().then_some(content)
+}
+
+fn storage_uri(container: &ContainerSpec) -> Option<String> {
+    match &container.env.iter().rfind(|variable| variable.name == "STORAGE_URI")?.source {
+        EnvSource::Value(uri) => Some(uri.clone()),
+        _ => None,
+    }
+}
+
+/// Gives upstream's variables the names under which the download looks for them.
+fn add_usual_variables(container: &mut ContainerSpec) {
+    let mut added = Vec::new();
+    for (upstream, usual) in VARIABLES {
+        for from in container.env_from.iter().filter(|from| from.prefix.is_empty()) {
+            let source = from.source.clone();
+            let source = EnvSource::Key { source, key: upstream.to_owned(), optional: true };
+            added.push(EnvVar { name: usual.to_owned(), source });
+        }
+        for variable in container.env.iter().filter(|variable| variable.name == upstream) {
+            added.push(EnvVar { name: usual.to_owned(), source: variable.source.clone() });
+        }
+    }
+    container.env.splice(..0, added);
+}

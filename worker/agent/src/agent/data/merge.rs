@@ -1,0 +1,212 @@
+//! Copies what the earlier steps of a job wrote to a claim on other nodes into this node's
+//! directory of that claim.
+//!
+//! The directory may be in use, so it is never replaced. The files arrive where no job can reach
+//! them, and each gets its place by a rename. Of two files with one name, the newer one stays.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use muster_disk::Durability;
+use muster_folders::tree;
+use muster_model::Uid;
+use muster_model::data::{ClaimInputs, DataKind};
+use muster_proto::v1 as wire;
+use parking_lot::Mutex;
+use rustix::fs::CWD;
+use tokio::task::spawn_blocking;
+
+use super::transfer::rename_new;
+use super::{DataTree, NodeData, checked, open_directory, path_in};
+use crate::agent::blobs::other_agent;
+use crate::agent::trees::{TreeName, fetch_tree};
+
+/// How long a node remembers that it has copied a claim. After that, a restart copies it again.
+const MEMORY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How deep two directories are merged. A job decides the depth, and each level takes stack.
+const MAX_DEPTH: usize = 256;
+
+/// The latest copy of each claim, by namespace and name. Its lock is held while copying.
+#[derive(Debug, Default)]
+pub(super) struct Merges(Mutex<BTreeMap<(String, String), LastMerge>>);
+
+type LastMerge = Arc<tokio::sync::Mutex<Option<Merge>>>;
+
+#[derive(Debug)]
+struct Merge {
+    job: Uid,
+    step: usize,
+    at: Instant,
+}
+
+/// Why a claim was not copied from a node.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::agent) enum MergeError {
+    #[error(
+        "node {0} serves no files, because it was removed, the cluster runs without TLS, or its \
+         agent has no cut-off; start the agents with --claims-dir on a file system that all of \
+         them mount"
+    )]
+    NotServed(String),
+    #[error("the copy from node {node} has failed: {source}")]
+    Transfer { node: String, source: tree::Error },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Merges {
+    /// Forgets old copies, and returns whether one is in progress.
+    pub(super) fn prune(&self) -> bool {
+        let mut merges = self.0.lock();
+        let is_in_use = |last: &LastMerge| Arc::strong_count(last) > 1;
+        let is_recent = |last: &LastMerge| {
+            last.try_lock()
+                .is_ok_and(|last| last.as_ref().is_some_and(|it| it.at.elapsed() < MEMORY))
+        };
+        merges.retain(|_, last| is_in_use(last) || is_recent(last));
+        merges.values().any(is_in_use)
+    }
+}
+
+impl NodeData {
+    /// Copies the inputs of a step into a claim, unless this node has done so before.
+    pub(in crate::agent) async fn merge_claim(
+        &self,
+        job: &Uid,
+        namespace: &str,
+        claim: &str,
+        inputs: &ClaimInputs,
+    ) -> Result<(), MergeError> {
+        let key = (namespace.to_owned(), claim.to_owned());
+        let last = Arc::clone(self.merges.0.lock().entry(key).or_default());
+        let mut last = last.lock().await;
+        let directory = self.layout.claims_of(namespace)?.join(checked(claim)?);
+        let is_done = last.as_ref().is_some_and(|it| it.job == *job && it.step == inputs.step);
+        if is_done && directory.exists() {
+            return Ok(());
+        }
+
+        let name = TreeName::Data(DataTree::from(wire::DataName {
+            kind: DataKind::Claim.to_string(),
+            namespace: namespace.to_owned(),
+            name: claim.to_owned(),
+        }));
+        for (node, address) in &inputs.sources {
+            if address.is_empty() {
+                return Err(MergeError::NotServed(node.clone()));
+            }
+            // A copy that was cancelled may still be writing to its directory.
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+            let arrival = self.layout.arrivals(DataKind::Claim).join(format!("{job}.{now}"));
+            tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&arrival).await?;
+
+            let sources = [other_agent(address, &self.credentials)];
+            let fetched =
+                fetch_tree(&sources, &name, &arrival.join(claim), Durability::Synced).await;
+            if let Err(source) = fetched {
+                let _ = spawn_blocking(move || tree::remove(&arrival)).await;
+                return Err(MergeError::Transfer { node: node.clone(), source });
+            }
+
+            let parent = self.layout.create_parent(DataKind::Claim, namespace, inputs.group)?;
+            let claim = claim.to_owned();
+            let place = move || {
+                merge_entry(&open_directory(CWD, &arrival)?, &parent, claim.as_ref(), 0)?;
+                // What cannot be deleted now goes to the trash later.
+                let _ = tree::remove(&arrival);
+                io::Result::Ok(rustix::fs::syncfs(&parent)?)
+            };
+            spawn_blocking(place).await.map_err(io::Error::other)??;
+        }
+
+        self.sizes.forget(&directory);
+        *last = Some(Merge { job: job.clone(), step: inputs.step, at: Instant::now() });
+        Ok(())
+    }
+}
+
+/// Moves the entry `name` from one directory to another, without following a link.
+fn merge_entry(from: &File, to: &File, name: &OsStr, depth: usize) -> io::Result<()> {
+    let source = path_in(from, "").join(name);
+    let target = path_in(to, "").join(name);
+    match rename_new(&source, &target) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        renamed => return renamed,
+    }
+
+    let new = fs::symlink_metadata(&source)?;
+    let old = fs::symlink_metadata(&target)?;
+    if new.is_dir() != old.is_dir() {
+        let name = name.display();
+        return Err(io::Error::other(format!("{name} is a directory on only one of the nodes")));
+    }
+    if !new.is_dir() {
+        return if new.modified()? > old.modified()? { fs::rename(source, target) } else { Ok(()) };
+    }
+    if depth == MAX_DEPTH {
+        return Err(io::Error::other(format!(
+            "it has more than {MAX_DEPTH} levels of directories"
+        )));
+    }
+
+    let from = open_directory(from, Path::new(name))?;
+    let to = open_directory(to, Path::new(name))?;
+    let entries: Vec<_> = fs::read_dir(path_in(&from, ""))?.collect::<io::Result<_>>()?;
+    for entry in entries {
+        merge_entry(&from, &to, &entry.file_name(), depth + 1)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(path: &Path, text: &str, seconds: u64) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+        let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        File::open(path).unwrap().set_modified(modified).unwrap();
+    }
+
+    fn merge(root: &Path) -> io::Result<()> {
+        let open = |name| open_directory(CWD, &root.join(name)).unwrap();
+        merge_entry(&open("from"), &open("to"), "claim".as_ref(), 0)
+    }
+
+    #[test]
+    fn merging_adds_files_and_keeps_the_newer_of_two() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        for (name, seconds) in [("a/new", 5), ("a/newer", 9), ("a/older", 1)] {
+            write(&root.join("from/claim").join(name), "arrived", seconds);
+        }
+        for name in ["a/newer", "a/older", "own"] {
+            write(&root.join("to/claim").join(name), "local", 5);
+        }
+
+        merge(root).unwrap();
+        let texts = ["a/new", "a/newer", "a/older", "own"]
+            .map(|name| fs::read_to_string(root.join("to/claim").join(name)).unwrap());
+        assert_eq!(texts, ["arrived", "arrived", "local", "local"]);
+    }
+
+    #[test]
+    fn merging_does_not_follow_a_link_in_the_claim() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        write(&root.join("from/claim/a/file"), "arrived", 1);
+        fs::create_dir_all(root.join("to/claim")).unwrap();
+        fs::create_dir(root.join("outside")).unwrap();
+        std::os::unix::fs::symlink(root.join("outside"), root.join("to/claim/a")).unwrap();
+
+        let error = merge(root).unwrap_err();
+        assert_eq!(error.to_string(), "a is a directory on only one of the nodes");
+        assert!(!root.join("outside/file").exists());
+    }
+}
