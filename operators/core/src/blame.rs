@@ -116,7 +116,7 @@ impl Inquiry<'_> {
         let is_alone = match self.plan.recovery(rank) {
             _ if matches!(self.ledger.phase, Phase::Stopping(_)) || pod.is_terminating() => false,
             Recovery::Gang => false,
-            Recovery::Single => !pod.is_over && exit.restart != ContainerRestart::Never,
+            Recovery::InPod => !pod.is_over && exit.restart != ContainerRestart::Never,
             Recovery::Launcher => {
                 is_main && exit.lasted.is_some_and(|lasted| lasted < LAUNCH_WINDOW)
             }
@@ -269,9 +269,10 @@ impl Inquiry<'_> {
             repeats_at_startup: false,
             ..history
         };
-        let reached = if blame.scope == Scope::Gang || self.plan.gang.size() == 1 {
+        let rank = blame.failure.rank;
+        let reached = if blame.scope == Scope::Gang || self.plan.recovery(rank) == Recovery::InPod {
             RestartLimits::default().reached(backoff_limit, history)
-        } else if self.plan.is_launcher(blame.failure.rank) {
+        } else if self.plan.is_launcher(rank) {
             LAUNCHER_LIMITS.reached(backoff_limit, alone(retries))
         } else {
             // The peers are still at work, so only the job's own limit ends them.

@@ -5,7 +5,7 @@ mod act;
 mod placing;
 mod retry;
 
-use muster_model::{ConditionType, Millis, Rank, RestartLimits, RoleIndex, Timestamp, Verdict};
+use muster_model::{ConditionType, Millis, Rank, RestartLimits, Timestamp, Verdict};
 
 use crate::action::{Action, Grace, Observation, Outcome, Predecessor, Refusal, RefusalKind};
 use crate::blame::{Inquiry, first_cause};
@@ -189,9 +189,7 @@ impl<'a> Reconciler<'a> {
     fn end(&mut self, end: End) -> Next {
         self.events.push(ending::announce(self.seen, &end));
         self.ledger.restart_message = None;
-        let roles = (0..self.plan.gang.roles.len()).map(RoleIndex);
-        self.ledger.run.main_containers =
-            roles.map(|role| self.plan.main_container(role).to_owned()).collect();
+        self.ledger.run.main_containers = self.plan.main_containers().collect();
         Next::Enter(Phase::Ended { end, is_clean: false })
     }
 
@@ -453,9 +451,7 @@ impl<'a> Reconciler<'a> {
         let departed = self.seen.departed.iter().filter(|pod| is_current(pod, &self.ledger));
         let pods: Vec<_> = gang.pods().chain(departed).collect();
         for pod in pods {
-            let Some(rank) = self.plan.rank_of(pod).filter(|rank| !self.is_alone(*rank)) else {
-                continue;
-            };
+            let Some(rank) = self.plan.rank_of(pod) else { continue };
             if pod.disrupted.is_some() {
                 return Some(self.inquiry().stop_notice(rank, pod));
             }

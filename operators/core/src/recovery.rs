@@ -2,7 +2,7 @@
 //! can do without.
 
 use muster_model::annotations::RESTART_GANG;
-use muster_model::{Rank, RestartPolicy, Variable};
+use muster_model::{Rank, RestartPolicy, RoleIndex, Variable};
 use serde_json::{Value, json};
 
 use crate::job::TRAIN_JOB;
@@ -16,8 +16,9 @@ const TF_JOB: &str = "TFJob";
 pub(crate) enum Recovery {
     /// Its peers cannot go on without it, so all get new pods.
     Gang,
-    /// It has no peers. It restarts in its pod, and a lost pod begins a new generation.
-    Single,
+    /// It restarts in its pod, but a lost pod begins a new generation. It has no peers, or hosts
+    /// the rendezvous of an elastic job.
+    InPod,
     /// It is an MPI launcher, which is retried alone if it fails soon after its start.
     Launcher,
     /// Its peers go on. It restarts in its pod, and a lost pod is replaced within the generation.
@@ -30,10 +31,11 @@ impl Plan {
             // The sidecar tells the runs of a program apart by their generation.
             _ if self.has_sidecar => Recovery::Gang,
             Some(true) => Recovery::Gang,
-            _ if self.gang.size() == 1 => Recovery::Single,
+            _ if self.gang.size() == 1 => Recovery::InPod,
             Some(false) => Recovery::Alone,
             None if self.is_launcher(rank) => Recovery::Launcher,
-            None if self.is_evaluator(rank) || self.is_elastic_peer(rank) => Recovery::Alone,
+            None if self.hosts_elastic_rendezvous(rank) => Recovery::InPod,
+            None if self.is_elastic(rank) || self.is_evaluator(rank) => Recovery::Alone,
             None => Recovery::Gang,
         }
     }
@@ -51,18 +53,20 @@ impl Plan {
         self.job.kind() == TF_JOB && self.gang.role(self.role_of(rank)).name.0 == "Evaluator"
     }
 
-    /// Whether torchrun forms a new group without this rank. It cannot without the rank that hosts
-    /// the rendezvous.
-    fn is_elastic_peer(&self, rank: Rank) -> bool {
-        let role = self.role_of(rank);
-        if self.gang.elastic_of(role).is_none() {
+    fn is_elastic(&self, rank: Rank) -> bool {
+        self.gang.elastic_of(self.role_of(rank)).is_some()
+    }
+
+    /// Whether this rank has the store in which torchrun forms a new group after each failure.
+    fn hosts_elastic_rendezvous(&self, rank: Rank) -> bool {
+        if rank != Rank(0) || self.gang.elastic.is_none() {
             return false;
         }
 
-        let is_external_endpoint = self.gang.role(role).env.iter().any(|variable| {
+        let is_external = self.gang.role(self.role_of(rank)).env.iter().any(|variable| {
             variable.name == "PET_RDZV_ENDPOINT" && !variable.value.mentions(Variable::LeaderHost)
         });
-        rank != Rank(0) || is_external_endpoint
+        !is_external
     }
 
     /// Whether the other ranks cannot begin their work before this one has started.
@@ -92,10 +96,15 @@ impl Plan {
         matches!(policy, RestartPolicy::OnFailure | RestartPolicy::Always) && !wants_new_pods
     }
 
+    /// The name of the program's container in each role.
+    pub(crate) fn main_containers(&self) -> impl Iterator<Item = String> {
+        (0..self.gang.roles.len()).map(|role| self.main_container(RoleIndex(role)).to_owned())
+    }
+
     /// The `restartPolicy` of a rank's pod. The kubelet must not restart a program that would join
     /// the peers of its previous run.
     pub(crate) fn pod_restart_policy(&self, rank: Rank) -> &'static str {
-        let is_in_place = matches!(self.recovery(rank), Recovery::Single | Recovery::Alone)
+        let is_in_place = matches!(self.recovery(rank), Recovery::InPod | Recovery::Alone)
             && self.restarts_containers(rank)
             && self.gang.run_policy.backoff_limit != Some(0);
         if is_in_place { "OnFailure" } else { "Never" }

@@ -3,7 +3,7 @@
 
 use muster_model::{ConditionType, Rank, RestartLimits, Verdict};
 
-use super::{Next, Reconciler};
+use super::{Next, Reconciler, node_fault};
 use crate::action::Action;
 use crate::blame::LAUNCHER_LIMITS;
 use crate::gang::Gang;
@@ -19,7 +19,12 @@ impl<'a> Reconciler<'a> {
     /// Counts the failures of ranks that restart alone, and notes the pods that are to be replaced.
     pub(super) fn retry(&mut self, gang: &Gang<'a>, mut failures: Vec<Blame>) -> Next {
         failures.extend(self.rejections(gang));
-        for blame in failures {
+        let lacks_a_peer = !failures.is_empty() && self.lacks_a_peer(gang);
+        for mut blame in failures {
+            // The ranks that lose a peer often fail, which is part of the disruption.
+            if lacks_a_peer && blame.policy.verdict(&blame.failure.status) == Verdict::Restart {
+                blame.is_eviction = true;
+            }
             let judgement = self.inquiry().judge(&blame);
             if judgement.verdict == Verdict::Fail {
                 return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
@@ -39,7 +44,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.run.retries = judgement.retries;
             self.ledger.restarts += 1;
             self.ledger.evictions = self.ledger.evictions.saturating_add(blame.is_eviction.into());
-            if self.plan.gang.size() == 1 {
+            if self.plan.recovery(rank) == Recovery::InPod && !blame.is_eviction {
                 self.ledger.streaks = judgement.streaks;
                 self.ledger.last_failure = Some(judgement.last);
             }
@@ -53,6 +58,22 @@ impl<'a> Reconciler<'a> {
             return Next::Enter(Phase::Launching);
         }
         self.note_vacancies(gang)
+    }
+
+    /// Whether a pod of a running gang has been disrupted, and its replacement has no node yet.
+    fn lacks_a_peer(&self, gang: &Gang<'a>) -> bool {
+        let is_absent = |pod: &Pod| {
+            pod.node.is_none()
+                || pod.is_terminating()
+                || pod.disrupted.is_some()
+                || node_fault(self.seen, pod).is_some()
+        };
+        let Some(opened) = self.ledger.run.opened else { return false };
+        gang.unfinished().any(|(rank, pod)| {
+            // An elastic job may have begun without some pods, which is no disruption.
+            let has_never_run = pod.is_some_and(|pod| pod.node.is_none() && pod.created < opened);
+            self.is_alone(rank) && !has_never_run && pod.is_none_or(|pod| is_absent(pod))
+        })
     }
 
     /// The pods that a kubelet has refused, or has ended for exceeding a limit.

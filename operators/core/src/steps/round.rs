@@ -253,6 +253,8 @@ impl<'a> Round<'a> {
     /// Ends the job. The actions of its gangs no longer matter.
     fn finish(mut self, end: End) -> Outcome {
         self.events.push(ending::announce(self.seen, &end));
+        let plans = self.steps.indexes().filter_map(|gang| self.steps.plan(gang));
+        self.ledger.run.main_containers = plans.flat_map(Plan::main_containers).collect();
         self.ledger.enter(Phase::Ended { end, is_clean: false }, self.seen.now);
 
         let mut outcome = clean_up(self.seen, self.steps, &self.ledger);

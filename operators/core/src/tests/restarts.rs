@@ -195,6 +195,31 @@ fn an_elastic_job_goes_on_without_a_lost_node_and_gets_its_pod_back() {
 }
 
 #[test]
+fn elastic_ranks_that_fail_for_lack_of_a_peer_restart_in_their_pods_and_are_not_counted() {
+    let mut trial = Trial::start(limited(elastic("j"), 1));
+    trial.cluster.set_node("n2", Some(NodeFault::NotReady { since: trial.cluster.now }));
+    for pod in ["j-worker-0", "j-worker-1"] {
+        trial.crash(pod, 5, "Connection closed by peer");
+        assert!(trial.cluster.is_running(pod));
+    }
+    assert_eq!(trial.changed_pods(), [""; 0]);
+
+    trial.cluster.set_node("n2", None);
+    for expected in ["Running", "Failed"] {
+        trial.crash("j-worker-1", 5, "ValueError");
+        assert_eq!(trial.state(), expected);
+    }
+}
+
+#[test]
+fn an_elastic_job_without_a_limit_ends_if_its_program_is_broken() {
+    let mut trial = Trial::start(elastic("j"));
+    trial.crash("j-worker-0", 2, "ImportError");
+    trial.crash("j-worker-0", 2, "ImportError");
+    assert_eq!(trial.state(), "Failed");
+}
+
+#[test]
 fn an_elastic_job_succeeds_while_a_lost_pod_is_still_terminating() {
     let mut trial = Trial::start(elastic("j"));
     trial.cluster.set_node("n2", Some(NodeFault::NotReady { since: trial.cluster.now }));

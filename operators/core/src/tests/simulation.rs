@@ -17,7 +17,7 @@ const STEPS_PER_SEED: usize = 3_000;
 /// Each pod's name begins with that of its job.
 const JOBS: [&str; 5] = ["a", "b", "m", "e", "s"];
 const LEADERS: [&str; 5] = ["a-master-0", "b-master-0", "m-launcher", "e-worker-0", "s-master-0"];
-const INDEPENDENT_PODS: [&str; 3] = ["e-worker-1", "e-worker-2", "s-master-0"];
+const INDEPENDENT_PODS: [&str; 4] = ["e-worker-0", "e-worker-1", "e-worker-2", "s-master-0"];
 const PODS_OF_B: [&str; 4] = ["b-master-0", "b-worker-0", "b-worker-1", "b-worker-2"];
 
 /// SplitMix64.
