@@ -189,6 +189,56 @@ fn a_step_waits_for_readiness_and_a_server_is_stopped_at_the_end() {
 }
 
 #[test]
+fn the_nodes_of_mpi_are_stopped_when_the_launcher_has_finished_and_the_next_step_starts() {
+    let mut launcher = step("launcher", &["node:Ready"]);
+    launcher["template"]["metadata"]["labels"] =
+        json!({"trainer.kubeflow.org/trainjob-ancestor-step": "trainer"});
+    launcher["template"]["spec"]["template"]["spec"]["containers"][0]["name"] = json!("node");
+    let mut runtime = runtime(&[
+        step("data", &[]),
+        step("node", &["data:Complete"]),
+        launcher,
+        step("upload", &["launcher:Complete"]),
+    ]);
+    runtime["spec"]["mlPolicy"] = json!({"mpi": {}});
+    let (mut cluster, mut operator) = started(runtime);
+    assert_eq!(cluster.pods[DATA]["spec"]["volumes"], Value::Null, "it gets no ssh key");
+
+    exit(&mut cluster, &mut operator, &[DATA], 0);
+    assert_eq!(running(&cluster), ["j-launcher-0-0", NODES[0], NODES[1]]);
+    exit(&mut cluster, &mut operator, &["j-launcher-0-0"], 0);
+    assert_eq!(running(&cluster), [UPLOAD]);
+    exit(&mut cluster, &mut operator, &[UPLOAD], 0);
+    assert_eq!(cluster.state("j")["type"], "Complete");
+}
+
+#[test]
+fn an_operator_with_an_outdated_job_does_not_repeat_a_step() {
+    let (mut cluster, mut operator) = started(three_steps());
+    exit(&mut cluster, &mut operator, &[DATA], 0);
+    cluster.delete_pod(DATA, Grace::Whole);
+    let before = uid(&cluster, NODES[0]);
+
+    for position in 0..cluster.history.len() {
+        let mut outdated = operator_of(three_steps());
+        outdated.catch_up(&cluster);
+        outdated.watches.jobs = position;
+        outdated.decide(&cluster, "j");
+        while outdated.is_busy() {
+            outdated.step(&mut cluster);
+        }
+
+        for pod in cluster.pod_names() {
+            cluster.advance(&pod);
+        }
+        assert!(!cluster.pods.get(DATA).is_some_and(|pod| pod["spec"]["nodeName"].is_string()));
+        operator.run(&mut cluster);
+        assert_eq!(cluster.pod_names(), NODES, "with the job of state {position}");
+    }
+    assert_eq!(uid(&cluster, NODES[0]), before);
+}
+
+#[test]
 fn the_deadline_of_a_job_covers_all_steps() {
     let (mut cluster, mut operator) = started(three_steps());
     cluster.edit_job("j", |job| job["spec"]["activeDeadlineSeconds"] = json!(20));
