@@ -1,9 +1,11 @@
 //! What several commands do with a job: follow it, read its logs, suspend it and reopen it.
 
 pub(crate) mod follow;
+pub(crate) mod indexes;
 pub(crate) mod log_stream;
 pub(crate) mod next_restart;
 mod printed;
 pub(crate) mod reopen;
 pub(crate) mod suspension;
+pub(crate) mod time_limit;
 pub(crate) mod training;

@@ -1586,6 +1586,18 @@ pub struct JobSummary {
     /// The position, the jobs ahead and the estimated start, for display.
     #[prost(string, tag = "19")]
     pub outlook: ::prost::alloc::string::String,
+    /// The time limit that an unfinished job reaches first. That of its queue counts while it is placed.
+    #[prost(uint64, optional, tag = "20")]
+    pub time_limit_ms: ::core::option::Option<u64>,
+    /// When the job reaches that limit, if its time is running.
+    #[prost(uint64, optional, tag = "21")]
+    pub deadline_ms: ::core::option::Option<u64>,
+    /// What is left of that limit, if its time is not running.
+    #[prost(uint64, optional, tag = "22")]
+    pub time_left_ms: ::core::option::Option<u64>,
+    /// The time limit of each index of an unfinished array.
+    #[prost(uint64, optional, tag = "23")]
+    pub index_time_limit_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoleSummary {
@@ -1629,6 +1641,71 @@ pub struct DeleteReply {
     #[prost(message, optional, tag = "1")]
     pub r#ref: ::core::option::Option<Ref>,
 }
+/// Indexes of an array, by the numbers of ReplicaSummary.index.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexList {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// Such as 1,3,10-20.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+/// Each index is in exactly one of the lists.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArraySummary {
+    #[prost(message, optional, tag = "1")]
+    pub waiting: ::core::option::Option<IndexList>,
+    /// The indexes that hold resources.
+    #[prost(message, optional, tag = "2")]
+    pub running: ::core::option::Option<IndexList>,
+    #[prost(message, optional, tag = "3")]
+    pub succeeded: ::core::option::Option<IndexList>,
+    /// The indexes that have failed and are not retried.
+    #[prost(message, optional, tag = "4")]
+    pub failed: ::core::option::Option<IndexList>,
+    #[prost(message, optional, tag = "5")]
+    pub cancelled: ::core::option::Option<IndexList>,
+    /// How many indexes may run at a time.
+    #[prost(uint32, tag = "6")]
+    pub parallelism: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelIndexesRequest {
+    /// Its uid is ignored.
+    #[prost(message, optional, tag = "1")]
+    pub job: ::core::option::Option<Ref>,
+    /// Numbers and ranges such as 1,3,10-20:5. Each must include an index of the array.
+    #[prost(string, tag = "2")]
+    pub indexes: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub request_id: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelIndexesReply {
+    /// Those that were running may still be stopping.
+    #[prost(message, optional, tag = "1")]
+    pub cancelled: ::core::option::Option<IndexList>,
+    /// The indexes that had already ended.
+    #[prost(message, optional, tag = "2")]
+    pub ended: ::core::option::Option<IndexList>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtendTimeLimitRequest {
+    /// Its uid is ignored.
+    #[prost(message, optional, tag = "1")]
+    pub job: ::core::option::Option<Ref>,
+    #[prost(uint64, tag = "2")]
+    pub extra_ms: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub request_id: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtendTimeLimitReply {
+    #[prost(message, optional, tag = "1")]
+    pub summary: ::core::option::Option<JobSummary>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainRequest {
     #[prost(string, tag = "1")]
@@ -1658,6 +1735,9 @@ pub struct ExplainReply {
     /// Notebooks that hold GPUs without using them, if the job waits for GPUs.
     #[prost(message, repeated, tag = "7")]
     pub idle_notebooks: ::prost::alloc::vec::Vec<IdleNotebook>,
+    /// Set if the job is an array.
+    #[prost(message, optional, tag = "8")]
+    pub array: ::core::option::Option<ArraySummary>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdleNotebook {
@@ -1685,6 +1765,9 @@ pub struct ReplicaSummary {
     pub phase: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub detail: ::prost::alloc::string::String,
+    /// The number that the program of an array finds in MUSTER_ARRAY_INDEX, or else its position.
+    #[prost(uint32, optional, tag = "5")]
+    pub index: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogsRequest {
@@ -1694,7 +1777,7 @@ pub struct LogsRequest {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Short names such as worker-0. Empty: all replicas.
+    /// Short names such as worker-0, or indexes of an array such as 7 or 1-5. Empty: all replicas.
     #[prost(string, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
@@ -1717,6 +1800,9 @@ pub struct LogChunk {
     /// Set once per replica and generation, when its log has ended.
     #[prost(bool, tag = "4")]
     pub ended: bool,
+    /// The number that the replica finds in MUSTER_ARRAY_INDEX, if any.
+    #[prost(uint32, optional, tag = "5")]
+    pub index: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogLine {
@@ -2530,6 +2616,57 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "Change"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Cancels indexes of an array. The others go on.
+        pub async fn cancel_indexes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelIndexesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelIndexesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/CancelIndexes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "CancelIndexes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds time to the limit of a job, or of each index of an array. Only an admin of the cluster may
+        /// exceed the maximum of the job's queue.
+        pub async fn extend_time_limit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExtendTimeLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendTimeLimitReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/ExtendTimeLimit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "ExtendTimeLimit"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Explains why a job is waiting.
         pub async fn explain(
             &mut self,
@@ -3168,6 +3305,23 @@ pub mod muster_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ChangeRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ChangeStream>, tonic::Status>;
+        /// Cancels indexes of an array. The others go on.
+        async fn cancel_indexes(
+            &self,
+            request: tonic::Request<super::CancelIndexesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelIndexesReply>,
+            tonic::Status,
+        >;
+        /// Adds time to the limit of a job, or of each index of an array. Only an admin of the cluster may
+        /// exceed the maximum of the job's queue.
+        async fn extend_time_limit(
+            &self,
+            request: tonic::Request<super::ExtendTimeLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendTimeLimitReply>,
+            tonic::Status,
+        >;
         /// Explains why a job is waiting.
         async fn explain(
             &self,
@@ -3725,6 +3879,96 @@ pub mod muster_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/CancelIndexes" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelIndexesSvc<T: Muster>(pub Arc<T>);
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::CancelIndexesRequest>
+                    for CancelIndexesSvc<T> {
+                        type Response = super::CancelIndexesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelIndexesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::cancel_indexes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelIndexesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/ExtendTimeLimit" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExtendTimeLimitSvc<T: Muster>(pub Arc<T>);
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::ExtendTimeLimitRequest>
+                    for ExtendTimeLimitSvc<T> {
+                        type Response = super::ExtendTimeLimitReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExtendTimeLimitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::extend_time_limit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExtendTimeLimitSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -42,7 +42,7 @@ fn an_array_runs_each_index_once_and_only_the_failed_one_is_resumed() {
     lines.sort_unstable();
     assert_eq!(
         lines,
-        ["[pod-0] index 3", "[pod-1] index 10", "[pod-2] index 15", "[pod-3] index 20"],
+        ["[index-10] index 10", "[index-15] index 15", "[index-20] index 20", "[index-3] index 3"],
         "{outcome:#?}"
     );
     assert!(

@@ -93,6 +93,8 @@ macro_rules! call_until {
     }};
 }
 
+mod job_changes;
+
 /// Sends a mutation with retries, on the stream that all changes of a client share.
 macro_rules! change {
     ($client:expr, $change:ident, $outcome:ident, $request:expr) => {{

@@ -89,7 +89,8 @@ impl TrainingSpec {
             let limited = if is_array { &mut spec["template"]["spec"] } else { &mut spec };
             limited["activeDeadlineSeconds"] = seconds.into();
         }
-        if is_array && array.parallelism == array.count {
+        // The policy keeps the Job an array, whatever its parallelism is changed to.
+        if is_array {
             spec["scheduling"] = json!({"schedulingPolicy": {"basic": {}}});
         }
         if let Some(seconds) = self.limits.ttl_seconds {

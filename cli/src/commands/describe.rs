@@ -5,7 +5,7 @@ mod tests;
 
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhases as _, api};
 use muster_kinds::experiments::ExperimentStatus;
 use muster_kinds::{CommonStatus, ResourceStatus};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
 use crate::jobs::next_restart::NextRestart;
-use crate::jobs::training;
+use crate::jobs::{indexes, time_limit, training};
 use crate::output::age;
 use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
@@ -45,6 +45,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         if let Some(next_restart) = next_restart {
             description["nextRestart"] = next_restart.to_json();
         }
+        if let Some(summary) = &found.summary {
+            description["timeLimit"] = time_limit::to_json(summary);
+        }
         print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -64,7 +67,12 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             let namespace = reference.namespace;
             let name = reference.name;
             let explained = client.explain(api::ExplainRequest { kind, namespace, name }).await?;
-            print_job(&object, summary, &explained.replicas)?;
+            if let Some(array) = &explained.array {
+                print_job(&object, summary, &[])?;
+                indexes::print(array, &explained.replicas, summary.is_finished());
+            } else {
+                print_job(&object, summary, &explained.replicas)?;
+            }
             if let Some(next_restart) = next_restart {
                 next_restart.print();
             }
@@ -162,6 +170,9 @@ fn print_job(
         print_field("", text);
     }
 
+    if let Some(limit) = time_limit::describe(summary) {
+        print_field("Time limit:", &limit);
+    }
     print_field("Attempt:", &summary.attempt.to_string());
     let restarts = counted(summary.restarts as usize, "restart");
     print_field("Generation:", &format!("{} ({restarts})", summary.generation));

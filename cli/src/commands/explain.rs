@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use muster_apimachinery::{age, rfc3339};
-use muster_client::api;
+use muster_client::{JobPhases as _, api};
 use muster_model::ErrorCode;
 use serde_json::json;
 
@@ -12,6 +12,7 @@ use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
+use crate::jobs::{indexes, time_limit};
 use crate::output::{TextTable, counted, line, print_rows, print_value};
 use crate::target::Target;
 
@@ -70,11 +71,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     let summary = reply.summary.unwrap_or_default();
     let reference = reply.r#ref.unwrap_or_default();
     if matches!(args.output.output, Format::Json | Format::Yaml) {
-        let replicas: Vec<_> = reply
-            .replicas
-            .iter()
-            .map(|r| json!({"name": r.name, "node": r.node, "phase": r.phase, "detail": r.detail}))
-            .collect();
+        let replicas: Vec<_> = reply.replicas.iter().map(replica_json).collect();
 
         let ahead = reply.ahead.iter().map(|ahead| {
             let job = ahead.job.as_ref()?;
@@ -98,6 +95,8 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             "waitReason": reply.wait_reason,
             "wait": reply.wait,
             "replicas": replicas,
+            "array": reply.array.as_ref().map(indexes::summary_json),
+            "timeLimit": time_limit::to_json(&summary),
             "user": summary.user,
             "queue": summary.queue,
             "priority": summary.priority,
@@ -134,7 +133,9 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         line(format!("  Idle notebook:   {name} holds GPUs, and has not been used for {idle_for}"));
     }
 
-    if !reply.replicas.is_empty() {
+    if let Some(array) = &reply.array {
+        indexes::print(array, &reply.replicas, summary.is_finished());
+    } else if !reply.replicas.is_empty() {
         let rows = reply
             .replicas
             .iter()
@@ -144,6 +145,15 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     }
 
     Ok(ExitCode::SUCCESS)
+}
+
+fn replica_json(replica: &api::ReplicaSummary) -> serde_json::Value {
+    let api::ReplicaSummary { name, node, phase, detail, .. } = replica;
+    let mut value = json!({"name": name, "node": node, "phase": phase, "detail": detail});
+    if let Some(index) = replica.index {
+        value["index"] = index.into();
+    }
+    value
 }
 
 /// Prints where a waiting job stands.

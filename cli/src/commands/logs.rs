@@ -116,10 +116,18 @@ async fn resolve_pod(
     let kind = job.kind.clone();
     let name = job.name.clone();
     let request = api::ExplainRequest { kind, namespace: namespace.to_owned(), name };
-    let replica = client.explain(request).await?.replicas.into_iter().nth(rank);
+    let explained = client.explain(request).await?;
+    // Cancelled indexes leave gaps in the list of an array.
+    let replica =
+        if explained.array.is_none() { explained.replicas.into_iter().nth(rank) } else { None };
 
     // The coordinator may no longer list a replica that has ended, so fall back to the pod's name.
     let suffix = target.name.strip_prefix(&format!("{}-", job.name)).map(str::to_owned);
+    let suffix = suffix.map(|suffix| match suffix.parse::<u32>() {
+        // A bare number would select an index, which need not be the pod's position.
+        Ok(position) => format!("pod-{position}"),
+        Err(_) => suffix,
+    });
     Ok(replica.map(|replica| replica.name).or(suffix).map(|replica| (job, replica)))
 }
 

@@ -4,6 +4,7 @@ mod account;
 mod agent;
 mod apply;
 mod backup;
+mod cancel;
 mod checkpoints;
 mod coordinator;
 mod cp;
@@ -18,6 +19,7 @@ mod examples;
 mod exec;
 mod experiment;
 mod explain;
+mod extend;
 mod get;
 mod kubeconfig;
 mod login;
@@ -55,6 +57,7 @@ use self::account::Account;
 use self::agent::args::Agent;
 use self::apply::Apply;
 use self::backup::{Backup, Recover, Restore};
+use self::cancel::Cancel;
 use self::checkpoints::args::CheckpointsCommand;
 use self::coordinator::args::Coordinator;
 use self::cp::Copy;
@@ -65,6 +68,7 @@ use self::examples::Examples;
 use self::exec::Exec;
 use self::experiment::ExperimentCommand;
 use self::explain::Explain;
+use self::extend::Extend;
 use self::get::Get;
 use self::kubeconfig::Kubeconfig;
 use self::login::args::Login;
@@ -207,8 +211,12 @@ pub(crate) enum Command {
     Suspend(NamedObject),
     /// Resume a suspended job, or continue a failed one from its checkpoints.
     Resume(NamedObject),
-    /// Change the number of Workers of an elastic job.
+    /// Change the number of Workers of an elastic job, or how many indexes of an array run at once.
     Scale(Scale),
+    /// Cancel indexes of an array. The others go on.
+    Cancel(Cancel),
+    /// Give a job, or each index of an array, more time.
+    Extend(Extend),
     /// Make a running job save a checkpoint, and wait until it is committed.
     Checkpoint(NamedObject),
     /// List, verify or remove the checkpoints of a job.
@@ -322,6 +330,8 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Suspend(args) => client(suspend::run(&global, &args, true)),
         Command::Resume(args) => client(suspend::run(&global, &args, false)),
         Command::Scale(args) => client(scale::run(&global, &args)),
+        Command::Cancel(args) => client(cancel::run(&global, &args)),
+        Command::Extend(args) => client(extend::run(&global, &args)),
         Command::Checkpoint(args) => client(checkpoints::save(&global, &args)),
         Command::Checkpoints(command) => client(checkpoints::run(&global, command)),
         Command::Stacks(args) => client(stacks::run(&global, &args)),

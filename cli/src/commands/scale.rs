@@ -16,8 +16,9 @@ use crate::output::{line, print_value};
 pub(crate) struct Scale {
     #[command(flatten)]
     pub(crate) job: NamedObject,
-    /// The desired number of Workers. The job grows to it when there is capacity.
-    #[arg(long, visible_alias = "nodes", value_name = "N")]
+    /// The desired number of Workers. The job grows to it when there is capacity. For an array, how
+    /// many indexes may run at a time; those that run already go on.
+    #[arg(long, visible_aliases = ["nodes", "parallelism"], value_name = "N")]
     pub(crate) replicas: u32,
 }
 
@@ -26,9 +27,13 @@ pub(super) async fn run(global: &Global, args: &Scale) -> Result<ExitCode, Failu
     let replicas = args.replicas;
     let name = &target.name;
     let change = |job: &mut Value| {
+        if job["kind"] == "Job" {
+            let parallelism = &mut job["spec"]["parallelism"];
+            return Ok(std::mem::replace(parallelism, replicas.into()) != replicas);
+        }
         let workers = job.pointer_mut("/spec/pytorchReplicaSpecs/Worker").ok_or_else(|| {
             Failure::usage(format!(
-                "{name} is not a PyTorchJob with Workers; only those can be scaled"
+                "{name} is not a PyTorchJob with Workers or an array; only those can be scaled"
             ))
         })?;
         Ok(std::mem::replace(&mut workers["replicas"], replicas.into()) != replicas)

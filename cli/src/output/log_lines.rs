@@ -98,7 +98,7 @@ impl LogFormatter {
                 pending.printed.as_ref().is_none_or(|(_, at)| line.time_ns >= at + self.interval);
             let has_changed = !pending.is_printed();
             if has_changed && (is_complete || pending.is_bar && is_due) {
-                self.write_prefix(&chunk.replica, &line.source, line.time_ns, &mut out);
+                self.write_prefix(chunk, &line.source, line.time_ns, &mut out);
                 out.extend_from_slice(pending.visible());
                 // Break an overlong line, so that the output of two ranks never shares a line.
                 out.extend_from_slice(if is_complete && line.partial { b"\\\n" } else { b"\n" });
@@ -123,14 +123,16 @@ impl LogFormatter {
         for writer in unfinished {
             let pending = self.partial_lines.remove(&writer).unwrap_or_default();
             if !pending.is_printed() {
-                self.write_prefix(&chunk.replica, &writer.2, 0, out);
+                self.write_prefix(chunk, &writer.2, 0, out);
                 out.extend_from_slice(pending.visible());
                 out.push(b'\n');
             }
         }
     }
 
-    fn write_prefix(&self, replica: &str, source: &str, time_ns: u64, out: &mut Vec<u8>) {
+    fn write_prefix(&self, chunk: &api::LogChunk, source: &str, time_ns: u64, out: &mut Vec<u8>) {
+        let index = chunk.index.map(|index| format!("index-{index}"));
+        let replica = index.as_deref().unwrap_or(&chunk.replica);
         let mut name = match (&self.name, &self.job) {
             (Some(name), _) => name.clone(),
             (None, Some(job)) => format!("{job}/{replica}"),
@@ -169,7 +171,13 @@ mod tests {
         };
         let mut chunk = |replica: &str, lines, ended| {
             let replica = replica.to_owned();
-            formatter.format_chunk(&api::LogChunk { replica, generation: 1, lines, ended })
+            formatter.format_chunk(&api::LogChunk {
+                replica,
+                generation: 1,
+                lines,
+                ended,
+                index: None,
+            })
         };
         assert_eq!(chunk("a", vec![part("one ", true)], false), b"");
         assert_eq!(chunk("b", vec![part("other", false)], false), b"[b] other\n");

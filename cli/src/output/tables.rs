@@ -14,6 +14,7 @@ use super::age::age;
 use super::streams;
 use crate::args::Format;
 use crate::exit::Failure;
+use crate::jobs::time_limit;
 use crate::json::decode;
 use crate::target::is_job;
 
@@ -31,7 +32,9 @@ pub(crate) struct TextTable {
 impl TextTable {
     /// Returns the indexes of the columns that show an age or a duration.
     pub(crate) fn ages(&self) -> impl Iterator<Item = usize> + use<> {
-        let is_age = |name: &str| ["AGE", "LAST SEEN", "DURATION"].contains(&&*name.to_uppercase());
+        let is_age = |name: &str| {
+            ["AGE", "LAST SEEN", "DURATION", "TIME LEFT"].contains(&&*name.to_uppercase())
+        };
         let ages = self.header.iter().enumerate().filter(|(_, name)| is_age(name));
         ages.map(|(index, _)| index).collect::<Vec<_>>().into_iter()
     }
@@ -173,7 +176,16 @@ fn jobs(items: &[api::Object], is_wide: bool) -> TextTable {
     if is_wide {
         header.extend(["DETAIL", "USER", "QUEUE", "PRIORITY"]);
     }
-    TextTable { header, rows: items.iter().map(|item| job_row(item, is_wide)).collect() }
+    let mut rows: Vec<_> = items.iter().map(|item| job_row(item, is_wide)).collect();
+
+    let time_left = |item: &api::Object| time_limit::cell(item.summary.as_ref()?);
+    if items.iter().any(|item| time_left(item).is_some()) {
+        header.push("TIME LEFT");
+        for (row, item) in rows.iter_mut().zip(items) {
+            row.push(time_left(item).unwrap_or_else(|| "-".to_owned()));
+        }
+    }
+    TextTable { header, rows }
 }
 
 fn job_row(item: &api::Object, is_wide: bool) -> Vec<String> {

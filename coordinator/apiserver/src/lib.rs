@@ -25,9 +25,10 @@ pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};
 pub use objects::disk_pressure::DISK_PRESSURE;
 pub use objects::{
-    LeaderView, PodTemplates, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
-    jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,
-    pod_ranks, replica_pod, replica_summaries, stored_object, waiting_event,
+    IndexError, IndexNumbers, LeaderView, PodTemplates, array_summary, gang_phase, has_pods,
+    job_event, job_object, job_ref, job_summary, jobs_behind_name, node_object, node_ref,
+    object_event, object_key, objects_of, pod_name, pod_ranks, replica_pod, replica_summaries,
+    stored_object, waiting_event,
 };
 pub use pending::{PendingReasons, Reader, has_only_amd_gpus, outlook_text, wait_text};
 pub use random::name_suffix;
@@ -37,6 +38,6 @@ pub use rest::{
     serve_forwarded_exec, user, with_middleware, write_error_status,
 };
 pub use write::{
-    Change, Deletion, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,
-    WriteError, WriteOptions, WriteSummary, Writer, WrittenObject, object_at,
+    Change, Deletion, ExtensionError, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal,
+    UnknownFields, Write, WriteError, WriteOptions, WriteSummary, Writer, WrittenObject, object_at,
 };

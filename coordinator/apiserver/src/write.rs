@@ -8,12 +8,14 @@
 mod command;
 mod delete;
 mod existing;
+mod indexes;
 mod managers;
 mod owner;
 mod plan;
 mod queues;
 mod refusal;
 mod request;
+mod time_limit;
 mod virtual_environment;
 
 use std::collections::BTreeMap;
@@ -43,6 +45,7 @@ pub use request::{
     Change, Outcome, Patch, UnknownFields, Write, WriteError, WriteOptions, WriteSummary,
     WrittenObject,
 };
+pub use time_limit::ExtensionError;
 
 /// Maximum number of attempts for a write that conflicts with concurrent writes.
 const MAX_ATTEMPTS: usize = 5;

@@ -19,7 +19,8 @@ pub(crate) fn hold(state: &State) -> Result<(), Violation> {
 fn gpus_of(state: &State, queue: &str) -> u64 {
     let live = state.tables().replicas.iter().filter(|(_, replica)| !replica.phase.is_exited());
     let gpus = live.filter_map(|(id, replica)| {
-        state.gang(id.job)?.admission.as_ref()?.queue.as_ref().filter(|name| name.0 == queue)?;
+        let admission = state.gang(id.job)?.admission_of(replica)?;
+        admission.queue.as_ref().filter(|name| name.0 == queue)?;
         let request = state.job(id.job)?.gang.role(replica.role).pod.request();
         Some(request.get(&ResourceName::nvidia_gpu()))
     });

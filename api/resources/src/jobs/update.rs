@@ -1,11 +1,11 @@
 //! Decides which fields of a job may change after its creation.
 //!
 //! Labels and annotations may change, and so may the policies that a running gang can follow:
-//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, and
-//! the Workers of an elastic job. Everything else describes the running gang and is immutable;
-//! upstream accepts such changes but mostly ignores them. While a job is suspended its pods may
-//! change too, so that a queue such as Kueue can decide where they run. An update that resumes a
-//! stopped job may change its whole spec.
+//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, the
+//! Workers of an elastic job, and the parallelism of an array. Everything else describes the
+//! running gang and is immutable; upstream accepts such changes but mostly ignores them. While a
+//! job is suspended its pods may change too, so that a queue such as Kueue can decide where they
+//! run. An update that resumes a stopped job may change its whole spec.
 
 #[cfg(test)]
 mod tests;
@@ -54,6 +54,9 @@ const OPTIONAL: [&str; 2] = ["spec.runPolicy", "spec.runPolicy.schedulingPolicy"
 /// The path of [`FOLDER`]. It may change while a job is suspended, so that the job resumes with
 /// updated files.
 const FOLDER_PATH: &str = "metadata.annotations[muster.dev/folder]";
+
+/// It may change while an array runs. Only the API server knows whether a stored Job is one.
+const PARALLELISM: &str = "spec.parallelism";
 
 const LAUNCHER_PATH: &str = "metadata.annotations[muster.dev/launcher]";
 
@@ -111,7 +114,11 @@ pub(crate) fn immutable(
         return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
     }
 
-    let mut errors = differences(stored, new, &mutable(stored, kind));
+    let mut mutable = mutable(stored, kind);
+    if more.contains(&PARALLELISM) && !has_ended(status) {
+        mutable.push(PARALLELISM);
+    }
+    let mut errors = differences(stored, new, &mutable);
     for error in &mut errors {
         let path = error.path.as_str();
         let advice = if has_ended(status) && kind.suspend_path().is_some() {

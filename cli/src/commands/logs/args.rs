@@ -8,7 +8,7 @@ pub(crate) struct Logs {
     /// NAME or KIND/NAME. [default: the last run]
     #[arg(value_name = "JOB")]
     pub(crate) job: Option<String>,
-    /// Replicas, such as worker-0. [default: all]
+    /// Replicas, such as worker-0, or indexes of an array, such as 7 or 1-5. [default: all]
     #[arg(value_name = "REPLICA")]
     pub(crate) replicas: Vec<String>,
     /// Follow the logs, across restarts, until the job ends.

@@ -1,5 +1,6 @@
 //! Renders the state as Kubernetes objects.
 
+mod array;
 pub(crate) mod disk_pressure;
 mod event;
 mod job;
@@ -11,13 +12,14 @@ mod stored;
 mod summary;
 mod version;
 
+pub use array::{IndexError, IndexNumbers, array_summary};
 pub use event::{job_event, object_event, waiting_event};
 pub(crate) use job::job_selector;
 pub(crate) use job::managed_object;
 pub use job::{job_object, job_ref};
 pub use names::jobs_behind_name;
 pub use node::{node_object, node_ref};
-pub(crate) use pod::{PlacedReplica, own_fields, owner_references};
+pub(crate) use pod::{PlacedReplica, own_fields, owner_references, pod_uid};
 pub use pod::{has_pods, pod_name, pod_ranks, replica_pod};
 pub(crate) use pod_template::PodTemplate;
 pub use pod_template::PodTemplates;

@@ -66,7 +66,7 @@ impl<'s> PlacedReplica<'s> {
 
 /// Returns the uid of a pod. It changes with each placement, because a pod never moves and `kubectl
 /// drain` waits for the old uid to disappear.
-fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
+pub(crate) fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
     format!("{}-{rank}-{attempt}", job.uid)
 }
 
@@ -96,6 +96,10 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
 /// Renders the fields of a replica's pod that are not in its [`PodTemplate`].
 pub(crate) fn own_fields(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Value> {
     let job = state.job(id.job).filter(|job| has_pods(job))?;
+    // Deleting the pod of an index cancels it, and clients wait for the pod to disappear.
+    if state.status(id.job)?.cancelled_indexes.contains(id.rank) {
+        return None;
+    }
     let pod = placed_pod(state, id).or_else(|| {
         let gang = state.gang(id.job).filter(|gang| gang.phase == GangPhase::Waiting)?;
         let pending = waits.get(id.job);

@@ -5,6 +5,7 @@ use muster_proto::v1 as wire;
 use muster_sessions::PreparationProgress;
 use muster_state::{Gang, Job, JobStatus, State};
 
+use super::array::IndexNumbers;
 use crate::pending::{PendingReasons, Reader, outlook_text, wait_text};
 
 /// Information that only the leader has and that is not part of the replicated state.
@@ -42,8 +43,17 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         ),
     };
 
+    let current = if gang.phase.is_placed() { admission } else { None };
+    let time_left = state.time_left(id, current.and_then(|admission| admission.time_limit));
+    let of_index =
+        if status.phase.is_final() { None } else { state.time_limit_per_index(id, current) };
+
     let reader = Reader::Namespace(&job.key.namespace);
     Some(wire::JobSummary {
+        time_limit_ms: time_left.map(|left| left.limit.0),
+        deadline_ms: time_left.and_then(|left| left.deadline).map(|at| at.0),
+        time_left_ms: time_left.filter(|left| left.deadline.is_none()).map(|left| left.remaining.0),
+        index_time_limit_ms: of_index.map(|limit| limit.0),
         user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
         queue: queue.map(ToString::to_string).unwrap_or_default(),
         priority,
@@ -169,6 +179,7 @@ pub fn replica_summaries(
     id: JobId,
 ) -> Vec<wire::ReplicaSummary> {
     let Some(job) = state.job(id) else { return Vec::new() };
+    let numbers = IndexNumbers::of(job);
     let summary = |(replica, record): (muster_model::ReplicaId, &muster_state::Replica)| {
         let detail = match record.phase.exit() {
             Some(exit) => exit.status.to_string(),
@@ -178,6 +189,7 @@ pub fn replica_summaries(
             name: job.gang.rank_name(replica.rank),
             node: state.node(record.node).map(|node| node.name.to_string()).unwrap_or_default(),
             phase: record.phase.as_str().into(),
+            index: numbers.as_ref().and_then(|numbers| numbers.get(replica.rank)),
             detail,
         }
     };

@@ -74,7 +74,9 @@ pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Op
     let pending = if gang.phase == GangPhase::Waiting { waits.get(id) } else { None };
     let wait = pending.map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
     let fence = gang.fence();
-    let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
+    let cancelled = state.status(id)?.cancelled_indexes.len();
+    let is_deleting = job.deleting.is_some();
+    let fingerprint = format!("{:?} {fence:?} {is_deleting} {cancelled} {wait}", gang.phase);
     Some(PodInputs { size: job.gang.size(), finished: job.finished_ranks().collect(), fingerprint })
 }
 

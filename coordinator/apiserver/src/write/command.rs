@@ -7,6 +7,7 @@ use muster_state::{Apply, CreateJob, PutObject, UpdateJob};
 use serde_json::Value;
 
 use super::existing::Existing;
+use super::indexes::only_throttles;
 use super::owner;
 use crate::objects::object_key;
 
@@ -63,6 +64,17 @@ impl Accepted {
                                 scheduling: SchedulingPolicy { array, ..new.gang.scheduling },
                                 run_policy,
                                 elastic,
+                                ..job.gang.clone()
+                            }
+                        }
+                        Admission::Job(new)
+                            if only_throttles(resource, old, &new.manifest, &new.gang) =>
+                        {
+                            let array = job.gang.scheduling.array;
+                            GangSpec {
+                                scheduling: SchedulingPolicy { array, ..new.gang.scheduling },
+                                run_policy: new.gang.run_policy,
+                                parallelism: new.gang.parallelism,
                                 ..job.gang.clone()
                             }
                         }

@@ -76,6 +76,9 @@ impl Writer {
         let Deletion { resource, namespace, name, .. } = deletion;
         let state = self.driver.snapshot().await?;
         let old = existing::find(&state, &self.cluster, *resource, namespace, name);
+        if old.is_none() && resource.source() == Source::Pods {
+            return self.delete_index(request, &state, deletion).await;
+        }
         let old = old.ok_or(Refusal::NotFound)?;
         if let Some(expected) = deletion.uid.as_ref().filter(|uid| **uid != old.uid) {
             let expected = expected.0.clone();

@@ -183,6 +183,7 @@ impl Planner<'_> {
             self.check_owners(admission.manifest())?;
         }
 
+        super::indexes::check_parallelism(resource, old, &admission)?;
         if old.is_deleting && matches!(admission, Admission::Job(_)) {
             return Err(Refusal::BeingDeleted { uid: old.uid.clone() });
         }

@@ -15,7 +15,7 @@ use muster_model::{
     FieldError, FieldPath, GangSpec, JobPhase, Namespace, ObjectKey, Problem, SchedulingPolicy,
     UserName,
 };
-use muster_state::{Apply, Object, State, Table};
+use muster_state::{Apply, Job, Object, State, Table};
 
 use super::plan::Planned;
 use super::refusal::Refusal;
@@ -73,6 +73,7 @@ pub(super) fn review(
                 let is_added = old.gang.run_policy.suspend && !old.external;
                 let added =
                     if is_added { waiting.add(&update.gang, namespace, &user) } else { Ok(()) };
+                item.written.warnings.extend(maximum_warning(state, &config, old, &update.gang));
                 added.map(|()| {
                     if update.gang.scheduling == old.gang.scheduling {
                         Vec::new()
@@ -126,6 +127,29 @@ fn job_warnings(
     let waits = [limit.err(), config.priority(policy, namespace, user).err()];
     warnings.extend(waits.iter().flatten().map(|wait| format!("the job will wait: {wait}")));
     warnings
+}
+
+/// Warns if an update asks for more running time than the job's queue allows.
+fn maximum_warning(
+    state: &State,
+    config: &SchedulerConfig,
+    old: &Job,
+    new: &GangSpec,
+) -> Option<String> {
+    let requested = new.run_policy.active_deadline;
+    if requested == old.gang.run_policy.active_deadline || new.scheduling.array.is_some() {
+        return None;
+    }
+    let queue = match state.admissions(old.id).first() {
+        Some(admission) => admission.queue.as_ref(),
+        None => config.open_queue(&new.scheduling, &old.key.namespace).ok()?,
+    };
+    let granted = state.status(old.id)?.extension.granted;
+    let excess = config.granted_time_limit(queue, requested, granted).err()?;
+    Some(format!(
+        "{excess}. A running job ends at that maximum, unless an admin of the cluster uses `muster \
+         extend`"
+    ))
 }
 
 fn object_warnings(config: &SchedulerConfig, key: &ObjectKey) -> Result<Vec<String>, Refusal> {

@@ -17,8 +17,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::changes::Changes;
 use super::objects::ObjectType;
 use super::{
-    apply, check_nodes, data, delete, explain, files, ledger, logs, metrics, nodes, pipelines,
-    programs, stacks, training, usage, watch,
+    apply, check_nodes, data, delete, explain, files, job_changes, ledger, logs, metrics, nodes,
+    pipelines, programs, stacks, training, usage, watch,
 };
 use crate::data::DataContext;
 
@@ -146,6 +146,24 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<Self::ChangeStream>, Status> {
         let stop = self.context.tasks.token();
         Changes::new(self.clone(), stop, request).map(Response::new)
+    }
+
+    async fn cancel_indexes(
+        &self,
+        request: Request<wire::CancelIndexesRequest>,
+    ) -> Result<Response<wire::CancelIndexesReply>, Status> {
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        job_changes::cancel_indexes(&self.context, &caller, request).await.map(Response::new)
+    }
+
+    async fn extend_time_limit(
+        &self,
+        request: Request<wire::ExtendTimeLimitRequest>,
+    ) -> Result<Response<wire::ExtendTimeLimitReply>, Status> {
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        job_changes::extend_time_limit(&self.context, &caller, request).await.map(Response::new)
     }
 
     async fn explain(

@@ -1,7 +1,8 @@
 //! The `Explain` call: what a job is waiting for, and who is ahead of it.
 
 use muster_apiserver::{
-    Caller, LeaderView, Reader, job_ref, job_summary, outlook_text, replica_summaries, wait_text,
+    Caller, LeaderView, Reader, array_summary, job_ref, job_summary, outlook_text,
+    replica_summaries, wait_text,
 };
 use muster_model::{AccessRole, JobId};
 use muster_proto::v1 as wire;
@@ -36,6 +37,7 @@ fn describe(
     let mut reply = wire::ExplainReply {
         r#ref: Some(job_ref(&job.key, &job.uid)),
         replicas: replica_summaries(state, leader, id),
+        array: array_summary(state, id),
         ..wire::ExplainReply::default()
     };
 

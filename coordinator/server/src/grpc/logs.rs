@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_apiserver::with_code;
+use muster_apiserver::{IndexNumbers, with_code};
 use muster_model::{ErrorCode, GangPhase, JobId, NodeId, ReplicaId};
 use muster_proto::LogCursor;
 use muster_proto::v1 as wire;
@@ -36,10 +36,14 @@ type ChunkSender = mpsc::Sender<Result<wire::LogChunk, Status>>;
 /// later generations.
 pub(super) async fn logs(
     context: ApiContext,
-    request: wire::LogsRequest,
+    mut request: wire::LogsRequest,
 ) -> Result<ReceiverStream<Result<wire::LogChunk, Status>>, Status> {
     let (id, _) = context.find(&request.kind, &request.namespace, &request.name).await?;
-    check_names(&context, id, &request.replicas).await?;
+    if !request.replicas.is_empty() {
+        let wanted = std::mem::take(&mut request.replicas);
+        let names = context.render(move |state| replica_names(state.job(id), wanted));
+        request.replicas = names.await??;
+    }
     let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
     let tasks = context.tasks.clone();
     tasks.spawn(LOG, async move {
@@ -59,25 +63,28 @@ pub(super) async fn logs(
     Ok(ReceiverStream::new(stream))
 }
 
-async fn check_names(context: &ApiContext, id: JobId, names: &[String]) -> Result<(), Status> {
-    let known = context
-        .read(move |state| {
-            let job = state.job(id)?;
-            let gangs = job.gang.gangs();
-            let names = gangs.flat_map(|gang| gang.ranks().map(|(rank, ..)| gang.rank_name(rank)));
-            Some(names.collect::<Vec<_>>())
-        })
-        .await?
-        .unwrap_or_default();
-    match names.iter().find(|name| !known.contains(name)) {
-        Some(unknown) => {
-            let shown: Vec<&str> = known.iter().take(8).map(String::as_str).collect();
-            let message =
-                format!("there is no replica {unknown:?}; there are: {}", shown.join(", "));
-            Err(with_code(tonic::Code::InvalidArgument, ErrorCode::NOT_FOUND, message))
+/// Checks the names of replicas, and turns the indexes of an array into names. The result is sorted.
+fn replica_names(job: Option<&Job>, wanted: Vec<String>) -> Result<Vec<String>, Status> {
+    let job = job.ok_or_else(|| Status::not_found("the job is gone"))?;
+    let unknown = |message| with_code(tonic::Code::InvalidArgument, ErrorCode::NOT_FOUND, message);
+    let known: Vec<String> = job.gang.ranks().map(|(rank, ..)| job.gang.rank_name(rank)).collect();
+    let numbers = IndexNumbers::of_listed(job);
+
+    let mut names = Vec::new();
+    for name in wanted {
+        let indexes = name.strip_prefix("index-").unwrap_or(&name);
+        if known.contains(&name) {
+            names.push(name);
+        } else if let Some(numbers) = &numbers {
+            let ranks = numbers.select(indexes).map_err(|error| unknown(error.to_string()))?;
+            names.extend(ranks.iter().map(|rank| job.gang.rank_name(rank)));
+        } else {
+            let shown = known[..known.len().min(8)].join(", ");
+            return Err(unknown(format!("there is no replica {name:?}; there are: {shown}")));
         }
-        None => Ok(()),
     }
+    names.sort_unstable();
+    Ok(names)
 }
 
 struct Logs {
@@ -123,6 +130,8 @@ struct LogEnd {
 #[derive(Clone)]
 struct AvailableLog {
     key: LogKey,
+    /// See [`wire::LogChunk::index`].
+    index: Option<u32>,
     node: Option<NodeId>,
     job_uid: String,
     /// Whether the gang has lost its nodes, possibly before the replica had a log.
@@ -223,6 +232,7 @@ impl Logs {
         );
         let forwarder = LogForwarder {
             key: log.key,
+            index: log.index,
             may_be_missing: log.may_be_missing || self.request.follow,
             chunks: self.chunks.clone(),
         };
@@ -247,6 +257,7 @@ async fn sleep_until(deadline: Option<Instant>) {
 /// Forwards one log to the client.
 struct LogForwarder {
     key: LogKey,
+    index: Option<u32>,
     may_be_missing: bool,
     chunks: ChunkSender,
 }
@@ -286,7 +297,13 @@ impl LogForwarder {
     }
 
     fn chunk(&self, lines: Vec<wire::LogLine>, ended: bool) -> wire::LogChunk {
-        wire::LogChunk { replica: self.key.0.clone(), generation: self.key.1, lines, ended }
+        wire::LogChunk {
+            replica: self.key.0.clone(),
+            generation: self.key.1,
+            lines,
+            ended,
+            index: self.index,
+        }
     }
 }
 
@@ -307,19 +324,21 @@ fn index_logs(
             .collect(),
         None => state.replicas_of(job.id).map(|(id, _)| id).collect(),
     };
+    let listed = job.gang.roles.first().and_then(|role| role.pod.options().array_indexes());
     let logs = ids.into_iter().filter_map(|id| {
         let replica = state.replica(id)?;
         let latest = replica.fence.generation.0;
         let generation = if request.generation == 0 { latest } else { request.generation };
         (generation <= latest).then(|| AvailableLog {
             key: (job.gang.rank_name(id.rank), generation),
+            index: listed.as_ref().and_then(|listed| listed.get(id.rank.0)),
             node: (generation == latest).then(|| state.node_with_files(job, replica.node)),
             job_uid: job.uid.to_string(),
             may_be_missing: false,
         })
     });
-    logs.filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0))
-        .collect()
+    let names = &request.replicas;
+    logs.filter(|log| names.is_empty() || names.binary_search(&log.key.0).is_ok()).collect()
 }
 
 /// Returns the logs of the steps that have succeeded: their last ones, or those of `wanted` if it
@@ -385,6 +404,7 @@ fn available_logs(
         (generation > before_step && (ordered || !current || is_finished || is_idle)).then(|| {
             AvailableLog {
                 key: (job.gang.rank_name(rank), generation),
+                index: None,
                 node: replica.map(|replica| state.node_with_files(job, replica.node)),
                 job_uid: job.uid.to_string(),
                 may_be_missing: current && gang.phase == GangPhase::Waiting,

@@ -10,6 +10,7 @@ mod delete;
 mod explain;
 mod files;
 mod folders;
+mod job_changes;
 mod ledger;
 mod logs;
 mod members;

@@ -85,9 +85,12 @@ impl From<Error> for Status {
 /// Locates a replica of a job by name, or the first replica if the name is empty.
 fn locate_in_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error> {
     let job = state.job(id).ok_or(Error::JobGone)?;
+    let numbers = muster_apiserver::IndexNumbers::of_listed(job);
+    let index = name.strip_prefix("index-").unwrap_or(name).parse::<u32>().ok();
     let mut ranks = job.gang.ranks();
     let found = ranks.find(|(rank, ..)| {
         name.is_empty()
+            || index.is_some() && index == numbers.as_ref().and_then(|numbers| numbers.get(*rank))
             || job.gang.rank_name(*rank) == name
             || job.gang.replica_name(&job.key.name, *rank).as_deref() == Some(name)
     });

@@ -1,0 +1,103 @@
+//! Extends the time limit of a job, within what its queue allows the caller.
+
+use muster_driver::DriverError;
+use muster_model::queues::{QueueName, SchedulerConfig};
+use muster_model::{JobId, JobKey, Millis, Reason, RequestId};
+use muster_state::{Body, ExtendTimeLimit, State};
+use thiserror::Error;
+
+use super::Writer;
+
+/// Why a time limit was not extended.
+#[derive(Debug, Error)]
+pub enum ExtensionError {
+    #[error("the job is gone")]
+    Gone,
+    #[error("{0} has no time limit, so there is nothing to extend")]
+    Unlimited(JobKey),
+    #[error(
+        "the time limit of {0} applies to the array as a whole; raise its activeDeadlineSeconds or \
+         its label kueue.x-k8s.io/max-exec-time-seconds instead"
+    )]
+    WholeArray(JobKey),
+    #[error(
+        "that would let the job run for {total}, and {} allows {max}; extend it by at most {}, or \
+         ask an admin of the cluster to run this command",
+        .queue.as_ref().map_or("this cluster".to_owned(), |name| format!("queue {name}")),
+        Millis(.max.0.saturating_sub(.present.0)),
+    )]
+    AboveMaximum { queue: Option<QueueName>, present: Millis, total: Millis, max: Millis },
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+}
+
+impl Writer {
+    /// Adds `extra` to the time limit of a job, or of each index of an array.
+    ///
+    /// # Errors
+    /// If the job has no limit, has ended, or would exceed a maximum that binds the caller.
+    pub async fn extend_time_limit(
+        &self,
+        request: Option<RequestId>,
+        job: JobId,
+        extra: Millis,
+        may_exceed_maximum: bool,
+    ) -> Result<(), ExtensionError> {
+        let state = self.driver.snapshot().await?;
+        if request.is_some_and(|id| state.tables().requests.get(&id).is_some()) {
+            return Ok(());
+        }
+        let config = self.scheduler_config.lock().get(&state);
+        let command = plan(&state, &config, job, extra, may_exceed_maximum)?;
+        self.driver.submit(request, Body::ExtendTimeLimit(command)).await?;
+        Ok(())
+    }
+}
+
+fn plan(
+    state: &State,
+    config: &SchedulerConfig,
+    id: JobId,
+    extra: Millis,
+    may_exceed_maximum: bool,
+) -> Result<ExtendTimeLimit, ExtensionError> {
+    let (job, status) = state.job(id).zip(state.status(id)).ok_or(ExtensionError::Gone)?;
+    if status.phase.is_final() {
+        return Err(DriverError::Rejected(Reason::Finished { job: job.key.clone() }).into());
+    }
+
+    // The queues in which the job runs or will run, each with the limit that it imposes.
+    let admissions = state.admissions(id).into_iter();
+    let mut queues: Vec<(Option<&QueueName>, Option<Millis>)> =
+        admissions.map(|admission| (admission.queue.as_ref(), admission.time_limit)).collect();
+    let is_array = job.gang.scheduling.array.is_some();
+    if (queues.is_empty() || is_array) && !job.gang.is_service() {
+        let local = config.local_queue(&job.gang.scheduling, &job.key.namespace).ok().flatten();
+        let queue = local.map(|(_, local)| &local.queue);
+        queues.push((queue, state.queue_time_limit(id, config, queue)));
+    }
+
+    let of_queue = queues.iter().filter_map(|(_, limit)| *limit).min();
+    let of_job = state.time_left(id, of_queue).map(|left| left.total);
+    let of_index = state.time_limit_per_index(id, None);
+    let present = match (of_index, of_job) {
+        _ if !is_array => of_job,
+        (None, Some(_)) => return Err(ExtensionError::WholeArray(job.key.clone())),
+        _ => of_index.into_iter().chain(of_queue).min(),
+    };
+    let present = present.ok_or_else(|| ExtensionError::Unlimited(job.key.clone()))?;
+    let total = Millis(present.0.saturating_add(extra.0));
+
+    let based_on = status.extension;
+    let maxima =
+        queues.iter().filter_map(|(queue, _)| Some((config.max_run_time(*queue)?, *queue)));
+    let allowed = maxima.map(|(max, queue)| (max.max(based_on.granted.unwrap_or_default()), queue));
+    match allowed.min().filter(|(max, _)| total > *max) {
+        Some((max, queue)) if !may_exceed_maximum => {
+            Err(ExtensionError::AboveMaximum { queue: queue.cloned(), present, total, max })
+        }
+        exceeded => {
+            Ok(ExtendTimeLimit { job: id, based_on, total, is_granted: exceeded.is_some() })
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! A member manages an array index by index, and extends a time limit within the queue's maximum.
+
+use muster_tests::{Outcome, TeamCluster, until};
+use serde_json::Value;
+
+use super::run;
+
+/// Gives the team a queue with these limits.
+fn cluster_with_queue(limits: &[&str]) -> Option<TeamCluster> {
+    let cluster = TeamCluster::up_with(&[], &["--capacity=nvidia.com/gpu=2"])?;
+    let create = ["queue", "create", TeamCluster::TEAM, "--gpus", "4"];
+    cluster.admin(&[&create, limits].concat()).ok();
+    Some(cluster)
+}
+
+fn explain(cluster: &TeamCluster, name: &str) -> Value {
+    cluster.muster(&["explain", name, "-o", "json"]).ok().json()
+}
+
+fn wait_for_indexes(cluster: &TeamCluster, state: &str, indexes: &str) {
+    until(&format!("the indexes {indexes} are {state}"), || {
+        (explain(cluster, "sweep")["array"][state]["indexes"] == indexes).then_some(())
+    });
+}
+
+#[track_caller]
+fn assert_refused(outcome: &Outcome, text: &str) {
+    assert!(outcome.code != 0 && outcome.stderr.contains(text), "{outcome:#?}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_member_reads_cancels_and_throttles_indexes_and_extends_a_time_limit() {
+    let limits = ["--default-run-time", "1h", "--max-run-time", "3h"];
+    let Some(cluster) = cluster_with_queue(&limits) else { return };
+    manage_indexes(&cluster);
+    extend_time_limit(&cluster);
+}
+
+fn manage_indexes(cluster: &TeamCluster) {
+    cluster.write("trial.sh", "echo trial $MUSTER_ARRAY_INDEX; exec sleep 3000");
+    run(cluster, "run -d --name sweep --image busybox --nodes 1 --array 11-20%2 -- sh trial.sh");
+    cluster.wait_for_logs("sweep", "] trial", 2);
+    assert_eq!(run(cluster, "logs sweep 12").stdout, "[index-12] trial 12\n");
+    let queues = run(cluster, "queue list -o json").json();
+    assert_eq!((&queues[0]["running"], &queues[0]["waiting"]), (&2.into(), &8.into()));
+
+    for command in ["cancel", "logs"] {
+        let outcome = cluster.muster(&[command, "sweep", "7"]);
+        assert_refused(&outcome, "there is no index 7; the array has 11-20");
+    }
+    assert_eq!(run(cluster, "cancel sweep 13-15").stdout, "sweep: cancelled 13-15\n");
+    run(cluster, "delete pod/sweep-0");
+    wait_for_indexes(cluster, "running", "12,16");
+    assert_eq!(run(cluster, "logs sweep 11").stdout, "[index-11] trial 11\n");
+
+    run(cluster, "scale sweep --parallelism 3");
+    wait_for_indexes(cluster, "running", "12,16-17");
+    assert!(run(cluster, "extend sweep 30m").stdout.contains("1h30m for each index"));
+
+    run(cluster, "cancel sweep 11-20");
+    cluster.wait_for_phase("sweep", "Failed");
+    let explained = run(cluster, "explain sweep").stdout;
+    assert!(explained.contains("10 of 10 indexes were cancelled"), "{explained}");
+    assert!(explained.lines().count() < 10 && explained.contains("11-20"), "{explained}");
+
+    let gangs = cluster.muster(&["run", "--array", "0-3", "--nodes", "2", "--", "sh", "trial.sh"]);
+    assert_refused(&gangs, "an index runs on one node; submit a job for each index");
+}
+
+fn extend_time_limit(cluster: &TeamCluster) {
+    let hours = || explain(cluster, "train")["timeLimit"]["seconds"].as_u64().unwrap() / 3600;
+    run(cluster, "run -d --name train --image busybox --gpus 1 -- sh trial.sh");
+    cluster.wait_for_phase("train", "Running");
+    assert!(run(cluster, "get").stdout.contains("TIME LEFT"));
+    assert!(run(cluster, "describe train").stdout.contains(" 1h ("));
+
+    run(cluster, "extend train 1h");
+    assert_eq!(hours(), 2);
+    let too_long = cluster.muster(&["extend", "train", "2h"]);
+    assert_refused(&too_long, "extend it by at most 3600s, or ask an admin");
+    assert_eq!(hours(), 2);
+
+    cluster.admin(&["extend", "-n", TeamCluster::TEAM, "train", "2h"]).ok();
+    assert_eq!(hours(), 4);
+    assert_refused(&cluster.muster(&["extend", "train", "1m"]), "ask an admin");
+}
