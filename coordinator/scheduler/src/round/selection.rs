@@ -90,7 +90,35 @@ impl Selection<'_, '_, '_> {
         if greedy.is_some() || !self.has_refusals || !self.round.quotas.config().has_queues() {
             return greedy;
         }
-        self.select_within_quota(offers).or_else(|| self.select_from_all_sets(offers))
+
+        let offers = &self.possible_victims(offers);
+        if !self.could_fit(offers) {
+            return None;
+        }
+        self.select_within_quota(offers)
+            .or_else(|| self.trial(|selection| selection.release_by_size(offers)))
+            .or_else(|| self.select_from_all_sets(offers))
+    }
+
+    /// The offers that give way in the best case: after all nearer ones, and before all others.
+    fn possible_victims(&mut self, offers: &[Offer]) -> Vec<Offer> {
+        let mut by_distance: BTreeMap<usize, Vec<Offer>> = BTreeMap::new();
+        for offer in offers {
+            by_distance.entry(self.distance(offer)).or_default().push(*offer);
+        }
+
+        let mut possible = BTreeSet::new();
+        for mut group in by_distance.into_values() {
+            group.retain(|offer| self.cause(offer).is_some());
+            for offer in group {
+                self.round.discharge(offer.holding.id);
+                possible.insert(offer.holding.id);
+            }
+        }
+        for id in &possible {
+            self.round.charge(*id);
+        }
+        offers.iter().filter(|offer| possible.contains(&offer.holding.id)).copied().collect()
     }
 
     /// Tries the offers node by node and by price, because either can be better.
@@ -135,28 +163,9 @@ impl Selection<'_, '_, '_> {
     fn select_from_all_sets(&mut self, offers: &[Offer]) -> Option<Clearance> {
         let mut offers = offers.to_vec();
         offers.sort_by_cached_key(|offer| (self.distance(offer), offer.key()));
-
-        // A holding gives way most readily after all nearer victims, and before all others.
-        let mut possible: Vec<Offer> = Vec::new();
-        let mut discharged = 0;
-        for offer in offers {
-            while let Some(nearer) = possible.get(discharged)
-                && self.distance(nearer) < self.distance(&offer)
-            {
-                self.round.discharge(nearer.holding.id);
-                discharged += 1;
-            }
-            if self.cause(&offer).is_some() {
-                possible.push(offer);
-            }
-        }
-        for offer in &possible[..discharged] {
-            self.round.charge(offer.holding.id);
-        }
-
-        let is_small = possible.len() <= MAX_OFFERS_FOR_ALL_SETS;
+        let is_small = offers.len() <= MAX_OFFERS_FOR_ALL_SETS;
         self.work_limit = if is_small { usize::MAX } else { self.round.work + MAX_WORK_FOR_SETS };
-        self.enumerate(&possible)
+        self.enumerate(&offers)
     }
 
     /// Adds each allowed subset of `offers`, which are sorted by distance, to the victims.
@@ -262,6 +271,32 @@ impl Selection<'_, '_, '_> {
                 let grounds = self.search.targets[&holding.tier].grounds;
                 let price = self.round.price_of_victim(&holding, grounds, rank);
                 heads.push(Reverse((Offer { price, holding }.key(), queue)));
+            }
+        }
+        None
+    }
+
+    /// Takes the most from each borrower: its smallest holdings for as long as it borrows, and
+    /// each larger one in place of the last.
+    fn release_by_size(&mut self, offers: &[Offer]) -> Option<Clearance> {
+        let mut offers = offers.to_vec();
+        offers.sort_by_cached_key(|offer| {
+            (self.distance(offer), offer.holding.tier.queue, offer.holding.weight)
+        });
+
+        for offer in offers {
+            if !self.try_release(offer) {
+                let is_of_queue =
+                    |last: &mut Offer| last.holding.tier.queue == offer.holding.tier.queue;
+                let Some(last) = self.victims.pop_if(is_of_queue) else { continue };
+                self.round.occupy(last.holding.id);
+                if !self.try_release(offer) {
+                    self.release(last);
+                    continue;
+                }
+            }
+            if self.fits() {
+                return self.settle_by_price();
             }
         }
         None

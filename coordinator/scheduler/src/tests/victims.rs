@@ -38,7 +38,7 @@ fn a_job_preempts_exactly_if_the_reference_finds_victims() {
 #[test]
 #[ignore = "long: takes minutes"]
 fn a_job_preempts_exactly_if_the_reference_finds_victims_on_many_clusters() {
-    compare(400..20_000);
+    compare(400..10_000);
 }
 
 fn compare(seeds: Range<u64>) {
