@@ -27,7 +27,7 @@ pub(crate) struct Global {
     /// [default: $XDG_DATA_HOME/muster or ~/.local/share/muster]
     #[arg(long, global = true, env = "MUSTER_DATA_DIR", value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The namespace to use.
+    /// The namespace to use. For a member of only one team, the default is that team.
     #[arg(long, short, global = true, env = "MUSTER_NAMESPACE", default_value = "default")]
     pub(crate) namespace: String,
     /// The log level of daemons, such as debug or info,muster_coordinator=trace.

@@ -21,6 +21,7 @@ mod json;
 mod last_member;
 mod login;
 mod output;
+mod own_team;
 mod program;
 mod runs;
 mod runtime;

@@ -2032,6 +2032,75 @@ pub struct StatusReply {
     pub has_only_amd_gpus: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CapacityRequest {
+    /// If empty, only the GPUs are returned.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CapacityReply {
+    #[prost(message, repeated, tag = "1")]
+    pub gpu_models: ::prost::alloc::vec::Vec<GpuModel>,
+    /// The ClusterQueues behind the namespace's LocalQueues.
+    #[prost(message, repeated, tag = "2")]
+    pub queues: ::prost::alloc::vec::Vec<QueueQuotas>,
+    /// The classes that the caller may use in the namespace, the highest first.
+    #[prost(message, repeated, tag = "3")]
+    pub priority_classes: ::prost::alloc::vec::Vec<UsablePriorityClass>,
+}
+/// The whole GPUs of one model. Nodes that are unreachable, cordoned or hot spares count as 0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GpuModel {
+    /// The value of the node label. Empty for nodes without it.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// nvidia.com/gpu or amd.com/gpu.
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub total: u64,
+    #[prost(uint64, tag = "4")]
+    pub free: u64,
+    #[prost(uint64, tag = "5")]
+    pub most_free_on_one_node: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueQuotas {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub cohort: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(double, tag = "3")]
+    pub weight: f64,
+    #[prost(double, tag = "4")]
+    pub share: f64,
+    #[prost(message, repeated, tag = "5")]
+    pub quotas: ::prost::alloc::vec::Vec<ResourceQuota>,
+}
+/// Amounts are in cores, bytes or devices.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResourceQuota {
+    #[prost(string, tag = "1")]
+    pub flavor: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(double, optional, tag = "3")]
+    pub nominal: ::core::option::Option<f64>,
+    #[prost(double, tag = "4")]
+    pub borrowed: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsablePriorityClass {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub value: i32,
+    #[prost(bool, tag = "3")]
+    pub is_default: bool,
+    #[prost(bool, tag = "4")]
+    pub never_preempts: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowPipelineRunRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -3025,6 +3094,29 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetUsage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns what jobs can ask for: GPUs by model, quotas and priority classes. It names no node, so
+        /// every user with a role may call it.
+        pub async fn get_capacity(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CapacityRequest>,
+        ) -> std::result::Result<tonic::Response<super::CapacityReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetCapacity",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetCapacity"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Sums or lists what the jobs of the namespaces that the caller may view have used.
         pub async fn get_ledger(
             &mut self,
@@ -3433,6 +3525,12 @@ pub mod muster_server {
             &self,
             request: tonic::Request<super::GetUsageRequest>,
         ) -> std::result::Result<tonic::Response<super::GetUsageReply>, tonic::Status>;
+        /// Returns what jobs can ask for: GPUs by model, quotas and priority classes. It names no node, so
+        /// every user with a role may call it.
+        async fn get_capacity(
+            &self,
+            request: tonic::Request<super::CapacityRequest>,
+        ) -> std::result::Result<tonic::Response<super::CapacityReply>, tonic::Status>;
         /// Server streaming response type for the GetLedger method.
         type GetLedgerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LedgerReply, tonic::Status>,
@@ -4659,6 +4757,49 @@ pub mod muster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetUsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/GetCapacity" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCapacitySvc<T: Muster>(pub Arc<T>);
+                    impl<T: Muster> tonic::server::UnaryService<super::CapacityRequest>
+                    for GetCapacitySvc<T> {
+                        type Response = super::CapacityReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CapacityRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::get_capacity(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCapacitySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

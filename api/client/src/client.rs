@@ -346,6 +346,14 @@ impl Client {
         call_until!(self, muster, status, api::StatusRequest {}, |reply| reply.leader != 0)
     }
 
+    /// Returns the GPUs by model and, unless `namespace` is empty, its quotas and priority classes.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn capacity(&self, namespace: &str) -> Result<api::CapacityReply, Error> {
+        call!(self, muster, get_capacity, api::CapacityRequest { namespace: namespace.to_owned() })
+    }
+
     /// Returns the current resource usage of nodes and replicas. An empty namespace means
     /// all namespaces.
     ///

@@ -175,6 +175,9 @@ pub enum Access {
     /// Viewers may read them. Only admins of the whole cluster may change them, because they limit
     /// a namespace.
     Limiting,
+    /// Everybody with a role in some namespace may read them. Only admins of the whole cluster may
+    /// change them.
+    Public,
     /// Only admins have access, because these objects control permissions.
     AdminOnly,
 }

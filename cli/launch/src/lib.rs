@@ -20,7 +20,7 @@ mod program;
 mod sbatch;
 pub mod scheduling;
 pub mod search;
-mod selection;
+pub mod selection;
 pub mod service;
 pub mod shell;
 mod shell_variables;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::nodes::{LabelledNode, Node};
 use crate::options::Program;
+use crate::scheduling::KnownNames;
 
 /// The requirements on the nodes of a training.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -19,12 +20,12 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Parses the flags. They are checked against `nodes` if the labels of those are known.
-    /// `default_vendor` applies unless the flags or the nodes point to AMD's GPUs.
+    /// Parses the flags. They are checked against `nodes` if the labels of those are known, and
+    /// otherwise against the GPU models that the coordinator has named.
     pub(crate) fn read(
         flags: &Program,
         nodes: &[LabelledNode],
-        default_vendor: GpuVendor,
+        cluster: &KnownNames,
         problems: &mut Vec<String>,
     ) -> Self {
         let are_labels_known = nodes.iter().any(|node| !node.labels.is_empty());
@@ -32,7 +33,7 @@ impl Selection {
             nodes.iter().filter_map(|node| node.labels.get(key).cloned()).collect()
         };
 
-        let mut selection = Self { gpu_vendor: default_vendor, ..Self::default() };
+        let mut selection = Self { gpu_vendor: cluster.gpu_vendor, ..Self::default() };
         for text in &flags.node_selector {
             let Some((key, value)) = text.split_once('=') else {
                 problems.push(format!("--node-selector {text}: write KEY=VALUE"));
@@ -51,13 +52,15 @@ impl Selection {
             }
         }
 
-        let known: BTreeSet<String> = nodes.iter().filter_map(model_of).cloned().collect();
+        let mut known: BTreeSet<String> = nodes.iter().filter_map(model_of).cloned().collect();
+        known.extend(cluster.gpu_models.iter().flat_map(BTreeMap::keys).cloned());
+        let are_models_known = are_labels_known || cluster.gpu_models.is_some();
         for model in &flags.gpu_model {
             let matching: Vec<String> =
                 known.iter().filter(|label| names_model(model, label)).cloned().collect();
             if !matching.is_empty() {
                 selection.gpu_models.extend(matching);
-            } else if !are_labels_known && !model.is_empty() && is_label_value(model) {
+            } else if !are_models_known && !model.is_empty() && is_label_value(model) {
                 selection.gpu_models.insert(model.clone());
             } else {
                 let known = describe(&known);
@@ -69,7 +72,11 @@ impl Selection {
             let mut selected = nodes.iter().filter(|node| selection.selects(node));
             selected.any(|node| node.gpu_vendor == vendor && node.size.gpus > 0)
         };
+        let is_amd = |model: &String| {
+            cluster.gpu_models.as_ref().and_then(|all| all.get(model)) == Some(&GpuVendor::Amd)
+        };
         if selection.labels.contains_key(GpuVendor::Amd.model_label())
+            || !selection.gpu_models.is_empty() && selection.gpu_models.iter().all(is_amd)
             || has_gpus_of(GpuVendor::Amd) && !has_gpus_of(GpuVendor::Nvidia)
         {
             selection.gpu_vendor = GpuVendor::Amd;
@@ -151,7 +158,7 @@ fn model_of(node: &LabelledNode) -> Option<&String> {
 }
 
 /// Whether `model` is a sequence of whole words of a label, so that A10 does not select an A100.
-fn names_model(model: &str, label: &str) -> bool {
+pub fn names_model(model: &str, label: &str) -> bool {
     let words = |text: &str| format!("-{}-", text.to_ascii_lowercase().replace([' ', '_'], "-"));
     words(label).contains(&words(model))
 }
@@ -187,7 +194,8 @@ mod tests {
             ..Program::default()
         };
         let mut problems = Vec::new();
-        let sizes = Selection::read(&flags, &nodes, GpuVendor::Nvidia, &mut problems).sizes(&nodes);
+        let sizes =
+            Selection::read(&flags, &nodes, &KnownNames::default(), &mut problems).sizes(&nodes);
         if problems.is_empty() {
             Ok(sizes.iter().map(|node| node.gpus).collect())
         } else {
@@ -205,6 +213,24 @@ mod tests {
     }
 
     #[test]
+    fn a_user_who_cannot_list_nodes_gets_the_models_that_the_coordinator_names() {
+        let models = [("NVIDIA-H100-80GB", GpuVendor::Nvidia), ("AMD_MI300X", GpuVendor::Amd)];
+        let gpu_models = Some(models.map(|(name, vendor)| (name.to_owned(), vendor)).into());
+        let cluster = KnownNames { gpu_models, ..KnownNames::default() };
+        let mut problems = Vec::new();
+        let mut read = |model: &str| {
+            let flags = Program { gpu_model: vec![model.to_owned()], ..Program::default() };
+            Selection::read(&flags, &[], &cluster, &mut problems)
+        };
+
+        assert_eq!(read("h100").gpu_models, ["NVIDIA-H100-80GB".to_owned()].into());
+        assert_eq!(read("mi300x").gpu_vendor, GpuVendor::Amd);
+        read("B200");
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(problems[0].ends_with("nodes have AMD_MI300X, NVIDIA-H100-80GB"), "{problems:?}");
+    }
+
+    #[test]
     fn a_run_is_refused_only_if_a_fault_leaves_too_few_nodes_with_gpus() {
         let node = |gpus, fault: Option<&str>| LabelledNode {
             size: Node { gpus, cores: 8 },
@@ -218,7 +244,7 @@ mod tests {
                 gpus: gpus.map(Into::into),
                 ..Program::default()
             };
-            Selection::read(&flags, nodes, GpuVendor::Nvidia, &mut Vec::new())
+            Selection::read(&flags, nodes, &KnownNames::default(), &mut Vec::new())
                 .gpu_fault(&flags, nodes)
                 .is_some()
         };
@@ -252,7 +278,7 @@ mod tests {
         let choose = |nodes: &[LabelledNode], models: &[&str]| {
             let gpu_model = models.iter().map(|model| (*model).to_owned()).collect();
             let flags = Program { gpu_model, ..Program::default() };
-            let selection = Selection::read(&flags, nodes, GpuVendor::Nvidia, &mut Vec::new());
+            let selection = Selection::read(&flags, nodes, &KnownNames::default(), &mut Vec::new());
             let gpus: Vec<u64> = selection.sizes(nodes).iter().map(|size| size.gpus).collect();
             (selection.gpu_vendor, gpus)
         };

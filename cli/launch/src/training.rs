@@ -59,7 +59,7 @@ pub fn build(
     check_processes(&program, flags, is_launcher, &mut problems);
 
     let per_gpu = program.python().is_some() && !is_launcher && !flags.no_torchrun_env;
-    let selection = Selection::read(flags, cluster_nodes, known.gpu_vendor, &mut problems);
+    let selection = Selection::read(flags, cluster_nodes, known, &mut problems);
     let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
     let sizes = selection.sizes(cluster_nodes);
     let is_local = is_shared

@@ -1,5 +1,6 @@
 //! Lists the nodes that a training could use.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_client::{Client, Error, api};
@@ -32,6 +33,24 @@ pub(crate) async fn of(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
 pub(crate) async fn gpu_vendor(client: &Client) -> Result<GpuVendor, Failure> {
     let is_amd = client.status().await?.has_only_amd_gpus;
     Ok(if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia })
+}
+
+/// Returns the GPU models of the nodes, or `None` if the coordinator is too old to name them. Every
+/// user with a role may ask this.
+pub(crate) async fn gpu_models(
+    client: &Client,
+) -> Result<Option<BTreeMap<String, GpuVendor>>, Failure> {
+    let reply = match client.capacity("").await {
+        Err(error) if error.is_unimplemented() => return Ok(None),
+        reply => reply?,
+    };
+
+    let mut models = BTreeMap::new();
+    for model in reply.gpu_models.into_iter().filter(|model| !model.name.is_empty()) {
+        let is_amd = model.resource == GpuVendor::Amd.resource().0;
+        models.insert(model.name, if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia });
+    }
+    Ok(Some(models))
 }
 
 /// Returns the name and the agent's version of each ready node, or none if the user may not list

@@ -78,7 +78,7 @@ use self::model::args::ModelCommand;
 use self::nodes::args::Nodes;
 use self::notebook::args::Notebook;
 use self::pipeline::args::PipelineCommand;
-use self::queue::args::Queue;
+use self::queue::args::{Queue, QueueCommand};
 use self::retention::Retention;
 use self::run::args::Run;
 use self::run::argument_order;
@@ -142,7 +142,47 @@ impl Cli {
             }
         }
 
+        if matches.value_source("namespace") == Some(ValueSource::DefaultValue)
+            && cli.command.uses_namespace()
+            && let Some(team) = crate::own_team::find(&cli.global)
+        {
+            cli.global.namespace = team;
+        }
+
         cli
+    }
+}
+
+impl Command {
+    /// Whether the command may act on the objects of the current namespace.
+    fn uses_namespace(&self) -> bool {
+        match self {
+            Self::Queue(queue) => matches!(queue.command, None | Some(QueueCommand::List)),
+            Self::Explain(args) => explain::page(&args.what).is_none(),
+            Self::Up(_)
+            | Self::Down
+            | Self::Coordinator(_)
+            | Self::Agent(_)
+            | Self::Env(_)
+            | Self::Examples(_)
+            | Self::Version(_)
+            | Self::Completions { .. }
+            | Self::Nodes(_)
+            | Self::Members(_)
+            | Self::Team(_)
+            | Self::Account(_)
+            | Self::Token(_)
+            | Self::Kubeconfig(_)
+            | Self::Login(_)
+            | Self::Logout
+            | Self::Whoami(_)
+            | Self::Usage(_)
+            | Self::Backup(_)
+            | Self::Restore(_)
+            | Self::Recover(_)
+            | Self::Status(_) => false,
+            _ => true,
+        }
     }
 }
 

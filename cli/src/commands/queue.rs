@@ -1,11 +1,15 @@
 //! `muster queue`
 
 pub(crate) mod args;
+mod capacity;
 mod create;
 mod list;
+mod models;
+pub(super) mod options;
 mod replay;
 mod report;
 mod resources;
+pub(super) mod update;
 
 use std::process::ExitCode;
 
@@ -28,8 +32,12 @@ pub(super) fn run(global: &Global, args: &Queue) -> Result<ExitCode, Failure> {
         None | Some(QueueCommand::List) => runtime::client(list::run(global, args.output)),
         Some(QueueCommand::Create(queue)) => {
             let namespace = if args.has_namespace { &global.namespace } else { &queue.name };
-            runtime::client(create::run(global, queue, namespace, args.output))
+            runtime::client(create::create(global, queue, namespace, args.output))
         }
+        Some(QueueCommand::Update(queue)) => {
+            runtime::client(create::change(global, queue, args.output))
+        }
+        Some(QueueCommand::Gpus) => runtime::client(capacity::run(global, args.output)),
         Some(QueueCommand::Delete { name }) => runtime::client(remove(global, name, args.output)),
         Some(QueueCommand::Replay(trace)) => replay::run(trace, args.output),
     }

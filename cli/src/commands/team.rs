@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_controllers::TEAM_GPUS;
+use muster_kinds::queues::{CLUSTER_QUEUES, nvidia_gpus};
 use muster_kinds::{ProfileCondition, ProfileStatus, ResourceStatus};
 use muster_model::{AccessRole, ErrorCode};
 use serde_json::{Value, json};
 
 use self::args::{Team, TeamCommand};
+use super::queue::options::QueueOptions;
+use super::queue::update::{Draft, update};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions, wait_until_gone};
 use crate::cluster::objects::{self, find, parse, parse_all, report, request};
@@ -30,28 +33,14 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
     match &args.command {
-        TeamCommand::Create { team, owner, gpus, output } => {
-            let mut profile = json!({
-                "apiVersion": "kubeflow.org/v1",
-                "kind": "Profile",
-                "metadata": {"name": team},
-            });
-            set(&mut profile, Some(owner), *gpus);
-            let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-            objects::write(&client, &format!("team {team}"), &[profile], options).await?;
-            wait_until_synced(&client, team).await?;
+        TeamCommand::Create { team, owner, queue, output } => {
+            create(&client, team, owner, queue).await?;
             let summary = format!("team/{team} created");
             report(&client, request(PROFILES, team), &summary, output.output).await?;
             members::explain_tokens(&client, std::slice::from_ref(owner)).await;
         }
-        TeamCommand::Update { team, owner, gpus, output } => {
-            let change = async || {
-                let mut profile = parse(&client.get(request(PROFILES, team)).await?)?;
-                set(&mut profile, owner.as_ref(), *gpus);
-                Ok::<_, Failure>(vec![profile])
-            };
-            objects::update(&client, &format!("team {team}"), change).await?;
-            wait_until_synced(&client, team).await?;
+        TeamCommand::Update { team, owner, queue, output } => {
+            change(&client, team, owner.as_deref(), queue).await?;
             let summary = format!("team/{team} updated");
             report(&client, request(PROFILES, team), &summary, output.output).await?;
         }
@@ -69,7 +58,87 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
-fn set(profile: &mut Value, owner: Option<&String>, gpus: Option<u32>) {
+async fn create(
+    client: &Client,
+    team: &str,
+    owner: &str,
+    queue: &QueueOptions,
+) -> Result<(), Failure> {
+    let mut profile = json!({
+        "apiVersion": "kubeflow.org/v1",
+        "kind": "Profile",
+        "metadata": {"name": team},
+    });
+    set(&mut profile, Some(owner), gpus_of_new_queue(client, team, queue).await?);
+    let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+    objects::write(client, &format!("team {team}"), &[profile], options).await?;
+    wait_until_synced(client, team).await?;
+    if !queue.is_empty() {
+        update(client, team, queue).await?;
+    }
+    Ok(())
+}
+
+async fn change(
+    client: &Client,
+    team: &str,
+    owner: Option<&str>,
+    queue: &QueueOptions,
+) -> Result<(), Failure> {
+    if owner.is_none() && queue.is_empty() {
+        return Err(Failure::usage("name what to change, such as --owner or --gpus"));
+    }
+    // A queue of this name may exist without a team.
+    client.get(request(PROFILES, team)).await?;
+
+    let mut gpus = None;
+    if find(client, CLUSTER_QUEUES, team).await?.is_none() {
+        gpus = gpus_of_new_queue(client, team, queue).await?;
+    } else if !queue.is_empty() {
+        update(client, team, queue).await?.report_removed();
+    }
+
+    if owner.is_some() || gpus.is_some() {
+        let change = async || {
+            let mut profile = parse(&client.get(request(PROFILES, team)).await?)?;
+            set(&mut profile, owner, gpus);
+            Ok::<_, Failure>(vec![profile])
+        };
+        objects::update(client, &format!("team {team}"), change).await?;
+    }
+    wait_until_synced(client, team).await?;
+    if gpus.is_some() {
+        update(client, team, queue).await?;
+    }
+    Ok(())
+}
+
+/// Validates the options for a team that has no queue yet. Returns the number of GPUs for its
+/// profile, from which the controller creates the queue that the options are then applied to.
+async fn gpus_of_new_queue(
+    client: &Client,
+    team: &str,
+    options: &QueueOptions,
+) -> Result<Option<u64>, Failure> {
+    if options.is_empty() {
+        return Ok(None);
+    }
+    if options.gpus.is_none() {
+        return Err(Failure::usage(format!(
+            "these options are for a queue, and the team {team} has none; add --gpus N, or \
+             --gpus 0 for a team without GPUs"
+        )));
+    }
+
+    let queue = muster_kinds::queues::Team { name: team, namespace: team }.cluster_queue();
+    let draft = Draft::new(Some(client), queue, options).await?;
+    if find(client, CLUSTER_QUEUES, team).await?.is_none() {
+        draft.check(client).await?;
+    }
+    Ok(Some(nvidia_gpus(&draft.queue)))
+}
+
+fn set(profile: &mut Value, owner: Option<&str>, gpus: Option<u64>) {
     if let Some(owner) = owner {
         profile["spec"]["owner"] = json!({"kind": "User", "name": owner});
     }
@@ -108,6 +177,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     }
 
     let bindings = parse_all(&objects::list(client, members::BINDINGS, "").await?)?;
+    let queues = parse_all(&objects::list(client, CLUSTER_QUEUES, "").await?)?;
     let mut rows = Vec::new();
     for profile in parse_all(&profiles)? {
         let name = &profile["metadata"]["name"];
@@ -119,10 +189,15 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
                 "<unreadable>"
             }
         };
+        // A queue from `muster queue create` is not in the profile.
+        let gpus = match queues.iter().find(|queue| queue["metadata"]["name"] == *name) {
+            Some(queue) => nvidia_gpus(queue).to_string(),
+            None => cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
+        };
         rows.push(vec![
             cell(name),
             cell(&profile["spec"]["owner"]["name"]),
-            cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
+            gpus,
             members::roles(of_team).len().to_string(),
             state.to_owned(),
         ]);

@@ -1,6 +1,7 @@
 //! What the queues hold and who waits in them. None of this is stored: it is computed from the
 //! jobs.
 
+mod capacity;
 mod status;
 mod workload;
 
@@ -18,6 +19,8 @@ use serde_json::Value;
 
 use crate::objects::stored_object;
 
+pub use capacity::capacity;
+pub(crate) use capacity::{gpu_models, overuse};
 pub use workload::workload_object;
 
 /// The resources whose status depends on jobs.

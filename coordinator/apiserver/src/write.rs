@@ -8,6 +8,7 @@
 mod command;
 mod delete;
 mod existing;
+mod gpu_models;
 mod indexes;
 mod managers;
 mod owner;
@@ -15,6 +16,7 @@ mod plan;
 mod queues;
 mod refusal;
 mod request;
+mod teams;
 mod time_limit;
 mod virtual_environment;
 

@@ -4,18 +4,19 @@
 
 mod parts;
 
+use muster_kinds::queues::ChangeError;
 use muster_kinds::{Condition, ConditionStatus, ProfileCondition, ProfileStatus, Resource, Source};
 use muster_model::{Millis, Namespace, ObjectKey, Severity};
 use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
-use self::parts::Part;
+use self::parts::{Managed, Part};
 use crate::admission::{AdmissionError, admit_in};
 use crate::controller::{Controller, Outcome, View};
 use crate::jobs::is_held;
 use crate::quotas::quota_of;
 
-pub use self::parts::{OWNER_BINDING, TEAM_GPUS, member_binding};
+pub use self::parts::{OWNER_BINDING, TEAM_GPUS, member_binding, team_gpus};
 
 /// How often a profile looks again at an object that is in its way.
 const RETRY_INTERVAL: Millis = Millis(1_000);
@@ -31,6 +32,10 @@ enum Error {
     Deleting(ObjectKey),
     #[error("{0} exists and does not belong to this profile; delete it, and it is replaced")]
     Foreign(ObjectKey),
+    #[error(
+        "{0} cannot follow the profile's number of GPUs; use `muster team update`, because {1}"
+    )]
+    Queue(ObjectKey, ChangeError),
     #[error(transparent)]
     Invalid(#[from] AdmissionError),
 }
@@ -126,22 +131,22 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
         if old.deleting.is_some() {
             return Err(Error::Deleting(key));
         }
-        if part.managed_field.is_empty() {
+        if part.managed == Managed::Nothing {
             return Ok(None);
         }
         if !view.state.owners_of(&Owned::Object(key.clone())).contains(&view.object.uid) {
             return Err(Error::Foreign(key));
         }
 
-        let mut stored: Value = serde_json::from_str(&old.json).unwrap_or_default();
-        let wanted = part.managed_field.iter().fold(&manifest, |value, name| &value[*name]);
-        let field = part.managed_field.iter().fold(&mut stored, |value, name| &mut value[*name]);
-        if *field == *wanted {
+        let stored: Value = serde_json::from_str(&old.json).unwrap_or_default();
+        let mut restored = stored.clone();
+        if let Err(error) = part.managed.restore(&mut restored, &manifest) {
+            return Err(Error::Queue(key, error));
+        }
+        if restored == stored {
             return Ok(None);
         }
-
-        *field = wanted.clone();
-        manifest = stored;
+        manifest = restored;
     }
 
     Ok(Some(PutObject {

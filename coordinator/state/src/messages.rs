@@ -1,11 +1,12 @@
 //! The messages of job conditions and events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::RESTART_ARGS;
 use muster_model::{
-    AfterStop, Cause, ConditionType, Exit, ExitStatus, JobId, JobKey, JobOrigin, Millis, NodeId,
-    NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot, Victim,
+    AfterStop, Cause, ConditionType, Exit, ExitStatus, GpuVendor, JobId, JobKey, JobOrigin, Millis,
+    NodeId, NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot,
+    Victim,
 };
 
 use crate::draft::Draft;
@@ -91,6 +92,50 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
             format!("{replicas} replicas share {nodes}, because no other node can run them now.");
         draft.event(job, Severity::Warning, "SharedNode".into(), message);
     }
+
+    if counts.len() > 1
+        && let Some(message) = mixed_gpu_models(draft, job, places)
+    {
+        draft.event(job, Severity::Warning, "MixedGpuModels".into(), message);
+    }
+}
+
+/// Describes the GPU models of a gang that has several without having asked for them.
+fn mixed_gpu_models(draft: &Draft<'_>, job: JobId, places: &[Slot]) -> Option<String> {
+    let gang = &draft.expect_job(job).gang;
+    // The indexes of an array do not wait for each other.
+    if gang.scheduling.array.is_some() {
+        return None;
+    }
+
+    let mut models = BTreeSet::new();
+    let mut rest = places;
+    for (index, role) in gang.roles.iter().enumerate() {
+        // The optional replicas of an elastic gang belong to its last role.
+        let is_last = index + 1 == gang.roles.len();
+        let count = if is_last { rest.len() } else { rest.len().min(role.replicas as usize) };
+        let (slots, others) = rest.split_at(count);
+        rest = others;
+        if !role.uses_gpus() {
+            continue;
+        }
+
+        let selector = role.pod.node_rules().selector;
+        for node in slots.iter().filter_map(|slot| draft.node(slot.node)) {
+            let label = GpuVendor::of(&node.capacity).model_label();
+            if !selector.contains_key(label) {
+                models.extend(node.label(label).map(String::as_str));
+            }
+        }
+    }
+
+    (models.len() > 1).then(|| {
+        format!(
+            "The replicas have different GPU models ({}), and the slowest sets the pace. To wait \
+             for one model, name it with `muster run --gpu-model` or in a nodeSelector.",
+            Vec::from_iter(models).join(", ")
+        )
+    })
 }
 
 pub(crate) fn running(draft: &Draft<'_>, job: JobId) -> String {

@@ -316,7 +316,18 @@ fn queues(view: View<'_>) -> Vec<QueueRow> {
         is_allowed(caller, "list", "LocalQueue", Some(&namespace))
             .then(|| QueueRow { namespaces, ..QueueRow::of(&queue) })
     });
-    rows.collect()
+
+    let mut rows: Vec<QueueRow> = rows.collect();
+    let queues = if rows.is_empty() { Vec::new() } else { Overview::of(state).rows(state) };
+    for row in &mut rows {
+        let Some(queue) = queues.iter().find(|queue| queue.name == row.name) else { continue };
+        // A LocalQueue lists the flavors and resources of its ClusterQueue, in the same order.
+        for (usage, whole) in row.resources.iter_mut().zip(&queue.resources) {
+            usage.nominal = whole.nominal;
+            usage.borrowed = whole.borrowed;
+        }
+    }
+    rows
 }
 
 fn quotas(view: View<'_>) -> Vec<Value> {

@@ -6,7 +6,7 @@ use muster_model::queues;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Access, Definition};
 use crate::schema::{
     Field,
     Type::{Flag, Int32, Text},
@@ -28,6 +28,10 @@ impl Definition for PriorityClass {
             short_names: &["pc"],
             ..ResourceInfo::CLUSTER
         }
+    }
+
+    fn access(&self) -> Access {
+        Access::Public
     }
 
     fn columns(&self) -> &'static [Column] {

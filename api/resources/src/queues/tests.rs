@@ -119,10 +119,13 @@ fn other_objects_are_validated() {
 
 #[test]
 fn the_objects_of_a_team_are_accepted_and_deleting_them_restores_the_default() {
-    let team = Team { name: "a".into(), namespace: "lab".into(), ..Team::default() }.with_gpus(8);
+    let team = Team { name: "a", namespace: "lab" };
+    let mut queue = team.cluster_queue();
+    let cohort = Setting::Set("shared".into());
+    QueueChange { cohort, ..QueueChange::of_nvidia_gpus(8) }.apply(&mut queue).unwrap();
     let mut config = SchedulerConfig::default();
     let mut keys = Vec::new();
-    for manifest in (Team { cohort: Some("shared".into()), ..team }).manifests() {
+    for manifest in [Team::flavor(), queue, team.local_queue()] {
         assert_findings(&manifest, &[]);
         let text =
             |field: &str| manifest["metadata"][field].as_str().unwrap_or_default().to_owned();

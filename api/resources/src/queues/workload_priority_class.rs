@@ -23,7 +23,7 @@ impl Definition for WorkloadPriorityClass {
     }
 
     fn access(&self) -> Access {
-        Access::Limiting
+        Access::Public
     }
 
     fn columns(&self) -> &'static [Column] {

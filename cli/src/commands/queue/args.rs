@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgGroup, Args, Subcommand};
-use muster_model::annotations::{ValueType, duration};
-use muster_model::{Quantity, ResourceName};
+use clap::{Args, Subcommand};
 
+use super::options::QueueOptions;
 use crate::args::Format;
 
 /// `muster queue`
@@ -24,11 +23,16 @@ pub(crate) struct Queue {
 /// The subcommands of `muster queue`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum QueueCommand {
-    /// List the queues with their quotas, usage and waiting jobs. This is the default.
+    /// List the queues with their quotas, usage and waiting jobs, the free GPUs and the priority
+    /// classes. This is the default.
     List,
-    /// Create or replace a team's queue. The jobs of the namespace NAME, or of --namespace, then
-    /// wait in it.
-    Create(Box<CreateQueue>),
+    /// List the GPUs by model, and how many are free.
+    Gpus,
+    /// Create a team's queue. The jobs of the namespace NAME, or of --namespace, then wait in it.
+    /// If the queue exists, only the given options change.
+    Create(Box<NamedQueue>),
+    /// Change the given options of a queue, and keep all others.
+    Update(Box<NamedQueue>),
     /// Delete a queue. Its running jobs continue.
     Delete {
         /// The name of the queue.
@@ -70,54 +74,14 @@ pub(crate) struct ReplayTrace {
     pub(crate) filename: Vec<PathBuf>,
 }
 
-/// `muster queue create`
+/// `muster queue create` and `muster queue update`
 #[derive(Debug, Clone, Args)]
-#[command(group(
-    ArgGroup::new("quota").required(true).multiple(true).args(["gpus", "cpus", "memory"]),
-))]
-pub(crate) struct CreateQueue {
+pub(crate) struct NamedQueue {
     /// The name of the queue.
     pub(crate) name: String,
-    /// The GPUs that the team can always get.
-    #[arg(long, value_name = "N")]
-    pub(crate) gpus: Option<u64>,
-    /// The CPU cores that the team can always get. [default: not limited]
-    #[arg(long, value_name = "N", value_parser = cores)]
-    pub(crate) cpus: Option<u64>,
-    /// The memory that the team can always get, such as 512Gi. [default: not limited]
-    #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    pub(crate) memory: Option<u64>,
-    /// The group of queues that lend each other their unused quota.
-    #[arg(long, value_name = "NAME", default_value = "shared")]
-    pub(crate) cohort: String,
-    /// Neither borrow nor lend.
-    #[arg(long, conflicts_with_all = ["cohort", "borrow", "lend", "weight"])]
-    pub(crate) no_cohort: bool,
-    /// Borrow at most this many GPUs. [default: all that are unused]
-    #[arg(long, value_name = "N", requires = "gpus")]
-    pub(crate) borrow: Option<u64>,
-    /// Lend at most this many GPUs. [default: all that are unused]
-    #[arg(long, value_name = "N", requires = "gpus")]
-    pub(crate) lend: Option<u64>,
-    /// The team's part of what the cohort has to lend, relative to the other teams. [default: 1]
-    #[arg(long, value_name = "NUMBER")]
-    pub(crate) weight: Option<String>,
-    /// The time limit of a job that sets none, such as 4h.
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    pub(crate) default_run_time: Option<String>,
-    /// The longest time limit that a job may have, such as 2d.
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    pub(crate) max_run_time: Option<String>,
-    /// How many GPUs one user may hold in the queue.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) max_gpus_per_user: Option<u32>,
-    /// How many jobs one user may run in the queue.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) max_running_jobs_per_user: Option<u32>,
-    /// How many jobs of one user may wait in the queue.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) max_waiting_jobs_per_user: Option<u32>,
-    /// Print the objects instead of creating them.
+    #[command(flatten)]
+    pub(crate) options: QueueOptions,
+    /// Print the objects instead of writing them. With `create`, they are those of a new queue.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -125,21 +89,4 @@ pub(crate) struct CreateQueue {
 fn speed(text: &str) -> Result<f64, String> {
     let speed = text.parse().ok().filter(|speed| (0.001..=1e6).contains(speed));
     speed.ok_or_else(|| "use a number from 0.001 to 1000000, such as 1.5".to_owned())
-}
-
-fn cores(text: &str) -> Result<u64, String> {
-    amount(&ResourceName::cpu(), text)
-}
-
-fn bytes(text: &str) -> Result<u64, String> {
-    amount(&ResourceName::memory(), text)
-}
-
-fn amount(resource: &ResourceName, text: &str) -> Result<u64, String> {
-    let quantity = text.parse::<Quantity>().map_err(|error| format!("the quantity {error}"))?;
-    resource.amount(quantity).ok_or_else(|| "it is negative or too large".to_owned())
-}
-
-fn time(text: &str) -> Result<String, String> {
-    duration(text).map(|_| text.to_owned()).ok_or_else(|| format!("use {}", ValueType::Duration))
 }

@@ -1,125 +1,141 @@
-//! `muster queue create`
+//! `muster queue create` and `muster queue update`
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
+use muster_client::{Client, api};
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, Team};
-use muster_model::annotations::{
-    DEFAULT_RUN_TIME, MAX_GPUS_PER_USER, MAX_RUN_TIME, MAX_RUNNING_JOBS_PER_USER,
-    MAX_WAITING_JOBS_PER_USER,
-};
-use muster_model::queues::{DEFAULT_QUEUE, Quota};
-use muster_model::{Namespace, ResourceName};
-use serde_json::json;
+use muster_model::Namespace;
+use muster_model::queues::DEFAULT_QUEUE;
+use serde_json::{Value, json};
 
-use super::args::CreateQueue;
+use super::args::NamedQueue;
+use super::options::Gpus;
 use super::report::{print_results, result};
-use super::resources::{metadata, objects, refuse_queue_of_team};
+use super::resources::{metadata, objects};
+use super::update::{Draft, send, update};
 use crate::args::{Format, Global};
-use crate::cluster::submit::{ApplyOptions, outcome_word, refused, show_warnings, submit};
+use crate::cluster::objects::{find, parse, request};
+use crate::cluster::submit::{ApplyOptions, outcome_word};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::files::Manifest;
 use crate::output::{line, print_message, print_value};
 
-pub(super) async fn run(
+/// The cohort of a new queue.
+const DEFAULT_COHORT: &str = "shared";
+
+pub(super) async fn create(
     global: &Global,
-    args: &CreateQueue,
+    args: &NamedQueue,
     namespace: &str,
     format: Format,
 ) -> Result<ExitCode, Failure> {
     Namespace::new(namespace).map_err(|error| {
         Failure::usage(format!("the team's namespace: {error}; name another one with --namespace"))
     })?;
-    let mut team = team(args, namespace);
+    let name = args.name.as_str();
+    let team = Team { name, namespace };
     if args.dry_run {
-        return print_manifests(&team, format);
+        let has_models = matches!(args.options.gpus, Some(Gpus::ByModel(_)));
+        let client = has_models.then(|| connect(global)).transpose()?;
+        let mut manifests = new_queue(client.as_ref(), team, args).await?;
+        manifests.push(team.local_queue());
+        return print_manifests(&manifests, format);
     }
 
     let client = connect(global)?;
-    let queues = objects(&client, CLUSTER_QUEUES, "").await?;
-    let mut existing = queues.iter().filter(|queue| metadata(queue, "name") == args.name);
-    existing.try_for_each(refuse_queue_of_team)?;
-
     let locals = objects(&client, LOCAL_QUEUES, namespace).await?;
     let default = locals.iter().find(|local| metadata(local, "name") == DEFAULT_QUEUE);
-    if default.is_some_and(|local| local["spec"]["clusterQueue"] != args.name) {
-        team.local_name = Some(args.name.clone());
+    let has_other_default = default.is_some_and(|local| local["spec"]["clusterQueue"] != name);
+    let mut local_queue = team.local_queue();
+    if has_other_default {
+        local_queue["metadata"]["name"] = name.into();
     }
 
-    let mut manifests = team.manifests();
-    // The owner may have changed the flavor, which other queues share.
-    let flavors = objects(&client, "resourceflavors", "").await?;
-    if flavors.iter().any(|flavor| metadata(flavor, "name") == metadata(&manifests[0], "name")) {
-        manifests.remove(0);
+    let mut applied = Vec::new();
+    let mut manifests = Vec::new();
+    if find(&client, CLUSTER_QUEUES, name).await?.is_some() {
+        let updated = update(&client, name, &args.options).await?;
+        updated.report_removed();
+        applied = updated.applied;
+    } else {
+        manifests = new_queue(Some(&client), team, args).await?;
     }
-
-    let manifest = Manifest {
-        name: format!("queue {}", args.name),
-        bytes: manifests.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect(),
-        directory: PathBuf::new(),
-        folder: None,
+    // Applying an existing LocalQueue would remove its annotations and its owner.
+    let is_stored = |local: &Value| {
+        metadata(local, "name") == metadata(&local_queue, "name")
+            && local["spec"]["clusterQueue"] == name
     };
-
-    let reply = submit(&client, &manifest, namespace, ApplyOptions::default()).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
+    if !locals.iter().any(is_stored) {
+        manifests.push(local_queue);
+    }
+    if !manifests.is_empty() {
+        applied.extend(send(&client, name, &manifests, ApplyOptions::default()).await?);
     }
 
-    let mut results = Vec::new();
-    for applied in reply.applied {
-        show_warnings(&applied);
-        let outcome = outcome_word(&applied);
-        results.push(result(&applied.r#ref.unwrap_or_default(), outcome));
-    }
-
-    if let Some(name) = &team.local_name {
+    if has_other_default {
         print_message(format!(
             "namespace {namespace} already has a default queue; jobs use this one with `muster run \
              --queue {name}`"
         ));
     }
+    print_applied(applied, format)
+}
 
+pub(super) async fn change(
+    global: &Global,
+    args: &NamedQueue,
+    format: Format,
+) -> Result<ExitCode, Failure> {
+    if args.options.is_empty() {
+        return Err(Failure::usage("name what to change, such as --gpus 8; --help lists all"));
+    }
+
+    let client = connect(global)?;
+    if args.dry_run {
+        let queue = parse(&client.get(request(CLUSTER_QUEUES, &args.name)).await?)?;
+        let draft = Draft::new(Some(&client), queue, &args.options).await?;
+        let mut manifests = draft.flavors;
+        manifests.extend(draft.profile);
+        manifests.push(draft.queue);
+        return print_manifests(&manifests, format);
+    }
+
+    let updated = update(&client, &args.name, &args.options).await?;
+    updated.report_removed();
+    print_applied(updated.applied, format)
+}
+
+/// Returns the missing flavors and the ClusterQueue of a queue that does not exist yet.
+async fn new_queue(
+    client: Option<&Client>,
+    team: Team<'_>,
+    args: &NamedQueue,
+) -> Result<Vec<Value>, Failure> {
+    if !args.options.has_quota() {
+        return Err(Failure::usage("a new queue needs a quota: add --gpus, --cpus or --memory"));
+    }
+    let options = args.options.or_in_cohort(DEFAULT_COHORT);
+    let draft = Draft::new(client, team.cluster_queue(), &options).await?;
+    let mut manifests = draft.flavors;
+    manifests.push(draft.queue);
+    Ok(manifests)
+}
+
+fn print_applied(applied: Vec<api::Applied>, format: Format) -> Result<ExitCode, Failure> {
+    let mut results = Vec::new();
+    for object in applied {
+        let outcome = outcome_word(&object);
+        results.push(result(&object.r#ref.unwrap_or_default(), outcome));
+    }
     print_results(results, format)
 }
 
-fn team(args: &CreateQueue, namespace: &str) -> Team {
-    let hard = |nominal| Quota { nominal, ..Quota::default() };
-    let gpus = |nominal| Quota { nominal, borrowing_limit: args.borrow, lending_limit: args.lend };
-    let quotas = [
-        (ResourceName::nvidia_gpu(), args.gpus.map(gpus)),
-        (ResourceName::cpu(), args.cpus.map(hard)),
-        (ResourceName::memory(), args.memory.map(hard)),
-    ];
-    let text = |count: Option<u32>| count.map(|count| count.to_string());
-    let annotations = [
-        (DEFAULT_RUN_TIME, args.default_run_time.clone()),
-        (MAX_RUN_TIME, args.max_run_time.clone()),
-        (MAX_GPUS_PER_USER, text(args.max_gpus_per_user)),
-        (MAX_RUNNING_JOBS_PER_USER, text(args.max_running_jobs_per_user)),
-        (MAX_WAITING_JOBS_PER_USER, text(args.max_waiting_jobs_per_user)),
-    ];
-    Team {
-        name: args.name.clone(),
-        namespace: namespace.to_owned(),
-        local_name: None,
-        cohort: (!args.no_cohort).then(|| args.cohort.clone()),
-        quotas: quotas.into_iter().filter_map(|(name, quota)| Some((name, quota?))).collect(),
-        weight: args.weight.clone(),
-        annotations: annotations
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), value?)))
-            .collect(),
-    }
-}
-
-fn print_manifests(team: &Team, format: Format) -> Result<ExitCode, Failure> {
-    let manifests = team.manifests();
+fn print_manifests(manifests: &[Value], format: Format) -> Result<ExitCode, Failure> {
     if format == Format::Json {
         print_value(&json!({"apiVersion": "v1", "kind": "List", "items": manifests}), format)?;
         return Ok(ExitCode::SUCCESS);
     }
-    for manifest in &manifests {
+    for manifest in manifests {
         line("---");
         print_value(manifest, Format::Yaml)?;
     }

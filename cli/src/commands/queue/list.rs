@@ -2,11 +2,12 @@
 
 use std::process::ExitCode;
 
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow, ResourceRow};
 use muster_model::ErrorCode;
 use serde_json::json;
 
+use super::capacity::{class_table, gpu_table};
 use super::resources::objects;
 use crate::args::{Format, Global};
 use crate::connect::connect;
@@ -14,37 +15,76 @@ use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
-    let rows = rows(&connect(global)?, &global.namespace).await?;
+    let client = connect(global)?;
+    let capacity = match client.capacity(&global.namespace).await {
+        // A coordinator before 0.4 shows only the queues.
+        Err(error) if error.is_unimplemented() => api::CapacityReply::default(),
+        reply => reply?,
+    };
+    let rows = rows(&client, &global.namespace, &capacity.queues).await?;
     match format {
         Format::Json | Format::Yaml => print_value(&json!(rows), format)?,
         Format::Name => rows.iter().for_each(|row| line(format!("clusterqueue/{}", row.name))),
-        Format::Table | Format::Wide if rows.is_empty() => {
-            print_message(
-                "no queues; an admin creates one with `muster queue create TEAM --gpus N`",
-            );
-        }
-        Format::Table | Format::Wide => {
-            print_rows(&table(&rows, format == Format::Wide));
-            for row in &rows {
-                if let Some(problem) = &row.problem {
-                    print_message(format!("warning: {problem}"));
-                }
-            }
-        }
+        Format::Table | Format::Wide => print_tables(&rows, &capacity, format == Format::Wide),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn rows(client: &Client, namespace: &str) -> Result<Vec<QueueRow>, Failure> {
+fn print_tables(rows: &[QueueRow], capacity: &api::CapacityReply, is_wide: bool) {
+    if rows.is_empty() {
+        print_message("no queues; an admin creates one with `muster queue create TEAM --gpus N`");
+    }
+
+    let tables = [
+        table(rows, is_wide),
+        gpu_table(&capacity.gpu_models),
+        class_table(&capacity.priority_classes),
+    ];
+    for (index, table) in tables.iter().filter(|table| !table.rows.is_empty()).enumerate() {
+        if index > 0 {
+            line("");
+        }
+        print_rows(table);
+    }
+
+    for problem in rows.iter().filter_map(|row| row.problem.as_ref()) {
+        print_message(format!("warning: {problem}"));
+    }
+}
+
+async fn rows(
+    client: &Client,
+    namespace: &str,
+    quotas: &[api::QueueQuotas],
+) -> Result<Vec<QueueRow>, Failure> {
     match objects(client, CLUSTER_QUEUES, "").await {
         Ok(queues) => Ok(QueueRow::all(&queues, &objects(client, LOCAL_QUEUES, "").await?)),
         // A user whose roles are all in namespaces sees the part of each queue that the namespace
-        // uses.
+        // uses, beside the queue's quotas.
         Err(error) if error.code() == Some(ErrorCode::PERMISSION_DENIED) => {
             let locals = objects(client, LOCAL_QUEUES, namespace).await?;
-            Ok(QueueRow::all(&locals, &locals))
+            let mut rows = QueueRow::all(&locals, &locals);
+            for row in &mut rows {
+                if let Some(queue) = quotas.iter().find(|queue| queue.name == row.name) {
+                    add_quotas(row, queue);
+                }
+            }
+            Ok(rows)
         }
         Err(error) => Err(error),
+    }
+}
+
+fn add_quotas(row: &mut QueueRow, queue: &api::QueueQuotas) {
+    row.cohort.clone_from(&queue.cohort);
+    row.weight = queue.weight;
+    row.share = queue.share;
+    for usage in &mut row.resources {
+        let mut quotas = queue.quotas.iter().filter(|quota| quota.flavor == usage.flavor);
+        if let Some(quota) = quotas.find(|quota| quota.resource == usage.resource.0) {
+            usage.nominal = quota.nominal;
+            usage.borrowed = quota.borrowed;
+        }
     }
 }
 

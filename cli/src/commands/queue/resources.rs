@@ -1,6 +1,7 @@
 //! Reads the objects that a queue consists of.
 
 use muster_client::Client;
+use muster_kinds::queues::Team;
 use serde_json::Value;
 
 use crate::cluster::objects::{list, parse_all};
@@ -19,14 +20,19 @@ pub(super) fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
 
+/// The flavors in which a ClusterQueue has quotas.
+pub(super) fn flavor_names(queue: &Value) -> impl Iterator<Item = &str> {
+    let groups = queue["spec"]["resourceGroups"].as_array().into_iter().flatten();
+    let flavors = groups.filter_map(|group| group["flavors"].as_array()).flatten();
+    flavors.filter_map(|flavor| flavor["name"].as_str())
+}
+
 /// A team's controller restores its queue, and the team's jobs would have no quota meanwhile.
 pub(super) fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
-    let mut owners = queue["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    let Some(team) = owners.find(|owner| owner["kind"] == "Profile") else { return Ok(()) };
+    let Some(team) = Team::owning(queue) else { return Ok(()) };
     let name = metadata(queue, "name");
-    let team = team["name"].as_str().unwrap_or_default();
     Err(Failure::usage(format!(
-        "the queue {name} belongs to the team {team}; change its GPUs with `muster team update \
-         {team}`, and its other settings with `kubectl edit clusterqueue {name}`"
+        "the queue {name} belongs to the team {team}; change it with `muster team update {team}`, \
+         or delete both with `muster team delete {team}`"
     )))
 }

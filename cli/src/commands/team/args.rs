@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use crate::args::{Output, user};
+use crate::commands::queue::options::QueueOptions;
 
 /// `muster team`
 #[derive(Debug, Args)]
@@ -14,31 +15,30 @@ pub(crate) struct Team {
 /// The subcommands of `muster team`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TeamCommand {
-    /// Create a team: a Profile, which makes a namespace with its roles, quota and queue.
+    /// Create a team: a Profile, which makes a namespace with its roles. With --gpus it also gets a
+    /// queue, in which jobs beyond its quota wait.
     Create {
         /// The name of the team and of its namespace.
         team: String,
         /// The user who administers the namespace and its members.
         #[arg(long, value_name = "USER", value_parser = user)]
         owner: String,
-        /// How many GPUs the team's jobs may use at once. Further jobs wait. [default: no limit]
-        #[arg(long, value_name = "COUNT")]
-        gpus: Option<u32>,
         #[command(flatten)]
         output: Output,
+        #[command(flatten, next_help_heading = "Queue")]
+        queue: Box<QueueOptions>,
     },
-    /// Change the owner of a team, or its number of GPUs.
+    /// Change the owner of a team, or the given options of its queue.
     Update {
         /// The name of the team.
         team: String,
         /// The new owner.
-        #[arg(long, value_name = "USER", value_parser = user, required_unless_present = "gpus")]
+        #[arg(long, value_name = "USER", value_parser = user)]
         owner: Option<String>,
-        /// How many GPUs the team's jobs may use at once.
-        #[arg(long, value_name = "COUNT")]
-        gpus: Option<u32>,
         #[command(flatten)]
         output: Output,
+        #[command(flatten, next_help_heading = "Queue")]
+        queue: Box<QueueOptions>,
     },
     /// List the teams.
     List(Output),

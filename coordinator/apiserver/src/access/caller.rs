@@ -108,6 +108,15 @@ impl Caller {
         }
     }
 
+    /// Returns whether the caller has a role in at least one namespace.
+    pub fn has_any_role(&self) -> bool {
+        match self {
+            Self::Owner => true,
+            Self::User { grants, .. } => !grants.is_empty(),
+            Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => false,
+        }
+    }
+
     /// Requires a role in a namespace, or cluster-wide if `namespace` is `None`. `operation`
     /// follows "cannot" in the error message.
     ///

@@ -58,7 +58,8 @@ impl<'w> AccessRequest<'w> {
     pub fn is_allowed(self, caller: &Caller) -> bool {
         let info = self.resource.info();
         let role = self.required_role();
-        if caller.has_role(role, self.scope()) {
+        let is_public = self.is_read() && self.resource.access() == Access::Public;
+        if caller.has_role(role, self.scope()) || (is_public && caller.has_any_role()) {
             return true;
         }
         let path = match self.subresource {

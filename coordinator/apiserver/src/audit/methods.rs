@@ -44,6 +44,7 @@ const READ_ONLY: &[&str] = &[
     "Muster/Explain",
     "Muster/FollowPipelineRun",
     "Muster/Get",
+    "Muster/GetCapacity",
     "Muster/GetLedger",
     "Muster/GetMetrics",
     "Muster/GetStacks",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_kinds::Rejection;
 use muster_kinds::queues::{
-    CLUSTER_QUEUES, COHORTS, LOCAL_QUEUES, PRIORITY_CLASSES, update_config,
+    CLUSTER_QUEUES, COHORTS, FLAVORS, LOCAL_QUEUES, PRIORITY_CLASSES, update_config,
 };
 use muster_model::queues::{
     CohortName, DEFAULT_QUEUE, QueueFault, QueueName, QueueWait, SchedulerConfig,
@@ -17,9 +17,11 @@ use muster_model::{
 };
 use muster_state::{Apply, Job, Object, State, Table};
 
+use super::gpu_models;
 use super::plan::Planned;
 use super::refusal::Refusal;
-use crate::queues::{apply_objects, is_config};
+use super::teams::Teams;
+use crate::queues::{apply_objects, is_config, overuse};
 
 /// The scheduler's configuration in the state that was last asked about.
 #[derive(Debug, Default)]
@@ -45,6 +47,7 @@ pub(super) fn review(
     mut config: Arc<SchedulerConfig>,
     mut plan: Vec<Planned>,
 ) -> Result<Vec<Planned>, BTreeMap<usize, Refusal>> {
+    let before = Arc::clone(&config);
     for item in &plan {
         if let Some(Apply::PutObject(put)) = &item.command
             && is_config(&put.key)
@@ -54,13 +57,19 @@ pub(super) fn review(
     }
 
     let mut waiting = WaitingJobs { state, config: &config, counts: BTreeMap::new() };
+    let teams = Teams::new(state, &plan);
     let mut refusals = BTreeMap::new();
     for (index, item) in plan.iter_mut().enumerate() {
         let warnings = match &mut item.command {
-            Some(Apply::PutObject(put)) => object_warnings(&config, &put.key),
+            Some(Apply::PutObject(put)) => teams.review(&config, put).and_then(|mut warnings| {
+                warnings.extend(object_warnings(&config, &put.key)?);
+                warnings.extend(quota_warnings(state, &before, &config, &put.key));
+                Ok(warnings)
+            }),
             Some(Apply::Create(job)) if !job.external => {
                 let user = job.owner.clone().unwrap_or_else(UserName::unknown);
-                let warnings = job_warnings(&config, &job.gang, &job.key.namespace, &user);
+                let mut warnings = job_warnings(&config, &job.gang, &job.key.namespace, &user);
+                warnings.extend(gpu_models::of_job(state, &job.gang));
                 job.warnings.extend(warnings.iter().cloned());
                 waiting.add(&job.gang, &job.key.namespace, &user).map(|()| warnings)
             }
@@ -127,6 +136,25 @@ fn job_warnings(
     let waits = [limit.err(), config.priority(policy, namespace, user).err()];
     warnings.extend(waits.iter().flatten().map(|wait| format!("the job will wait: {wait}")));
     warnings
+}
+
+/// Warns about quotas that the cluster cannot keep.
+fn quota_warnings(
+    state: &State,
+    before: &SchedulerConfig,
+    config: &SchedulerConfig,
+    key: &ObjectKey,
+) -> Vec<String> {
+    match key.resource.as_str() {
+        FLAVORS => gpu_models::of_flavor(state, config, &key.name).into_iter().collect(),
+        CLUSTER_QUEUES => {
+            let name = QueueName(key.name.clone());
+            let mut warnings = overuse(state, before, config, &name);
+            warnings.extend(gpu_models::of_queue(config, &name));
+            warnings
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Warns if an update asks for more running time than the job's queue allows.

@@ -1,7 +1,7 @@
 //! The objects that make up a team. They have the names that Kubeflow gives them.
 
 use muster_kinds::is_quota_key;
-use muster_kinds::queues::Team;
+use muster_kinds::queues::{ChangeError, QueueChange, Team, nvidia_gpus};
 use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::{AccessRole, Namespace, Quantity};
 use serde_json::{Value, json};
@@ -21,13 +21,39 @@ pub(super) struct Part {
     pub(super) manifest: Value,
     /// Whether it is deleted with the profile.
     pub(super) is_owned: bool,
-    /// The path of the field that follows the profile, or empty. Admins may change all others.
-    pub(super) managed_field: &'static [&'static str],
+    pub(super) managed: Managed,
+}
+
+/// What follows the profile in an object. Admins may change everything else.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Managed {
+    Nothing,
+    /// The field at this path.
+    Field(&'static [&'static str]),
+    /// The number of GPUs in all flavors of a ClusterQueue together.
+    Gpus(u64),
+}
+
+impl Managed {
+    /// Makes an object follow the profile. `wanted` is the object as it would be created.
+    pub(super) fn restore(self, object: &mut Value, wanted: &Value) -> Result<(), ChangeError> {
+        match self {
+            Self::Field(path) => {
+                let wanted = path.iter().fold(wanted, |value, name| &value[*name]);
+                *path.iter().fold(object, |value, name| &mut value[*name]) = wanted.clone();
+            }
+            Self::Gpus(count) if nvidia_gpus(object) != count => {
+                QueueChange::of_nvidia_gpus(count).apply(object)?;
+            }
+            Self::Gpus(_) | Self::Nothing => {}
+        }
+        Ok(())
+    }
 }
 
 impl Part {
-    fn owned(manifest: Value, managed_field: &'static [&'static str]) -> Self {
-        Self { manifest, is_owned: true, managed_field }
+    fn owned(manifest: Value, managed: Managed) -> Self {
+        Self { manifest, is_owned: true, managed }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -52,11 +78,14 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
     });
 
     let mut parts = vec![
-        Part { manifest, is_owned: !is_adopted, managed_field: &[] },
-        Part::owned(binding(OWNER_BINDING, AccessRole::Admin, &[owner]), &["subjects"]),
+        Part { manifest, is_owned: !is_adopted, managed: Managed::Nothing },
+        Part::owned(
+            binding(OWNER_BINDING, AccessRole::Admin, &[owner]),
+            Managed::Field(&["subjects"]),
+        ),
     ];
     for role in [AccessRole::Viewer, AccessRole::Editor, AccessRole::Admin] {
-        parts.push(Part::owned(member_binding(role), &[]));
+        parts.push(Part::owned(member_binding(role), Managed::Nothing));
     }
 
     for role in [AccessRole::Viewer, AccessRole::Editor] {
@@ -64,8 +93,8 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
         let subject = json!({"kind": "ServiceAccount", "name": name, "namespace": namespace});
-        parts.push(Part::owned(account, &[]));
-        parts.push(Part::owned(binding(&name, role, &[subject]), &[]));
+        parts.push(Part::owned(account, Managed::Nothing));
+        parts.push(Part::owned(binding(&name, role, &[subject]), Managed::Nothing));
     }
 
     let mut limits = spec["resourceQuotaSpec"]["hard"].as_object().cloned().unwrap_or_default();
@@ -73,7 +102,6 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
         return parts;
     }
 
-    let gpus = limits.get(TEAM_GPUS).and_then(count);
     limits.retain(|name, _| name != TEAM_GPUS && is_quota_key(name));
     let quota = json!({
         "apiVersion": "v1",
@@ -81,8 +109,8 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
         "metadata": {"name": QUOTA},
         "spec": {"hard": limits},
     });
-    parts.push(Part::owned(quota, &["spec"]));
-    parts.extend(gpus.into_iter().flat_map(|gpus| queue(namespace, gpus)));
+    parts.push(Part::owned(quota, Managed::Field(&["spec"])));
+    parts.extend(team_gpus(spec).into_iter().flat_map(|gpus| queue(namespace, gpus)));
     parts
 }
 
@@ -92,26 +120,29 @@ pub(super) fn is_optional(team: &str, kind: &str, name: &str) -> bool {
         .contains(&(kind, name))
 }
 
-fn count(quantity: &Value) -> Option<u64> {
+/// Returns the number of GPUs in the spec of a profile, if it has one.
+pub fn team_gpus(spec: &Value) -> Option<u64> {
+    let quantity = spec["resourceQuotaSpec"]["hard"].get(TEAM_GPUS)?;
     let text = quantity.as_str().map_or_else(|| quantity.to_string(), ToOwned::to_owned);
     text.parse::<Quantity>().ok()?.units()
 }
 
-fn queue(namespace: &Namespace, gpus: u64) -> impl Iterator<Item = Part> {
-    let team =
-        Team { name: namespace.to_string(), namespace: namespace.to_string(), ..Team::default() };
-    team.with_gpus(gpus).manifests().into_iter().map(move |mut manifest| {
-        match manifest["kind"].as_str() {
-            Some("ClusterQueue") => Part::owned(manifest, &["spec", "resourceGroups"]),
-            Some("LocalQueue") => {
-                // A whole node may exceed the quota, and members cannot see the size of the nodes.
-                manifest["metadata"]["annotations"][DEFAULT_GPUS] = gpus.min(1).to_string().into();
-                Part::owned(manifest, &["spec", "clusterQueue"])
-            }
-            // All teams share the flavor.
-            _ => Part { manifest, is_owned: false, managed_field: &[] },
-        }
-    })
+fn queue(namespace: &Namespace, gpus: u64) -> [Part; 3] {
+    let team = Team { name: namespace.as_str(), namespace: namespace.as_str() };
+    let mut cluster_queue = team.cluster_queue();
+    QueueChange::of_nvidia_gpus(gpus)
+        .apply(&mut cluster_queue)
+        .expect("a queue without quotas accepts any quota");
+
+    // A whole node may exceed the quota, and members cannot see the size of the nodes.
+    let mut local_queue = team.local_queue();
+    local_queue["metadata"]["annotations"][DEFAULT_GPUS] = gpus.min(1).to_string().into();
+    [
+        // All teams share the flavor.
+        Part { manifest: Team::flavor(), is_owned: false, managed: Managed::Nothing },
+        Part::owned(cluster_queue, Managed::Gpus(gpus)),
+        Part::owned(local_queue, Managed::Field(&["spec", "clusterQueue"])),
+    ]
 }
 
 /// Returns the RoleBinding, still without subjects, that lists a team's members with a role.

@@ -10,6 +10,7 @@ use muster_model::{NodeId, PlacedReplica, Slot, Timestamp};
 use super::Nodes;
 use super::eligibility::Access;
 use super::fit::group;
+use super::gpu_models::uses_gpus;
 use super::shape::{Layout, Shape};
 use super::trial::{Basis, Candidate, Trial};
 
@@ -31,6 +32,8 @@ struct Choice {
     crowd: u32,
     /// Whether the node is avoided, or has devices that the role does not need.
     is_last_resort: bool,
+    /// Whether its GPUs are of another model than those that the gang keeps.
+    is_other_model: bool,
     /// The number of topology levels at which the node shares no domain with the gang.
     distance: usize,
     is_regular: bool,
@@ -174,6 +177,12 @@ impl Trial<'_> {
         for row in role_rows.iter() {
             *replicas.entry(*row).or_default() += 1;
         }
+        let mut models = BTreeSet::new();
+        if nodes.gpu_models.are_several() && uses_gpus(role) {
+            let slots = places.iter().enumerate().filter_map(|(rank, slot)| Some((rank, (*slot)?)));
+            models = nodes.models_of(self.shape, slots);
+        }
+        let is_other = |model| !models.is_empty() && !models.contains(model);
         let choice = |Candidate { id, row, is_avoided, .. }| {
             let replicas = replicas.get(&row).copied().unwrap_or(0);
             let shared = neighbours.iter().filter(|(domains, used)| {
@@ -182,6 +191,7 @@ impl Trial<'_> {
             Choice {
                 crowd: if role.spread { replicas } else { 0 },
                 is_last_resort: is_avoided || self.wastes_devices(gap.role, row),
+                is_other_model: nodes.rows[row].gpu_model.as_ref().is_some_and(is_other),
                 distance: neighbours.len() - shared.count(),
                 is_regular: !nodes.rows[row].is_spare,
                 replicas: Reverse(replicas),

@@ -7,6 +7,7 @@ use muster_model::annotations::SPARE;
 use muster_model::{NodeId, NodeView};
 
 use super::Occupancy;
+use super::gpu_models::GpuModel;
 use super::room::{GPU, MILLIS_PER_GPU, Need, Room, SharedGpu};
 use super::shape::Interner;
 
@@ -17,6 +18,7 @@ pub(super) struct Row {
     pub(super) view: Option<NodeView>,
     pub(super) is_open: bool,
     pub(super) is_spare: bool,
+    pub(super) gpu_model: Option<GpuModel>,
     pub(super) room: Room,
     /// The room if nothing ran on the node.
     pub(super) empty: Room,

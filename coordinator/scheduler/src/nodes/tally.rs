@@ -95,6 +95,7 @@ impl Nodes {
         let each_role_fits = (tally.roles.iter().zip(&trial.replicas))
             .all(|(role, replicas)| *replicas == 0 || role.sufficient > 0);
         self.tally = Some(tally);
-        each_role_fits && (shape.is_decided_by_count() || self.fit(shape, 0, until).is_some())
+        each_role_fits
+            && (shape.is_decided_by_count() || self.fit_any_model(shape, 0, until).is_some())
     }
 }

@@ -8,6 +8,7 @@ use super::*;
 
 mod brute_force;
 mod eligibility;
+mod gpu_models;
 mod gpus;
 mod repair;
 mod topology;

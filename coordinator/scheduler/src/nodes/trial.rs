@@ -7,6 +7,7 @@ use muster_model::{NodeId, Slot, Timestamp};
 
 use super::Nodes;
 use super::eligibility::{Access, AccessTable};
+use super::gpu_models::{GpuModel, uses_gpus};
 use super::index::RoomIndex;
 use super::room::{Headroom, Room};
 use super::score::Score;
@@ -46,6 +47,8 @@ pub(super) struct Trial<'a> {
     pub(super) skips_avoided: bool,
     /// Whether each role may use only its preferred node.
     pub(super) only_preferred: bool,
+    /// The only model that the roles with GPUs may use.
+    pub(super) only_model: Option<&'a GpuModel>,
     /// The number of replicas to place of each role.
     pub(super) replicas: Vec<u32>,
     /// The rooms of the rows on which the gang has replicas.
@@ -65,6 +68,7 @@ impl<'a> Trial<'a> {
             ignores_topology: false,
             skips_avoided: false,
             only_preferred: false,
+            only_model: None,
             replicas: roles.clone().map(|role| role.replicas).collect(),
             changed: BTreeMap::new(),
             access: roles.map(|role| nodes.eligibility.table(&role.rules)).collect(),
@@ -85,6 +89,12 @@ impl<'a> Trial<'a> {
         let rules = &self.shape.roles()[role].rules;
         if self.only_preferred
             && node.view.as_ref().map(|view| view.name.as_str()) != rules.preferred_node.as_deref()
+        {
+            return Access::Forbidden;
+        }
+        if self.only_model.is_some()
+            && node.gpu_model.as_ref() != self.only_model
+            && uses_gpus(&self.shape.roles()[role])
         {
             return Access::Forbidden;
         }

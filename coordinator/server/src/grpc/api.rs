@@ -329,6 +329,26 @@ impl wire::muster_server::Muster for Api {
         data::delete(&self.context, &caller, request.into_inner()).await.map(Response::new)
     }
 
+    async fn get_capacity(
+        &self,
+        request: Request<wire::CapacityRequest>,
+    ) -> Result<Response<wire::CapacityReply>, Status> {
+        let caller = caller(&request)?;
+        let namespace = match request.get_ref().namespace.as_str() {
+            "" => None,
+            named => Some(apply::namespace(named)?),
+        };
+        if namespace.is_some() || !caller.has_any_role() {
+            caller.require(AccessRole::Viewer, namespace.as_ref(), "see quotas and free GPUs")?;
+        }
+
+        let user = caller.user_name().unwrap_or_else(muster_model::UserName::unknown);
+        let read = move |state: &State| {
+            muster_apiserver::queues::capacity(state, namespace.as_ref(), &user)
+        };
+        self.context.render(read).await.map(Response::new)
+    }
+
     async fn get_ledger(
         &self,
         request: Request<wire::LedgerRequest>,

@@ -1,0 +1,176 @@
+//! Applies options to a queue. `muster queue` and `muster team` both create and change queues
+//! through this module.
+
+use std::path::PathBuf;
+
+use muster_client::{Client, api};
+use muster_controllers::TEAM_GPUS;
+use muster_kinds::queues::{CLUSTER_QUEUES, FLAVORS, GpuQuotas, Team, nvidia_gpus};
+use muster_model::ErrorCode;
+use serde_json::Value;
+
+use super::models::Catalog;
+use super::options::{Gpus, QueueOptions};
+use super::resources::{flavor_names, metadata};
+use crate::cluster::objects::{find, parse, request};
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::output::print_message;
+
+/// How many times to try a change that fails with a conflict.
+const MAX_ATTEMPTS: usize = 5;
+
+/// A queue with the options applied, before it is written.
+pub(crate) struct Draft {
+    pub(crate) queue: Value,
+    /// The flavors that the queue needs and the cluster lacks.
+    pub(super) flavors: Vec<Value>,
+    /// The queue's Profile, if its number of GPUs changes.
+    pub(super) profile: Option<Value>,
+    /// The settings that had to be removed.
+    removed: Vec<String>,
+}
+
+impl Draft {
+    /// Applies options to a new or a stored queue. Without a client, the cluster counts as empty.
+    pub(crate) async fn new(
+        client: Option<&Client>,
+        mut queue: Value,
+        options: &QueueOptions,
+    ) -> Result<Self, Failure> {
+        let mut flavors = Vec::new();
+        let gpus = match &options.gpus {
+            None => None,
+            Some(Gpus::Total(count)) => Some(GpuQuotas::Total(*count)),
+            Some(Gpus::AnyModel(count)) => Some(GpuQuotas::AnyModel(*count)),
+            Some(Gpus::ByModel(named)) => {
+                let client = client.ok_or_else(|| Failure::usage("GPU models need a cluster"))?;
+                let mut catalog = Catalog::of(client).await?;
+                let quotas = catalog.resolve(named, &queue)?;
+                flavors = catalog.new_flavors;
+                Some(GpuQuotas::ByModel(quotas))
+            }
+        };
+
+        let name = metadata(&queue, "name").to_owned();
+        let removed = options.change(gpus)?.apply(&mut queue);
+        let removed = removed.map_err(|error| Failure::usage(format!("queue {name}: {error}")))?;
+        remove_status(&mut queue);
+
+        // An admin may have changed the flavor that all queues share, so it is never rewritten.
+        let has_shared_flavor = match client {
+            Some(client) => find(client, FLAVORS, Team::FLAVOR).await?.is_some(),
+            None => false,
+        };
+        if !has_shared_flavor && flavor_names(&queue).any(|name| name == Team::FLAVOR) {
+            flavors.push(Team::flavor());
+        }
+
+        let mut profile = None;
+        if let (Some(client), Some(team)) = (client, Team::owning(&queue))
+            && options.gpus.is_some()
+        {
+            let mut changed = parse(&client.get(request("profiles", team)).await?)?;
+            changed["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS] =
+                nvidia_gpus(&queue).to_string().into();
+            remove_status(&mut changed);
+            profile = Some(changed);
+        }
+        Ok(Self { queue, flavors, profile, removed })
+    }
+
+    /// Lets the coordinator validate the queue, and writes nothing.
+    pub(crate) async fn check(&self, client: &Client) -> Result<(), Failure> {
+        self.write(client, true).await.map(drop)
+    }
+
+    /// Writes the queue and its Profile together, so that the Profile does not undo the change.
+    async fn write(&self, client: &Client, dry_run: bool) -> Result<Vec<api::Applied>, Failure> {
+        let mut objects = vec![self.queue.clone()];
+        objects.extend(self.profile.clone());
+        let replace = self.queue["metadata"]["uid"].is_string();
+        let options = ApplyOptions { replace, dry_run, ..ApplyOptions::default() };
+        send(client, metadata(&self.queue, "name"), &objects, options).await
+    }
+}
+
+fn remove_status(object: &mut Value) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove("status");
+    }
+}
+
+/// The result of [`update`].
+pub(crate) struct Updated {
+    pub(super) applied: Vec<api::Applied>,
+    removed: Vec<String>,
+}
+
+impl Updated {
+    pub(crate) fn report_removed(&self) {
+        for setting in &self.removed {
+            print_message(format!("this change has removed {setting}"));
+        }
+    }
+}
+
+/// Changes a stored queue, and starts over if somebody else was faster.
+pub(crate) async fn update(
+    client: &Client,
+    name: &str,
+    options: &QueueOptions,
+) -> Result<Updated, Failure> {
+    let mut applied = Vec::new();
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let queue = parse(&client.get(request(CLUSTER_QUEUES, name)).await?)?;
+        let draft = Draft::new(Some(client), queue, options).await?;
+        let write = async {
+            // A request cannot both create and replace objects.
+            if !draft.flavors.is_empty() {
+                draft.check(client).await?;
+                applied.extend(send(client, name, &draft.flavors, ApplyOptions::default()).await?);
+            }
+            applied.extend(draft.write(client, false).await?);
+            Ok::<_, Failure>(())
+        };
+        match write.await {
+            Ok(()) => return Ok(Updated { applied, removed: draft.removed }),
+            Err(failure) if failure.code() != Some(ErrorCode::CONFLICT) => return Err(failure),
+            Err(failure) if attempts == MAX_ATTEMPTS => return Err(failure),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Writes objects of the queue `name` atomically, and shows the warnings unless it is a dry run.
+pub(super) async fn send(
+    client: &Client,
+    name: &str,
+    objects: &[Value],
+    options: ApplyOptions,
+) -> Result<Vec<api::Applied>, Failure> {
+    let manifest = Manifest {
+        name: format!("queue {name}"),
+        bytes: objects.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect(),
+        directory: PathBuf::new(),
+        folder: None,
+    };
+    let mut reply = submit(client, &manifest, "", options).await?;
+    if !reply.refused.is_empty() {
+        // The user wrote no documents.
+        for refusal in &mut reply.refused {
+            refusal.document.clear();
+        }
+        return Err(refused(&manifest, &reply.refused));
+    }
+
+    if !options.dry_run {
+        for applied in &reply.applied {
+            show_warnings(applied);
+        }
+    }
+    Ok(reply.applied)
+}

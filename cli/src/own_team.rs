@@ -1,0 +1,72 @@
+//! The default namespace of a user who belongs to only one team.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_client::{RetryPolicy, api};
+
+use crate::args::Global;
+use crate::connect::connect;
+use crate::login::Login;
+
+/// How long to look for a member of the coordinator that answers.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for a coordinator that accepts the connection and does not answer.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns the namespace in which the user has roles, if there is only one.
+///
+/// Errors are left to the command itself, which may not even need the coordinator. Such a user has
+/// no role in `default`, so a command that falls back to it is refused and changes nothing.
+pub(crate) fn find(global: &Global) -> Option<String> {
+    if !has_user_credentials(global) {
+        return None;
+    }
+
+    let runtime = muster_service::current_thread_runtime().ok()?;
+    let reply = runtime.block_on(async {
+        let retry = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
+        let client = connect(global).ok()?.with_retry(retry).with_retry_callback(|_| ());
+        tokio::time::timeout(TIMEOUT, client.who_am_i()).await.ok()?.ok()
+    });
+    runtime.shutdown_background();
+    only_namespace(&reply?.grants)
+}
+
+/// The owner of a data directory has every role, and so saves the request.
+fn has_user_credentials(global: &Global) -> bool {
+    match &global.token_file {
+        // Standard input and pipes can be read only once.
+        Some(path) => path.is_file(),
+        None if global.server.is_none() && global.data_dir.is_some() => false,
+        None => Login::load().is_ok_and(|login| login.is_some()),
+    }
+}
+
+fn only_namespace(grants: &[api::Grant]) -> Option<String> {
+    let namespaces: BTreeSet<&str> = grants.iter().map(|grant| grant.namespace.as_str()).collect();
+    // An empty namespace stands for all.
+    match Vec::from_iter(namespaces)[..] {
+        [only] if !only.is_empty() => Some(only.to_owned()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_user_with_roles_in_one_namespace_has_a_team_of_their_own() {
+        let team = |namespaces: &[&str]| {
+            let grant =
+                |name: &&str| api::Grant { role: "viewer".into(), namespace: (*name).into() };
+            only_namespace(&namespaces.iter().map(grant).collect::<Vec<_>>())
+        };
+
+        assert_eq!(team(&["vision", "vision"]).as_deref(), Some("vision"));
+        for namespaces in [&[][..], &[""], &["vision", ""], &["vision", "default"]] {
+            assert_eq!(team(namespaces), None, "{namespaces:?}");
+        }
+    }
+}
