@@ -220,6 +220,16 @@ fn a_trace_is_replayed_with_and_without_quotas() {
     let queues = write(&instance, &instance.muster(&create).ok().stdout);
     assert_eq!(replay(&["-o", "json", "-f", &queues]).ok().json()["longestWaitHours"], 1.0);
 
+    let varied = replay(&["-o", "json", "-f", &queues, "--runs", "5"]).ok().json();
+    let hours = |pointer: &str| varied.pointer(pointer).and_then(|hours| hours.as_f64());
+    let means = ["/meanWaitHoursRange/0", "/meanWaitHours", "/meanWaitHoursRange/1"].map(hours);
+    assert!(means.is_sorted() && means[0] < means[2] && varied["runs"] == 5, "{varied}");
+
+    let limited = instance.muster(&[&create[..], &["--max-run-time", "1m"]].concat()).ok();
+    let killed = replay(&["-f", &write(&instance, &limited.stdout)]).ok();
+    assert!(killed.stderr.contains("a time limit killed 2 of 2 jobs"), "{killed:?}");
+    assert!(killed.stdout.contains("KILLED"), "{killed:?}");
+
     let unknown = replay(&["--teams", "speech"]);
     assert!(unknown.code == 2 && unknown.stderr.contains("it has vision"), "{unknown:?}");
 }

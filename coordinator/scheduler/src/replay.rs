@@ -3,8 +3,10 @@
 //! Jobs start at once and never fail. The scheduler sees a generous time limit, not the duration.
 
 mod csv;
+mod perturb;
 mod policies;
 mod report;
+mod sacct;
 #[cfg(test)]
 mod tests;
 mod trace;
@@ -18,6 +20,8 @@ use muster_model::{
     RoleName, RoleView, Saving, SchedulingPolicy, Timestamp, UserName, WHOLE_GPU,
 };
 
+pub use self::perturb::perturbed;
+use self::report::Outcome;
 pub use self::report::{Report, Unscheduled, Waits};
 pub use self::trace::{CellProblem, TraceError, TraceJob, read_trace};
 use crate::Cluster;
@@ -38,6 +42,12 @@ pub struct Setup {
     pub is_preemptible: bool,
 }
 
+/// The time limit that a job of this duration asks for.
+pub fn time_limit_for(duration: Millis) -> Option<Millis> {
+    let mut limits = TIME_LIMITS.iter().map(|hours| Millis::from_secs(hours * 3600));
+    limits.find(|limit| limit.0 / 2 >= duration.0)
+}
+
 /// Runs a trace to its end. `progress` gets the number of jobs that have finished.
 pub fn replay(trace: &[TraceJob], mut setup: Setup, progress: &mut dyn FnMut(usize)) -> Report {
     let mut trace: Vec<&TraceJob> = trace.iter().collect();
@@ -54,7 +64,7 @@ pub fn replay(trace: &[TraceJob], mut setup: Setup, progress: &mut dyn FnMut(usi
         active: BTreeMap::new(),
         stops: BTreeSet::new(),
         usage: BTreeMap::new(),
-        waits: vec![None; trace.len()],
+        outcomes: vec![None; trace.len()],
         finished: 0,
         preemptions: 0,
         last_submission: last,
@@ -89,8 +99,8 @@ pub fn replay(trace: &[TraceJob], mut setup: Setup, progress: &mut dyn FnMut(usi
     let capacity = f64::from(setup.gpus) * f64::from(WHOLE_GPU) * last.since(first).0 as f64;
     let utilization = (capacity > 0.0).then(|| run.busy as f64 / capacity);
     let stuck = run.cluster.outlook(now);
-    let finished =
-        run.trace.iter().zip(&run.waits).filter_map(|(job, wait)| Some((*job, (*wait)?)));
+    let outcomes = run.trace.iter().zip(&run.outcomes);
+    let finished = outcomes.filter_map(|(job, outcome)| Some((*job, (*outcome)?)));
     Report {
         utilization,
         preemptions: run.preemptions,
@@ -110,7 +120,7 @@ struct Run<'t> {
     /// When each placed job releases its GPUs.
     stops: BTreeSet<(Timestamp, JobId)>,
     usage: BTreeMap<&'t UserName, RecentUsage>,
-    waits: Vec<Option<Millis>>,
+    outcomes: Vec<Option<Outcome>>,
     finished: usize,
     preemptions: u64,
     last_submission: Timestamp,
@@ -145,7 +155,6 @@ impl Run<'_> {
 
     fn submit(&mut self, id: JobId) {
         let job = self.trace[id.0 as usize];
-        let mut limits = TIME_LIMITS.iter().map(|hours| Millis::from_secs(hours * 3600));
         let config = self.cluster.quotas.config();
         let (namespace, policy) = policies::namespace_and_policy(config, job);
         let namespace = namespace.unwrap_or_else(Namespace::default_namespace);
@@ -166,7 +175,7 @@ impl Run<'_> {
             placed: Vec::new(),
             admission: None,
             is_releasing: false,
-            time_limit: limits.find(|limit| limit.0 / 2 >= job.duration.0),
+            time_limit: time_limit_for(job.duration),
             earlier_run_time: Millis(0),
             was_preempted: false,
             service_set: None,
@@ -288,7 +297,8 @@ impl Run<'_> {
             self.cluster.set_job(view.clone());
         } else {
             let wait = now.since(job.submitted).0.saturating_sub(view.earlier_run_time.0);
-            self.waits[id.0 as usize] = Some(Millis(wait));
+            let is_killed = run_time(job, view) < job.duration;
+            self.outcomes[id.0 as usize] = Some(Outcome { wait: Millis(wait), is_killed });
             self.finished += 1;
             self.active.remove(&id);
             self.cluster.remove_job(id);

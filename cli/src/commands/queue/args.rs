@@ -47,7 +47,7 @@ pub(crate) enum QueueCommand {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReplayTrace {
     /// A CSV file with the columns submit, duration (both in seconds), gpus and team, or the output
-    /// of `muster usage --records -o csv`. `-` is standard input.
+    /// of `muster usage --records -o csv` or of Slurm's `sacct -P`. `-` is standard input.
     pub(crate) trace: PathBuf,
     /// The GPUs of the cluster.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -69,6 +69,14 @@ pub(crate) struct ReplayTrace {
     /// Make all jobs preemptible. Each preemption costs its victim 60 seconds.
     #[arg(long)]
     pub(crate) preemptible: bool,
+    /// Replay this many times, with durations that vary by up to 1 %, and report the medians.
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u32).range(1..=999),
+    )]
+    pub(crate) runs: u32,
     /// Manifests of the queues and settings to try.
     #[arg(long, short, value_name = "FILE")]
     pub(crate) filename: Vec<PathBuf>,

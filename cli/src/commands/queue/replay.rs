@@ -10,7 +10,7 @@ use muster_kinds::queues::{CONFIG_RESOURCES, config_of};
 use muster_kinds::{AdmitContext, Resource, parse_documents};
 use muster_model::queues::SchedulerConfig;
 use muster_model::{ErrorCode, Millis, Namespace};
-use muster_scheduler::replay::{Report, Setup, TraceJob, Waits, read_trace, replay};
+use muster_scheduler::replay::{Report, Setup, TraceJob, Waits, perturbed, read_trace, replay};
 use serde_json::{Value, json};
 
 use super::args::ReplayTrace;
@@ -54,7 +54,19 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
     let gpus = args.gpus;
     let gpus_per_node = args.gpus_per_node;
     let setup = Setup { gpus, gpus_per_node, config, is_preemptible: args.preemptible };
-    let report = replay_with_progress(&trace, setup);
+    let runs = replay_with_progress(&trace, &setup, args.runs);
+    let report = Report::median(&runs).ok_or_else(|| Failure::usage("--runs: use at least 1"))?;
+    print_warnings(&report);
+
+    match format {
+        Format::Json | Format::Yaml => print_value(&to_json(&report, &runs, gpus), format)?,
+        _ => print_report(&report, &runs),
+    }
+
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_warnings(report: &Report) {
     if !report.teams_without_queue.is_empty() {
         let teams = list(report.teams_without_queue.iter(), ", ");
         print_message(format!(
@@ -69,12 +81,13 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
         print_message(format!("warning: jobs that never started are left out: {jobs}; {cause}"));
     }
 
-    match format {
-        Format::Json | Format::Yaml => print_value(&to_json(&report, gpus), format)?,
-        _ => print_report(&report),
+    if report.all.killed > 0 {
+        print_message(format!(
+            "warning: a time limit killed {} of {} jobs. The other jobs wait less because that \
+             work is not done",
+            report.all.killed, report.all.jobs
+        ));
     }
-
-    Ok(ExitCode::SUCCESS)
 }
 
 fn refusal(message: String) -> Failure {
@@ -191,20 +204,32 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
     }
 }
 
-fn replay_with_progress(trace: &[TraceJob], setup: Setup) -> Report {
+fn replay_with_progress(trace: &[TraceJob], setup: &Setup, runs: u32) -> Vec<Report> {
     let started = Instant::now();
-    let jobs = trace.len();
+    let jobs = trace.len() * runs as usize;
     let mut status: Option<StatusBar> = None;
     let mut shown_percent: usize = 0;
-    replay(trace, setup, &mut |finished| {
-        let percent = finished * 100 / jobs;
-        if percent > shown_percent && started.elapsed() > SPINNER_DELAY {
-            let message = format!("Replayed {finished} of {jobs} jobs");
-            let is_important = status.is_none() || percent / 20 > shown_percent / 20;
-            status.get_or_insert_with(StatusBar::new).show(&message, is_important);
-            shown_percent = percent;
-        }
-    })
+    let mut reports = Vec::new();
+    for seed in 0..runs {
+        let earlier = reports.len() * trace.len();
+        reports.push(replay(&perturbed(trace, seed), setup.clone(), &mut |finished| {
+            let finished = earlier + finished;
+            let percent = finished * 100 / jobs;
+            if percent > shown_percent && started.elapsed() > SPINNER_DELAY {
+                let message = format!("Replayed {finished} of {jobs} jobs");
+                let is_important = status.is_none() || percent / 20 > shown_percent / 20;
+                status.get_or_insert_with(StatusBar::new).show(&message, is_important);
+                shown_percent = percent;
+            }
+        }));
+    }
+    reports
+}
+
+/// The lowest and the highest mean wait of the runs, in hours.
+fn range_of_means(runs: &[Report]) -> [f64; 2] {
+    let means = || runs.iter().map(|run| run.all.mean);
+    [means().min(), means().max()].map(|mean| hours(mean.unwrap_or_default()))
 }
 
 fn hours(span: Millis) -> f64 {
@@ -214,16 +239,19 @@ fn hours(span: Millis) -> f64 {
 fn waits_to_json(waits: &Waits) -> Value {
     json!({
         "jobs": waits.jobs,
+        "killed": waits.killed,
         "meanWaitHours": hours(waits.mean),
         "p99WaitHours": hours(waits.p99),
         "longestWaitHours": hours(waits.longest),
     })
 }
 
-fn to_json(report: &Report, gpus: u32) -> Value {
+fn to_json(report: &Report, runs: &[Report], gpus: u32) -> Value {
     let mut value = waits_to_json(&report.all);
     value["gangs"] = report.gangs.jobs.into();
     value["meanGangWaitHours"] = hours(report.gangs.mean).into();
+    value["runs"] = runs.len().into();
+    value["meanWaitHoursRange"] = json!(range_of_means(runs));
     value["gpus"] = gpus.into();
     value["utilizationPercent"] =
         report.utilization.map(|share| (share * 1e4).round() / 100.0).into();
@@ -234,19 +262,30 @@ fn to_json(report: &Report, gpus: u32) -> Value {
     value
 }
 
-fn print_report(report: &Report) {
+fn print_report(report: &Report, runs: &[Report]) {
+    let has_killed = report.all.killed > 0;
     let teams = report.by_team.iter().map(|(team, waits)| (team.as_str(), waits));
     let groups = teams.chain([("(gangs)", &report.gangs), ("(all)", &report.all)]);
     let rows = groups.map(|(name, waits)| {
         let spans =
             [waits.mean, waits.p99, waits.longest].map(|span| format!("{:.2} h", hours(span)));
-        [name.to_owned(), waits.jobs.to_string()].into_iter().chain(spans).collect()
+        let killed = has_killed.then(|| waits.killed.to_string());
+        [name.to_owned(), waits.jobs.to_string()].into_iter().chain(spans).chain(killed).collect()
     });
-    let header = vec!["TEAM", "JOBS", "MEAN WAIT", "P99 WAIT", "LONGEST WAIT"];
+    let mut header = vec!["TEAM", "JOBS", "MEAN WAIT", "P99 WAIT", "LONGEST WAIT"];
+    header.extend(has_killed.then_some("KILLED"));
     print_rows(&TextTable { header, rows: rows.collect() });
     line("");
     if let Some(utilization) = report.utilization {
         line(format!("Utilization: {:.1} %", utilization * 100.0));
     }
     line(format!("Preemptions: {}", report.preemptions));
+
+    if runs.len() > 1 {
+        let [lowest, highest] = range_of_means(runs);
+        let runs = runs.len();
+        line(format!("Medians of {runs} runs, with mean waits of {lowest:.2} to {highest:.2} h"));
+    } else if report.all.mean > Millis(0) {
+        print_message("The waits of one run depend on chance: compare policies with --runs 9.");
+    }
 }

@@ -69,6 +69,34 @@ fn a_record_of_the_ledger_arrives_when_its_attempt_was_queued() {
 }
 
 #[test]
+fn the_output_of_sacct_is_read_without_its_steps() {
+    let jobs = read(
+        "JobID|User|Account|Priority|Submit|Start|End|Elapsed|AllocTRES\n\
+         7|al|vision|4294|1970-01-01T01:00:00|1970-01-01T02:00:00|1970-01-02T04:00:00|1-02:00:00|\
+         billing=8,cpu=8,gres/gpu:a100=2,gres/gpu=2,mem=1.50G,node=1\n\
+         7.batch||vision||1970-01-01T02:00:00|1970-01-01T02:00:00|Unknown|00:01:00|gres/gpu=2\n\
+         8_1|bo|speech|1|1970-01-01T02:00:00|1970-01-01T02:00:00|Unknown|00:30:00|\
+         gres/gpu:a100=1,gres/gpu:h100=2,gres/gpumem=80G\n\
+         9|bo|speech|1|1970-01-01T03:00:00|None|Unknown|00:00:00|\n",
+    );
+    let job = |hour: u64, minutes: u64, gpus: u64, user: &str, team: &str| TraceJob {
+        submitted: Timestamp(hour * HOUR),
+        duration: Millis(minutes * 60_000),
+        gpu_millis: gpus * 1000,
+        user: UserName(user.into()),
+        team: team.into(),
+        queue: String::new(),
+        priority: 0,
+    };
+    let first = job(1, 26 * 60, 2, "al", "vision");
+    assert_eq!(jobs, [first, job(2, 30, 3, "bo", "speech"), job(3, 0, 0, "bo", "speech")]);
+
+    // Other files may use the names of Slurm's columns for anything.
+    let other = read("submit,start,end,elapsed,gpus,user,account\n0,0,60,5,1,al,vision\n");
+    assert_eq!(other, [job(0, 1, 1, "al", "al")]);
+}
+
+#[test]
 fn all_errors_of_a_trace_are_reported_with_their_lines() {
     assert_eq!(
         errors("submit,duration,gpus,team\n\n-1,soon,1,a\n"),
@@ -96,6 +124,12 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
             "line 2: end is \"4\", which is before the start",
         ),
         ("submit,duration,gpus,team\n0,1,NaN,a\n", "line 2: gpus is \"NaN\""),
+        ("Submit|Elapsed|AllocTRES|Account\n", "the header lacks user"),
+        ("Submit|Elapsed|AllocTRES|User\n0|1|gres/gpu=x|a\n", "line 2: alloctres is"),
+        (
+            "Submit|Start|End|AllocTRES|User\n0|1|Unknown|gres/gpu=1|a\n",
+            "line 2: end is \"Unknown\", because the job still runs",
+        ),
         ("PK\x03\x04", "this is a workbook"),
     ] {
         let errors = errors(text);
@@ -129,6 +163,39 @@ fn all_time_without_progress_counts_as_the_wait_of_a_victim() {
 fn priorities_of_a_trace_preempt() {
     let trace = "submit,duration,gpus,team,priority\n0,36000,8,low,0\n600,600,8,high,7\n";
     assert_eq!(longest_waits(&run(trace, 8, false))["high"], PREEMPTION_COST.0);
+}
+
+#[test]
+fn jobs_that_a_time_limit_stops_are_reported_as_killed() {
+    let trace = read("submit,duration,gpus,team\n0,86400,8,a\n0,3600,8,a\n0,60,8,b\n");
+    let mut config = SchedulerConfig::default();
+    config.limits.max_run_time = Some(Millis(HOUR));
+    let setup = Setup { gpus: 8, gpus_per_node: 8, config, is_preemptible: false };
+    let report = replay(&trace, setup, &mut |_| ());
+    assert_eq!((report.all.jobs, report.all.killed), (3, 1));
+    assert_eq!((report.by_team["a"].killed, report.by_team["b"].killed), (1, 0));
+}
+
+#[test]
+fn a_perturbed_trace_depends_on_its_seed_and_differs_by_at_most_one_percent() {
+    let trace = read(&format!("submit,duration,gpus,team\n{}", "0,1000,1,a\n".repeat(1000)));
+    assert_eq!(perturbed(&trace, 0), trace);
+    assert_eq!(perturbed(&trace, 1), perturbed(&trace, 1));
+    assert_ne!(perturbed(&trace, 1), perturbed(&trace, 2));
+
+    let mut durations: Vec<u64> = perturbed(&trace, 1).iter().map(|job| job.duration.0).collect();
+    durations.sort_unstable();
+    assert!((990_000..991_000).contains(&durations[0]), "{}", durations[0]);
+    assert!((999_000..1_001_000).contains(&durations[500]), "{}", durations[500]);
+    assert!((1_009_000..=1_010_000).contains(&durations[999]), "{}", durations[999]);
+}
+
+#[test]
+fn the_median_of_reports_has_the_middle_of_each_figure() {
+    let behind =
+        |seconds| run(&format!("submit,duration,gpus,team\n0,{seconds},8,a\n1,60,8,b\n"), 8, false);
+    assert_eq!(Report::median(&[behind(900), behind(100), behind(200)]), Some(behind(200)));
+    assert_eq!(Report::median(&[]), None);
 }
 
 proptest! {

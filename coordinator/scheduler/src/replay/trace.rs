@@ -1,10 +1,11 @@
-//! Reads a trace, or the records that `muster usage` exports.
+//! Reads a trace, the records that `muster usage` exports, or the output of Slurm's `sacct -P`.
 
 use std::fmt;
 
 use muster_model::{BareNumber, Millis, Timestamp, UserName, WHOLE_GPU, parse_duration};
 
 use super::csv::{self, DELIMITERS, Row};
+use super::sacct;
 
 /// The header must be among this many rows.
 const MAX_TITLE_ROWS: usize = 50;
@@ -63,7 +64,10 @@ pub enum CellProblem {
     NotATime,
     NotADuration,
     NotAGpuCount,
+    NotAResourceList,
     NotAPriority,
+    /// `sacct` has no end for a job that still runs.
+    StillRuns,
     /// The comma or point could mark decimals or thousands.
     Ambiguous,
     EndsBeforeStart,
@@ -71,14 +75,17 @@ pub enum CellProblem {
 
 /// The names of each column, the preferred first.
 const SUBMIT: &[&str] = &["submit", "queued", "submitted"];
-const DURATION: &[&str] = &["duration"];
+const DURATION: &[&str] = &["duration", "elapsedraw", "elapsed"];
 const START: &[&str] = &["start"];
 const END: &[&str] = &["end"];
-const GPUS: &[&str] = &["gpus"];
-const TEAM: &[&str] = &["team", "namespace", "user"];
+const GPUS: &[&str] = &["gpus", sacct::RESOURCES];
+const TEAM: &[&str] = &["team", "namespace", "account", "user"];
 const USER: &[&str] = &["user", "team", "namespace"];
 const QUEUE: &[&str] = &["queue"];
 const PRIORITY: &[&str] = &["priority"];
+/// The columns by which the steps of a job differ from the job in the output of `sacct`.
+const SACCT_ID: &[&str] = &["jobid"];
+const SACCT_USER: &[&str] = &["user"];
 
 /// Reads CSV with the columns `submit`, `duration`, `gpus` and `team`, or with `start` and `end` in
 /// place of `duration`.
@@ -107,7 +114,8 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
 
     let rows = csv::rows(text, header.delimiter).filter(|row| row.line > header.line);
     // Exports that were joined repeat their header.
-    let rows: Vec<Row> = rows.filter(|row| !header.is_repeated_by(row)).collect();
+    let rows: Vec<Row> =
+        rows.filter(|row| !header.is_repeated_by(row) && !header.is_step(row)).collect();
     let decimal_mark = header.decimal_mark(&rows);
     let mut jobs = Vec::with_capacity(rows.len());
     for row in &rows {
@@ -125,12 +133,18 @@ struct Header {
     delimiter: char,
     /// In lower case.
     names: Vec<String>,
+    is_sacct: bool,
 }
 
 impl Header {
     fn new(row: Row, delimiter: char) -> Self {
-        let names = row.cells.iter().map(|cell| cell.to_lowercase()).collect();
-        Self { line: row.line, delimiter, names }
+        let mut names: Vec<String> = row.cells.iter().map(|cell| cell.to_lowercase()).collect();
+        let has = |column: &str| names.iter().any(|name| name == column);
+        let is_sacct = has(sacct::RESOURCES) && !has(GPUS[0]);
+        for name in names.iter_mut().filter(|name| sacct::ignores(name, is_sacct)) {
+            name.clear();
+        }
+        Self { line: row.line, delimiter, names, is_sacct }
     }
 
     /// The position of a column, and the name that it has.
@@ -140,7 +154,8 @@ impl Header {
 
     fn missing(&self) -> Vec<&'static str> {
         let has_span = self.find(START).is_some() && self.find(END).is_some();
-        let required = [Some(SUBMIT), (!has_span).then_some(DURATION), Some(GPUS), Some(TEAM)];
+        let owner = if self.is_sacct { SACCT_USER } else { TEAM };
+        let required = [Some(SUBMIT), (!has_span).then_some(DURATION), Some(GPUS), Some(owner)];
         let missing = required.into_iter().flatten().filter(|column| self.find(column).is_none());
         missing.map(|column| column[0]).collect()
     }
@@ -163,9 +178,20 @@ impl Header {
         self.find(GPUS).and_then(cell) == Some(true)
     }
 
+    /// Whether a row of `sacct` is a step, which runs on the GPUs of its job.
+    fn is_step(&self, row: &Row) -> bool {
+        let cell = |column| row.cells.get(self.find(column)?.0);
+        self.is_sacct
+            && (cell(SACCT_ID).is_some_and(|id| id.contains('.'))
+                || cell(SACCT_USER).is_some_and(String::is_empty))
+    }
+
     /// The mark that the first unambiguous number proves. Files with commas between cells use
     /// points.
     fn decimal_mark(&self, rows: &[Row]) -> Option<char> {
+        if self.is_sacct {
+            return Some('.');
+        }
         let columns = [SUBMIT, DURATION, START, END, GPUS].map(|column| self.find(column));
         let cells = rows.iter().flat_map(|row| {
             columns.iter().flatten().filter_map(|(index, _)| row.cells.get(*index))
@@ -203,8 +229,7 @@ impl<'r> Reader<'r> {
         let submitted = self.time(SUBMIT);
         let duration =
             if self.header.find(DURATION).is_some() { self.duration() } else { self.span() };
-        let gpu_millis = self.number(GPUS, MAX_GPUS, CellProblem::NotAGpuCount);
-        let gpu_millis = gpu_millis.map(|gpus| (gpus * f64::from(WHOLE_GPU)).round() as u64);
+        let gpu_millis = self.gpus().map(|gpus| (gpus * f64::from(WHOLE_GPU)).round() as u64);
 
         let priority = match self.text(PRIORITY) {
             "" => Some(0),
@@ -253,6 +278,14 @@ impl<'r> Reader<'r> {
         }
     }
 
+    fn gpus(&mut self) -> Option<f64> {
+        if !self.header.is_sacct {
+            return self.number(GPUS, MAX_GPUS, CellProblem::NotAGpuCount);
+        }
+        let gpus = sacct::gpus(self.text(GPUS)).map(f64::from).filter(|gpus| *gpus <= MAX_GPUS);
+        gpus.or_else(|| self.fail(GPUS, CellProblem::NotAResourceList))
+    }
+
     fn seconds(&mut self, column: &[&'static str], problem: CellProblem) -> Option<u64> {
         self.number(column, MAX_SECONDS, problem).map(|seconds| (seconds * 1000.0).round() as u64)
     }
@@ -272,6 +305,15 @@ impl<'r> Reader<'r> {
     }
 
     fn span(&mut self) -> Option<Millis> {
+        let is_missing =
+            |column| self.header.is_sacct && sacct::MISSING_TIMES.contains(&self.text(column));
+        if is_missing(START) {
+            return Some(Millis(0));
+        }
+        if is_missing(END) {
+            return self.fail(END, CellProblem::StillRuns);
+        }
+
         let (start, end) = self.time(START).zip(self.time(END))?;
         if end < start {
             self.fail(END, CellProblem::EndsBeforeStart)
@@ -295,8 +337,9 @@ impl fmt::Display for TraceError {
             }
             Self::MissingColumns(columns) => write!(
                 f,
-                "the header lacks {}: a trace has the columns submit, duration, gpus and team, and \
-                 `muster usage --records -o csv` writes one of your own cluster",
+                "the header lacks {}: a trace has the columns submit, duration, gpus and team. \
+                 `muster usage --records -o csv` writes one of your own cluster, and `sacct -aXP \
+                 -o Submit,Elapsed,AllocTRES,Account,User` one of a Slurm cluster",
                 columns.join(", ")
             ),
             Self::RepeatedColumn { line, column } => {
@@ -327,6 +370,8 @@ impl fmt::Display for CellProblem {
                 "but must be seconds from 0, or a duration such as 1h30m or 1:30:00"
             }
             Self::NotAGpuCount => "but must be a number from 0 to 1000000",
+            Self::NotAResourceList => "but must be a list such as cpu=8,gres/gpu=2",
+            Self::StillRuns => "because the job still runs: add Elapsed to the fields of sacct",
             Self::NotAPriority => "but must be a whole number of 32 bits",
             Self::Ambiguous => {
                 "which could have decimals or thousands: save numbers without separators"
