@@ -13,6 +13,7 @@ mod gpu_test;
 mod job_steps;
 mod launchers;
 mod long_jobs;
+mod long_jobs;
 mod maintenance;
 mod model_pins;
 mod model_versions;
