@@ -30,6 +30,7 @@ mod target;
 #[cfg(test)]
 mod variables_reference;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use crate::commands::Cli;
@@ -51,8 +52,19 @@ pub fn main() -> ExitCode {
         Some("image-worker") => Ok(muster_images::worker::run(&words())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
         Some(muster_agent::machine::CUDA_PROBE_COMMAND) => Ok(muster_agent::cuda_probe()),
+        Some("copy-self") => match (arguments.next(), arguments.next()) {
+            (Some(target), None) => copy_self(target.as_ref()),
+            _ => Err(Failure::usage("usage: muster copy-self FILE")),
+        },
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),
     };
     result.unwrap_or_else(|failure| failure.report())
+}
+
+/// Copies this program. The Helm chart adds it to the agents' image from one that has no `cp`.
+fn copy_self(target: &Path) -> Result<ExitCode, Failure> {
+    std::fs::copy(std::env::current_exe()?, target)
+        .map_err(|error| Failure::usage(format!("cannot write {}: {error}", target.display())))?;
+    Ok(ExitCode::SUCCESS)
 }

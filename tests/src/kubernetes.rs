@@ -9,6 +9,7 @@ mod containerd;
 mod control_groups;
 mod faults;
 mod images;
+mod muster_chart;
 mod operator;
 mod sandbox;
 
@@ -25,6 +26,7 @@ use tempfile::TempDir;
 pub use api::Response;
 pub use faults::{Fault, FaultProxy, Request};
 pub use images::Image;
+pub use muster_chart::muster_chart;
 pub use operator::{OPERATOR_NAMESPACE, chart};
 pub use sandbox::Process;
 
@@ -59,6 +61,7 @@ pub struct Kubernetes {
     components: Vec<Process>,
     kubelet: Option<Process>,
     programs: PathBuf,
+    features: &'static [&'static str],
     token: String,
     directory: TempDir,
 }
@@ -74,6 +77,11 @@ impl Kubernetes {
     /// Starts a cluster and waits until it can run pods. Records a skip and returns `None` if this
     /// machine cannot run one.
     pub fn start() -> Option<Self> {
+        Self::start_with_features(&[])
+    }
+
+    /// Like [`Kubernetes::start`], with these feature gates of the API server and the kubelet on.
+    pub fn start_with_features(features: &'static [&'static str]) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             skip!(Machine, "a Kubernetes cluster needs root");
             return None;
@@ -96,8 +104,15 @@ impl Kubernetes {
         let directory = directory.expect("a temporary directory");
         let Credentials { token, flags } =
             create_credentials(directory.path()).expect("openssl is installed");
-        let mut cluster =
-            Self { sandbox, components: Vec::new(), kubelet: None, programs, token, directory };
+        let mut cluster = Self {
+            sandbox,
+            components: Vec::new(),
+            kubelet: None,
+            programs,
+            features,
+            token,
+            directory,
+        };
         cluster.start_components(&flags);
         Some(cluster)
     }

@@ -38,7 +38,7 @@ pub use gpus::Gpus;
 pub use kube_apiserver::KubeApiserver;
 pub use kubernetes::{
     Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, Response, chart,
-    kubernetes_programs,
+    kubernetes_programs, muster_chart,
 };
 pub use machines::Machines;
 pub use manifest::{Job, script_path};

@@ -20,6 +20,12 @@ pub(crate) fn dist(root: &Path, arguments: &[String]) -> Findings {
     profile(arguments).and_then(|profile| build_packages(root, profile)).err().into_iter().collect()
 }
 
+/// Builds only the image of Muster.
+pub(crate) fn muster_image(root: &Path, arguments: &[String]) -> Findings {
+    let built = profile(arguments).and_then(|profile| build_image(root, profile, &["muster"], "0"));
+    built.err().into_iter().collect()
+}
+
 /// Builds only the image of the Kubernetes operator.
 pub(crate) fn operator_image(root: &Path, arguments: &[String]) -> Findings {
     let built = profile(arguments).and_then(|profile| build_operator_image(root, profile));
@@ -46,14 +52,20 @@ fn binary_path(target: &Path, profile: &str, name: &str) -> PathBuf {
 }
 
 fn build_operator_image(root: &Path, profile: &str) -> Result<(), String> {
-    let names = ["muster-operator", "muster-sidecar"];
+    build_image(root, profile, &["muster-operator", "muster-sidecar"], "65532:65532")
+}
+
+/// Builds the programs of these packages, and an image that is named after the first.
+fn build_image(root: &Path, profile: &str, packages: &[&str], user: &str) -> Result<(), String> {
     let mut cargo = super::command("cargo");
     cargo.args(["build", "--locked", "--profile", profile]);
-    run(cargo.args(names.map(|name| format!("--package={name}"))).current_dir(root))?;
+    run(cargo.args(packages.iter().map(|name| format!("--package={name}"))).current_dir(root))?;
+
     let target = target_directory()?;
-    let programs = names.map(|name| binary_path(&target, profile, name));
-    let image = Image { name: names[0], programs: &programs, user: "65532:65532" };
-    println!("xtask: the operator's image is {}", image.build(&target.join("dist"))?.display());
+    let programs: Vec<PathBuf> =
+        packages.iter().map(|name| binary_path(&target, profile, name)).collect();
+    let image = Image { name: packages[0], programs: &programs, user };
+    println!("xtask: the image is {}", image.build(&target.join("dist"))?.display());
     Ok(())
 }
 

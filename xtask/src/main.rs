@@ -22,6 +22,7 @@ const USAGE: &str = "usage: cargo xtask <task>
            --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
   lint     check layers, features, copies of clippy.toml, file sizes, names, style and leftover debug code
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
+  image [--debug]   build only the image of Muster, for its Helm chart
   operator-image [--debug]   build only the image of the Kubernetes operator
   proto    generate the wire types from the .proto files
   fix      format and apply clippy's suggestions
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         "verify" => verify::verify(&root(), &arguments, &mut results),
         "lint" => lint(),
         "dist" => dist::dist(&root(), &arguments),
+        "image" => dist::muster_image(&root(), &arguments),
         "operator-image" => dist::operator_image(&root(), &arguments),
         "proto" => proto::generate(&root()),
         "fix" => verify::fix(&root()),

@@ -1,16 +1,19 @@
 //! `muster coordinator`
 
 pub(crate) mod args;
+mod kubernetes_api;
+mod pod;
 
 use std::process::ExitCode;
 
-use muster_coordinator::{Coordinator, Join, JoinCredential};
+use muster_coordinator::{Coordinator, Join, JoinCredential, is_member};
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
 use muster_trust::JoinToken;
 use tracing::info;
 
 use self::args::Coordinator as Args;
+use self::pod::Pod;
 use crate::args::Global;
 use crate::connect::{data_dir, read_token};
 use crate::daemon::{self, Endpoint, Locked};
@@ -32,8 +35,6 @@ fn join(args: &Args) -> Result<Option<Join>, Failure> {
     let Some(file) = &args.join_token_file else {
         return Err(Failure::usage("--join needs a join token: --join-token-file FILE"));
     };
-    let through =
-        through.split_once("://").map_or(&**through, |(_, rest)| rest).trim_end_matches('/');
     // The flags may stay in a unit file after the token was used: a member of a cluster ignores
     // them.
     let token = read_token(file)?;
@@ -46,7 +47,12 @@ fn join(args: &Args) -> Result<Option<Join>, Failure> {
         } else {
             JoinCredential::OwnersToken(token)
         };
-    Ok(Some(Join { through: through.to_owned(), with }))
+    Ok(Some(Join { through: address_of(through), with }))
+}
+
+/// Returns the `HOST:PORT` of a member, which may be written as a URL.
+fn address_of(member: &str) -> String {
+    member.split_once("://").map_or(member, |(_, rest)| rest).trim_end_matches('/').to_owned()
 }
 
 pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
@@ -69,20 +75,40 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
     };
 
     let mut config = config(data.clone(), &args.listeners);
-    config.join = join(args)?;
+    let pod = args.join_secrets.as_deref().map(Pod::open).transpose()?;
+    if pod.is_none() {
+        config.join = join(args)?;
+    }
+
     let result = run_daemon(async {
-        let signals = Signals::listen()?;
+        let mut signals = Signals::listen()?;
+        if let Some(pod) = &pod
+            && let Some(through) = &args.join
+            && !is_member(&config)
+        {
+            let token = tokio::select! {
+                token = pod.wait_for_join_token() => token,
+                _ = signals.next() => return Ok(ExitCode::SUCCESS),
+            };
+            let through = address_of(through);
+            config.join = token.map(|token| Join { through, with: JoinCredential::Token(token) });
+        }
+
         let supervisor = Supervisor::new();
         let readiness = Readiness::default();
         let coordinator = Coordinator::bind(config).await.map_err(|error| start_failure(&error))?;
         let addresses = coordinator.addresses()?;
         info!(grpc = %addresses.grpc, http = %addresses.http, "listening");
         let endpoint = endpoint(&addresses, args.listeners.advertise.as_deref());
-        coordinator
+        let started = coordinator
             .start(supervisor.tasks(), &readiness)
             .await
             .map_err(|error| start_failure(&error))?;
         endpoint.publish(&data)?;
+        if let Some(pod) = pod {
+            pod.start(global, started.roles(), supervisor.tasks());
+        }
+
         let withdraw = || Endpoint::withdraw(&data);
         supervise_until(supervisor, signals, std::future::pending(), withdraw).await
     });

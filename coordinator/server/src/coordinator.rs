@@ -119,6 +119,11 @@ impl Started {
         self.trust.clone().map(Certifier)
     }
 
+    /// Subscribes to this member's role.
+    pub fn roles(&self) -> tokio::sync::watch::Receiver<crate::RoleView> {
+        self.driver.roles()
+    }
+
     /// Returns the id of the agent that has registered a node of this name.
     pub fn agent_of_node(&self, name: &str) -> Option<String> {
         let agent =
@@ -203,7 +208,8 @@ fn member_dir(config: &Config) -> std::path::PathBuf {
     config.data.join("coordinator")
 }
 
-fn is_member(config: &Config) -> bool {
+/// Whether the data directory already belongs to a cluster.
+pub fn is_member(config: &Config) -> bool {
     muster_driver::is_member(&member_dir(config))
 }
 

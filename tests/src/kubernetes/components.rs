@@ -72,8 +72,13 @@ impl Kubernetes {
             &advertised,
             &services,
         ];
-        flags.extend(credential_flags.iter().map(String::as_str));
+        let features = self.feature_flags();
+        flags.extend(credential_flags.iter().chain(&features).map(String::as_str));
         self.launch("kube-apiserver", &flags);
+    }
+
+    fn feature_flags(&self) -> Vec<String> {
+        self.features.iter().map(|feature| format!("--feature-gates={feature}=true")).collect()
     }
 
     /// Writes a kubeconfig that authenticates with `token`, and returns its path.
@@ -111,7 +116,7 @@ impl Kubernetes {
         let settings = self.write("kubelet.json", &kubelet_settings().to_string());
         let mut kubelet = self.sandbox.command(self.programs.join("kubelet"));
         kubelet.args(["--config", &settings, "--node-ip", NODE_ADDRESS]);
-        kubelet.arg("--kubeconfig").arg(self.kubeconfig());
+        kubelet.arg("--kubeconfig").arg(self.kubeconfig()).args(self.feature_flags());
         self.kubelet = Some(Process::spawn(&mut kubelet, self.path().join("kubelet.log")));
     }
 

@@ -19,4 +19,9 @@ pub(crate) struct Coordinator {
     /// member's token file.
     #[arg(long, value_name = "FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
+    /// In a StatefulSet, as in the Helm chart: keep join tokens in the Secrets PREFIX-agent and
+    /// PREFIX-member, join with the second, and label the leader's pod. Pod 0 creates the cluster
+    /// if there is no token.
+    #[arg(long, value_name = "PREFIX", requires = "join", conflicts_with = "join_token_file")]
+    pub(crate) join_secrets: Option<String>,
 }
