@@ -10,6 +10,18 @@ metadata:
     app.kubernetes.io/instance: muster-operator
     app.kubernetes.io/version: "0.4.0"
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kubeflow-trainer-public
+  namespace: muster-system
+  labels:
+    app.kubernetes.io/name: muster-operator
+    app.kubernetes.io/instance: muster-operator
+    app.kubernetes.io/version: "0.4.0"
+data:
+  kubeflow_trainer_version: muster-0.4.0
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -119,7 +131,7 @@ rules:
     verbs: [get, delete]
   - apiGroups: [trainer.kubeflow.org]
     resources: [trainingruntimes]
-    verbs: [get]
+    verbs: [get, list]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, create]
@@ -138,7 +150,7 @@ rules:
     verbs: [get, list, watch]
   - apiGroups: [trainer.kubeflow.org]
     resources: [clustertrainingruntimes]
-    verbs: [get]
+    verbs: [get, list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -213,6 +225,23 @@ rules:
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: muster-operator-sdk
+  labels:
+    app.kubernetes.io/name: muster-operator
+    app.kubernetes.io/instance: muster-operator
+    app.kubernetes.io/version: "0.4.0"
+rules:
+  - apiGroups: [trainer.kubeflow.org]
+    resources: [clustertrainingruntimes]
+    verbs: [get, list, watch]
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeflow-trainer-public]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: muster-operator-jobs
@@ -245,6 +274,20 @@ subjects:
   - kind: ServiceAccount
     name: muster-operator
     namespace: muster-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: muster-operator-sdk
+  labels:
+    app.kubernetes.io/name: muster-operator
+    app.kubernetes.io/instance: muster-operator
+    app.kubernetes.io/version: "0.4.0"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: muster-operator-sdk
+subjects: [{"apiGroup":"rbac.authorization.k8s.io","kind":"Group","name":"system:authenticated"}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

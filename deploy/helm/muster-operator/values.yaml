@@ -37,6 +37,14 @@ rbac:
   # Without watchNamespace: whether the roles admin, edit and view cover training jobs.
   aggregateToUserRoles: true
 
+# Without watchNamespace: what Kubeflow's TrainerClient reads outside the namespace of its user.
+sdk:
+  # Who may read ClusterTrainingRuntimes and the ConfigMap kubeflow-trainer-public.
+  groups: ["system:authenticated"]
+  # The ConfigMap's namespace. By default kubeflow-system, where the SDK looks, or with
+  # `helm template` that of the release.
+  namespace: ""
+
 # Whether the API server refuses invalid jobs. Otherwise they are stored, and fail at once.
 admissionPolicies: true
 

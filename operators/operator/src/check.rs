@@ -20,6 +20,9 @@ const MIN_MINOR_VERSION: u32 = 30;
 const UPSTREAM_OPERATORS: [&str; 3] =
     ["training-operator", "mpi-operator", "trainer-controller-manager"];
 
+/// The finalizer that Kubeflow Trainer 2.0 to 2.2 puts on a runtime that TrainJobs use.
+const UPSTREAM_FINALIZER: &str = "trainer.kubeflow.org/resource-in-use";
+
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Check the permissions of this user, such as system:serviceaccount:NAMESPACE:NAME [default:
@@ -83,6 +86,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let served = check.kinds().await?;
     check.permissions(&Api::connect(arguments.user.as_deref()).await?, &served).await?;
     check.other_operators().await?;
+    if let Some(jobs) = served.iter().find(|resource| resource.info().kind == "TrainJob") {
+        check.finalizers(&jobs.info().api_version()).await?;
+    }
     let findings = check.findings;
     match arguments.output {
         Format::Json => println!("{:#}", json!({"findings": findings})),
@@ -400,6 +406,49 @@ impl Check<'_> {
 
         Ok(())
     }
+
+    /// Warns of the runtimes that cannot be deleted without upstream's operator.
+    async fn finalizers(&mut self, api_version: &str) -> Result<(), ApiError> {
+        let namespace = self.arguments.options.namespace.as_deref();
+        let scopes = [("trainingruntimes", namespace), ("clustertrainingruntimes", None)];
+        for (plural, namespace) in scopes {
+            if !self.serves(api_version, plural).await? {
+                continue;
+            }
+
+            let mut sentences = Vec::new();
+            let collection = api_path(api_version, namespace, plural);
+            let mut describe = |runtime| sentences.extend(describe_finalizer(plural, &runtime));
+            match self.api.list(&collection, "", &mut describe).await {
+                Err(error) if error.is(ApiError::FORBIDDEN) => {
+                    sentences
+                        .push(format!("not checked, because this account may not list {plural}"));
+                }
+                result => drop(result?),
+            }
+
+            for sentence in sentences {
+                self.add(Level::Warning, "finalizers", sentence);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Says how to remove upstream's finalizer from a runtime, if it has it.
+fn describe_finalizer(plural: &str, runtime: &Value) -> Option<String> {
+    let metadata = &runtime["metadata"];
+    let index = items(&metadata["finalizers"]).position(|name| name == UPSTREAM_FINALIZER)?;
+    let object = match metadata["namespace"].as_str() {
+        Some(namespace) => format!("{plural}/{} -n {namespace}", text(&metadata["name"])),
+        None => format!("{plural}/{}", text(&metadata["name"])),
+    };
+
+    let patch = json!([{"op": "remove", "path": format!("/metadata/finalizers/{index}")}]);
+    Some(format!(
+        "{UPSTREAM_FINALIZER} blocks the deletion of a runtime while upstream's operator is \
+         stopped; run `kubectl patch {object} --type=json -p '{patch}'`"
+    ))
 }
 
 async fn is_allowed(api: &Api, need: &Need, verb: &str) -> Result<bool, ApiError> {

@@ -182,3 +182,49 @@ fn kustomize_and_a_chart_for_one_namespace_need_few_rights() {
     cluster.delete(&format!("{JOBS}/second")).ok();
     cluster.wait_for(&format!("{PODS}/second-master-0"), |pod| pod.code == 404);
 }
+
+#[test]
+#[ignore = "long: installations of the Kubernetes operator"]
+fn an_editor_reads_what_the_sdk_needs_and_check_names_upstreams_finalizer() {
+    let Some(cluster) = Kubernetes::start() else { return };
+    cluster.install_operator(&[]);
+    cluster.apply_generated(&["runtimes"]);
+    cluster.kubectl(&["create", "rolebinding", "ada", "--clusterrole=edit", "--user=ada"]).ok();
+    let as_editor = |line: &str| {
+        let words: Vec<&str> = line.split(' ').chain(["--as=ada"]).collect();
+        cluster.kubectl(&words)
+    };
+    let version = "get configmap kubeflow-trainer-public -n kubeflow-system \
+                   -o jsonpath={.data.kubeflow_trainer_version}";
+
+    // An upgrade keeps the namespace and the ConfigMap, which it finds in the cluster.
+    cluster.install_chart(&[]);
+    assert!(as_editor(version).ok().stdout.starts_with("muster-"));
+    let listed = as_editor("get clustertrainingruntimes -o json").ok().json();
+    assert_ne!(as_editor("get configmaps -n kubeflow-system").code, 0);
+
+    let finalizers = ["example.com/other", "trainer.kubeflow.org/resource-in-use"];
+    let runtime = json!({
+        "apiVersion": listed["items"][0]["apiVersion"], "kind": "TrainingRuntime",
+        "metadata": {"name": "old", "finalizers": finalizers}, "spec": listed["items"][0]["spec"],
+    });
+    cluster.apply(&runtime).ok();
+    let checked = in_operator_pod(&cluster, &["check"]).ok().stdout;
+    let finding = checked.lines().find(|line| line.contains(finalizers[1])).expect(&checked);
+
+    let programs = kubernetes_programs().expect("the cluster is made of them");
+    let mut shell = cluster.command("/bin/sh");
+    shell.args(["-c", finding.split('`').nth(1).expect("a command")]);
+    shell.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
+    Outcome::of(shell.output().expect("a shell")).ok();
+    let runtime = as_editor("get trainingruntime old -o json").ok().json();
+    assert_eq!(runtime["metadata"]["finalizers"], json!([finalizers[0]]));
+
+    // A ConfigMap that upstream has left does not keep the chart from being installed.
+    cluster.helm(&["uninstall", "muster-operator", "-n", OPERATOR_NAMESPACE, "--wait"]).ok();
+    let create = "create configmap kubeflow-trainer-public -n kubeflow-system \
+                  --from-literal=kubeflow_trainer_version=v2.2.0";
+    cluster.kubectl(&create.split(' ').collect::<Vec<_>>()).ok();
+    cluster.install_chart(&["replicas=0"]);
+    assert_eq!(as_editor(version).ok().stdout, "v2.2.0");
+}

@@ -48,7 +48,7 @@
   verbs: [get, delete]
 - apiGroups: [trainer.kubeflow.org]
   resources: [trainingruntimes]
-  verbs: [get]
+  verbs: [get, list]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, create]
@@ -112,7 +112,7 @@ rules:
   verbs: [get, list, watch]
 - apiGroups: [trainer.kubeflow.org]
   resources: [clustertrainingruntimes]
-  verbs: [get]
+  verbs: [get, list]
 {{- end -}}
 
 apiVersion: v1
