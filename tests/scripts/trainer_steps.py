@@ -1,6 +1,6 @@
 """Prints the state, the steps and the logs of a TrainJob, as Kubeflow's SDK reports them.
 
-    trainer_steps.py KUBECONFIG JOB
+Usage: trainer_steps.py KUBECONFIG JOB
 """
 
 import sys

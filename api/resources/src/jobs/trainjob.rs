@@ -6,10 +6,10 @@
 //! read like any other pod template; messages call it `runtime.<job>`. The gang is built at
 //! admission, so later changes to a runtime do not affect the job.
 //!
-//! A runtime whose jobs are ordered expands into a [`Workflow`]. It also expands into a single gang,
-//! as which release 0.3 runs it: the trainer's job first, then the others in the runtime's order. A
-//! job that others wait for with `dependsOn` and `Complete` is no role of that gang: its containers
-//! run as init containers of the waiting jobs.
+//! A runtime whose jobs are ordered expands into a [`Workflow`]. It also expands into a single
+//! gang, as which release 0.3 runs it: the trainer's job first, then the others in the runtime's
+//! order. A job that others wait for with `dependsOn` and `Complete` is no role of that gang: its
+//! containers run as init containers of the waiting jobs.
 
 mod blueprint;
 pub(crate) mod claims;
