@@ -85,6 +85,16 @@ struct Key {
     job: JobId,
 }
 
+/// The jobs of one class, or of a StrictFIFO queue.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupSummary<'l> {
+    pub(crate) number: usize,
+    pub(crate) key: &'l GroupKey,
+    pub(crate) rows: &'l [Row],
+    /// Any of the jobs.
+    pub(crate) job: JobId,
+}
+
 /// Keys with the indexes of their owners, the smallest first.
 type Heap<K> = BinaryHeap<Reverse<(K, usize)>>;
 
@@ -133,6 +143,8 @@ struct Group<'l> {
 /// needed.
 #[derive(Default)]
 struct GroupLane {
+    /// The key and the row of the next job, as they were last found.
+    best: Option<(Key, usize)>,
     heap: Heap<Key>,
     scans: u32,
     /// Rows with at least this time limit are skipped.
@@ -282,22 +294,26 @@ impl<'l> Order<'l> {
     /// The failure of a job in the fair lane leaves the overdue jobs of its class their try,
     /// because they have more rights.
     fn skip_from(&mut self, turn: &Turn, time_limit: Millis) {
-        self.skip_row(turn);
-        let Group { rows, lanes, .. } = &mut self.groups[turn.group];
-        for lane in &mut lanes[..=turn.lane as usize] {
+        self.changed.push(turn.queue);
+        let group = &mut self.groups[turn.group];
+        if turn.lane == Lane::Fair && group.key_of(turn.row, Lane::Overdue, &self.scale).is_some() {
+            group.heads.insert(turn.row, None);
+        }
+        for lane in &mut group.lanes[..=turn.lane as usize] {
             lane.skipped_from =
                 Some(lane.skipped_from.map_or(time_limit, |from| from.min(time_limit)));
-            lane.heap.retain(|Reverse((_, row))| rows[*row].key.time_limit < time_limit);
         }
     }
 
-    /// Skips the groups that `keep` rejects, except for the next of each queue. It gets the number
-    /// of a group, its key and one of its jobs.
-    pub(crate) fn thin_out(&mut self, keep: &mut dyn FnMut(usize, &GroupKey, JobId) -> bool) {
+    /// Skips the groups that `keep` rejects, except for the next of each queue.
+    pub(crate) fn thin_out(&mut self, keep: &mut dyn FnMut(GroupSummary<'_>) -> bool) {
+        let mut verdicts = vec![None; self.groups.len()];
         for heap in self.queues.iter_mut().flat_map(|queue| &mut queue.groups) {
             let next = heap.peek().map(|Reverse((_, group))| *group);
-            heap.retain(|Reverse((key, group))| {
-                Some(*group) == next || keep(*group, self.groups[*group].key, key.job)
+            heap.retain(|&Reverse((Key { job, .. }, number))| {
+                let Group { key, rows, .. } = self.groups[number];
+                let summary = GroupSummary { number, key, rows, job };
+                Some(number) == next || *verdicts[number].get_or_insert_with(|| keep(summary))
             });
         }
     }
@@ -345,7 +361,8 @@ impl Queue {
 
     fn refresh(&mut self, groups: &mut [Group<'_>], scale: &Scale, ranking: Ranking<'_>) {
         let keys = LANES.map(|lane| {
-            settle(&mut self.groups[lane as usize], |group| groups[group].first(lane, scale))
+            let heap = &mut self.groups[lane as usize];
+            settle(heap, |group| groups[group].first(lane, scale)).map(|(key, _)| key)
         });
         self.offers = offers(keys, ranking);
         if self.only_user.is_none() {
@@ -357,7 +374,7 @@ impl Queue {
     /// The group and the row of the queue's offer.
     fn next_row(&self, groups: &[Group<'_>], lane: Lane) -> Option<(usize, usize)> {
         let Reverse((_, group)) = *self.groups[lane as usize].peek()?;
-        let Reverse((_, row)) = *groups[group].lanes[lane as usize].heap.peek()?;
+        let (_, row) = groups[group].lanes[lane as usize].best?;
         Some((group, row))
     }
 }
@@ -398,26 +415,36 @@ impl<'l> Group<'l> {
         scale.key(self.key, self.rows[row].key, self.head(row)?, lane)
     }
 
-    /// The key of the group's next job, whose row is then on top of the lane's heap.
+    /// The key of the group's next job, whose row is then the lane's best.
     fn first(&mut self, lane: Lane, scale: &Scale) -> Option<Key> {
-        let GroupLane { mut heap, mut scans, skipped_from } =
-            std::mem::take(&mut self.lanes[lane as usize]);
-        let key = |row: usize| self.key_of(row, lane, scale);
-        let is_current =
-            heap.peek().is_some_and(|Reverse((stored, row))| key(*row) == Some(*stored));
-        if scans <= SCANS_BEFORE_SORTING && !is_current {
-            let rows = if skipped_from == Some(Millis(0)) { 0..0 } else { 0..self.rows.len() };
-            let rows = rows.filter(|row| {
-                skipped_from.is_none_or(|from| self.rows[*row].key.time_limit < from)
-            });
-            let keys = rows.filter_map(|row| Some(Reverse((key(row)?, row))));
-            scans += 1;
-            heap.clear();
-            if scans > SCANS_BEFORE_SORTING { heap.extend(keys) } else { heap.extend(keys.max()) }
+        let GroupLane { best, scans, skipped_from, .. } = self.lanes[lane as usize];
+        if skipped_from == Some(Millis(0)) {
+            return None;
         }
-        let first = settle(&mut heap, key);
-        self.lanes[lane as usize] = GroupLane { heap, scans, skipped_from };
-        first
+        let mut heap = std::mem::take(&mut self.lanes[lane as usize].heap);
+        let key = |row: usize| {
+            let is_skipped = skipped_from.is_some_and(|from| self.rows[row].key.time_limit >= from);
+            if is_skipped { None } else { self.key_of(row, lane, scale) }
+        };
+        if let Some((stored, row)) = best
+            && key(row) == Some(stored)
+        {
+            self.lanes[lane as usize].heap = heap;
+            return Some(stored);
+        }
+
+        let keys = (0..self.rows.len()).filter_map(|row| Some((key(row)?, row)));
+        let best = if scans < SCANS_BEFORE_SORTING {
+            keys.min()
+        } else {
+            if scans == SCANS_BEFORE_SORTING {
+                heap.extend(keys.map(Reverse));
+            }
+            settle(&mut heap, key)
+        };
+        let scans = scans.saturating_add(1);
+        self.lanes[lane as usize] = GroupLane { best, heap, scans, skipped_from };
+        best.map(|(key, _)| key)
     }
 }
 
@@ -446,12 +473,15 @@ impl Scale {
 
 /// Brings the top of a heap up to date and returns it. `current` gives an owner's present key, or
 /// `None` if it has no jobs left.
-fn settle(heap: &mut Heap<Key>, mut current: impl FnMut(usize) -> Option<Key>) -> Option<Key> {
+fn settle(
+    heap: &mut Heap<Key>,
+    mut current: impl FnMut(usize) -> Option<Key>,
+) -> Option<(Key, usize)> {
     loop {
         let mut top = heap.peek_mut()?;
         let Reverse((stored, index)) = *top;
         match current(index) {
-            Some(key) if key <= stored => return Some(key),
+            Some(key) if key <= stored => return Some((key, index)),
             Some(key) => *top = Reverse((key, index)),
             None => drop(PeekMut::pop(top)),
         }

@@ -33,7 +33,7 @@ use crate::cluster::{Cluster, Plan, Records};
 use crate::holdings::{HoldingId, Resident};
 use crate::job::{Job, Waiter};
 use crate::nodes::{Mark, Nodes, Shape};
-use crate::order::{Order, Turn, Turns};
+use crate::order::{GroupSummary, Order, Turn, Turns};
 use crate::policy::DEFAULT_MIN_RUN_TIME;
 use crate::quotas::{Fit, Precedence, QuotaClaim, Quotas, ShareBasis};
 
@@ -105,6 +105,8 @@ pub(crate) struct Round<'c> {
     /// The first grants, as residents of their nodes.
     granted: BTreeMap<NodeId, Vec<Resident>>,
     listed_grants: usize,
+    /// Where the shapes that were tried since the last grant fit, by their ids.
+    free_slots: BTreeMap<u64, Option<Vec<Slot>>>,
     /// The actions, except for the starts in `grants`.
     actions: Vec<Action>,
     /// For each job that has got something, what it was last and how many of its grants were
@@ -192,6 +194,7 @@ impl<'c> Round<'c> {
             grants: Vec::new(),
             granted: BTreeMap::new(),
             listed_grants: 0,
+            free_slots: BTreeMap::new(),
             actions: Vec::new(),
             served: BTreeMap::new(),
             victims: BTreeSet::new(),
@@ -249,8 +252,8 @@ impl<'c> Round<'c> {
         is_complete
     }
 
-    /// Skips the classes that have no room, except for a part that rotates, so that each of them
-    /// gets to look for victims now and then.
+    /// Skips the classes that have no room or cannot get quota, except for a part that rotates, so
+    /// that each of them gets to look for victims now and then.
     fn thin_out(&mut self, order: &mut Order<'c>) {
         let records = self.records;
         let parts = records.line.groups.len().div_ceil(TURNS_BEFORE_THINNING);
@@ -259,19 +262,21 @@ impl<'c> Round<'c> {
         let depends_on_queue =
             self.quotas.config().flavors.values().any(|flavor| !flavor.tolerations.is_empty());
         let mut has_room = BTreeMap::new();
-        order.thin_out(&mut |index, group, job| {
-            let class = group.class;
+        order.thin_out(&mut |group| {
+            let GroupSummary { number, key, job, .. } = group;
+            if number % parts == part || key.is_strict_fifo {
+                return true;
+            }
+            let class = key.class;
             let fits = || {
                 let job = &records.jobs[&job];
                 let waiter = if depends_on_queue { job.waiter() } else { None };
                 let mut shapes =
                     waiter.into_iter().flat_map(|waiter| &waiter.shapes).chain([&job.shape]);
-                shapes.any(|shape| self.nodes.fit(shape, 0, Timestamp(0)).is_some())
+                shapes.any(|shape| self.has_room(shape))
             };
             let key = (class.shape, if depends_on_queue { class.queue } else { None });
-            index % parts == part
-                || group.is_strict_fifo
-                || *has_room.entry(key).or_insert_with(fits)
+            *has_room.entry(key).or_insert_with(fits) && !self.lacks_quota_for_all(group)
         });
         if self.memory.rounds.wrapping_sub(self.memory.rounds_at_change) < parts {
             self.wake_at(self.now.plus(THINNED_ROUND_INTERVAL));
@@ -372,10 +377,8 @@ impl<'c> Round<'c> {
 
         let mut outcome = Outcome::NoRoom;
         for &(choice, fit) in &choices[early..] {
-            if fit.fits()
-                && let Some(slots) = self.nodes.fit(&waiter.shapes[choice], 0, Timestamp(0))
-            {
-                if let Some(slots) = self.fit_beside_reservations(candidate(choice), turn, slots) {
+            if fit.fits() && self.has_room(&waiter.shapes[choice]) {
+                if let Some(slots) = self.fit_beside_reservations(candidate(choice), turn) {
                     let slots = self.avoid_siblings(candidate(choice), slots);
                     self.grant(candidate(choice), &slots, true);
                     return Outcome::Started;
@@ -393,6 +396,13 @@ impl<'c> Round<'c> {
         let (choice, fit) = choices.iter().copied().find(|(_, fit)| fit.fits()).unwrap_or(first);
         self.note_blocked(candidate(choice), turn, fit);
         outcome
+    }
+
+    /// Whether a gang fits if reservations are ignored. Many queues ask this for the same shape.
+    fn has_room(&mut self, shape: &Shape) -> bool {
+        let nodes = &mut *self.nodes;
+        let slots = self.free_slots.entry(shape.id());
+        slots.or_insert_with(|| nodes.fit(shape, 0, Timestamp(0))).is_some()
     }
 
     /// An array counts as one job toward its user's limit, however many of its indexes start.
@@ -420,6 +430,7 @@ impl<'c> Round<'c> {
         grant.replicas.iter().for_each(|(role, slot)| self.nodes.take(grant.shape, *role, *slot));
         self.quotas.charge(&grant.claim);
         self.grants.push(grant);
+        self.free_slots.clear();
     }
 
     /// Whether the round has started all that the job asks for.

@@ -53,15 +53,39 @@ pub(super) struct Account {
     borrowed: Amount,
 }
 
+static EMPTY_ACCOUNT: Account = Account {
+    quota: 0,
+    kept: 0,
+    borrowing_limit: None,
+    lending_limit: None,
+    usage: 0,
+    borrowed: 0,
+};
+
 #[derive(Debug, Default)]
 struct QuotaNode {
     parent: Option<QueueId>,
     weight: Option<u64>,
-    accounts: BTreeMap<Pool, Account>,
+    /// There are only a few, and a search for victims reads them very often.
+    accounts: Vec<(Pool, Account)>,
     /// The most that its parent could give it of each resource, over all flavors.
-    lendable: BTreeMap<usize, Amount>,
+    lendable: Vec<(usize, Amount)>,
     /// For a root: whether any member of its tree has a weight.
     shares_fairly: bool,
+}
+
+impl QuotaNode {
+    fn position(&self, pool: Pool) -> Option<usize> {
+        self.accounts.iter().position(|(other, _)| *other == pool)
+    }
+
+    fn open_account(&mut self, pool: Pool) -> &mut Account {
+        let index = self.position(pool).unwrap_or_else(|| {
+            self.accounts.push((pool, Account::default()));
+            self.accounts.len() - 1
+        });
+        &mut self.accounts[index].1
+    }
 }
 
 /// All trees. The queues come first, in the order of their names.
@@ -97,10 +121,10 @@ impl Forest {
         for id in deepest_first {
             let Some(parent) = forest.parent(id) else { continue };
             let mut lendable = BTreeMap::new();
-            for &pool in forest.nodes[forest.root(id).0].accounts.keys() {
+            for &(pool, _) in &forest.nodes[forest.root(id).0].accounts {
                 *lendable.entry(pool.resource).or_default() += forest.capacity(parent, pool);
             }
-            forest.nodes[id.0].lendable = lendable;
+            forest.nodes[id.0].lendable = lendable.into_iter().collect();
         }
         forest
     }
@@ -125,7 +149,7 @@ impl Forest {
                     lending_limit: quota.lending_limit.map(scaled),
                     ..Account::default()
                 };
-                node.accounts.insert(pool, account);
+                *node.open_account(pool) = account;
             }
         }
         node
@@ -137,7 +161,7 @@ impl Forest {
         for (pool, account) in &mut accounts {
             let lent = account.lending_limit.unwrap_or(Amount::MAX).min(account.quota);
             account.kept = account.quota - lent;
-            self.nodes[parent.0].accounts.entry(*pool).or_default().quota += lent;
+            self.nodes[parent.0].open_account(*pool).quota += lent;
         }
         self.nodes[id.0].accounts = accounts;
         self.nodes[parent.0].shares_fairly |= self.nodes[id.0].shares_fairly;
@@ -167,8 +191,9 @@ impl Forest {
         self.nodes[self.root(id).0].shares_fairly
     }
 
-    pub(super) fn account(&self, id: QueueId, pool: Pool) -> Account {
-        self.nodes[id.0].accounts.get(&pool).copied().unwrap_or_default()
+    pub(super) fn account(&self, id: QueueId, pool: Pool) -> &Account {
+        let node = &self.nodes[id.0];
+        node.position(pool).map_or(&EMPTY_ACCOUNT, |index| &node.accounts[index].1)
     }
 
     /// Changes a queue's usage, and that of its ancestors by the part that it does not keep.
@@ -183,7 +208,8 @@ impl Forest {
         let borrowed = apply(own.usage, amount).saturating_sub(own.quota).abs_diff(own.borrowed);
         let mut next = Some(queue);
         while let Some(node) = next.map(|id| &mut self.nodes[id.0]) {
-            let Some(account) = node.accounts.get_mut(&pool) else { return };
+            let Some(index) = node.position(pool) else { return };
+            let (_, account) = &mut node.accounts[index];
             let before = account.usage.saturating_sub(account.kept);
             account.usage = apply(account.usage, amount);
             account.borrowed = apply(account.borrowed, borrowed);
@@ -220,9 +246,9 @@ impl Forest {
                 if self.parent(member).is_some() { account.borrowing_limit } else { Some(0) };
             if let Some(limit) = limit {
                 room =
-                    room.min(kept_below + (account.quota + limit).saturating_sub(usage(&account)));
+                    room.min(kept_below + (account.quota + limit).saturating_sub(usage(account)));
             }
-            kept_below += account.kept.saturating_sub(usage(&account));
+            kept_below += account.kept.saturating_sub(usage(account));
         }
         room
     }
@@ -230,6 +256,9 @@ impl Forest {
     /// The usage of `member`, which is `queue` or one of its ancestors, if `queue` used `amount`
     /// more.
     fn usage_with(&self, member: QueueId, queue: QueueId, pool: Pool, amount: Amount) -> Amount {
+        if member == queue {
+            return self.account(queue, pool).usage + amount;
+        }
         let below =
             self.path(queue).take_while(|&id| id != member).map(|id| self.account(id, pool));
         let kept: Amount = below.map(|account| account.kept.saturating_sub(account.usage)).sum();
@@ -252,22 +281,30 @@ impl Forest {
     /// largest part of any resource of its cohort that it borrows, divided by its weight.
     pub(super) fn share(&self, member: QueueId, queue: QueueId, amounts: &[(Pool, Amount)]) -> u64 {
         let node = &self.nodes[member.0];
-        let borrowed = |(&pool, account): (&Pool, &Account)| {
+        let borrowed = |&(pool, ref account): &(Pool, Account)| {
             let added = amounts.iter().find(|(other, _)| *other == pool).map_or(0, |added| added.1);
             self.usage_with(member, queue, pool, added).saturating_sub(account.quota)
         };
-        let parts = node.lendable.iter().map(|(&resource, &lendable)| {
-            let pools = Pool { resource, flavor: 0 }..=Pool { resource, flavor: usize::MAX };
-            let borrowed: Amount = node.accounts.range(pools).map(borrowed).sum();
-            borrowed.saturating_mul(FULL_SHARE).div_ceil(lendable.max(1))
+        let parts = node.lendable.iter().map(|&(resource, lendable)| {
+            let accounts = node.accounts.iter().filter(|(pool, _)| pool.resource == resource);
+            let borrowed: Amount = accounts.map(borrowed).sum();
+            divide_up(borrowed.saturating_mul(FULL_SHARE), lendable.max(1))
         });
         match (parts.max().unwrap_or(0), node.weight.map_or(UNIT, Amount::from)) {
             (0, _) => 0,
             (_, 0) => u64::MAX,
             (part, weight) => {
-                u64::try_from(part.saturating_mul(UNIT).div_ceil(weight)).unwrap_or(u64::MAX)
+                u64::try_from(divide_up(part.saturating_mul(UNIT), weight)).unwrap_or(u64::MAX)
             }
         }
+    }
+}
+
+/// Most amounts fit into 64 bits, which divide several times as fast.
+fn divide_up(amount: Amount, divisor: Amount) -> Amount {
+    match (u64::try_from(amount), u64::try_from(divisor)) {
+        (Ok(amount), Ok(divisor)) => amount.div_ceil(divisor).into(),
+        _ => amount.div_ceil(divisor),
     }
 }
 

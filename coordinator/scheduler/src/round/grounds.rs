@@ -69,7 +69,7 @@ impl<'c> Round<'c> {
         let own = holdings.tiers_of(Grip::Firm, assignment.root, assignment.queue);
         let outside = assignment.root.into_iter().flat_map(|_| holdings.tiers_in(Grip::Firm, None));
         own.chain(outside).any(|(tier, _)| self.policy_may_allow(candidate, tier))
-            || !self.rivals(candidate, false).is_empty()
+            || self.rivals(candidate, false).next().is_some()
     }
 
     /// The tiers in which a job can look for victims. There are none if they could not free the
@@ -92,7 +92,8 @@ impl<'c> Round<'c> {
             let own = holdings.tiers_of(grip, root, assignment.queue);
             self.add_targets(candidate, own, &mut targets);
         }
-        for queue in self.rivals(candidate, !targets.is_empty()) {
+        let rivals: Vec<QueueId> = self.rivals(candidate, !targets.is_empty()).collect();
+        for queue in rivals {
             let tiers = holdings.tiers_of(Grip::Firm, root, Some(queue));
             self.add_targets(candidate, tiers, &mut targets);
         }
@@ -133,12 +134,26 @@ impl<'c> Round<'c> {
     }
 
     /// The other queues of a job's tree whose shares may allow it to preempt their jobs.
-    fn rivals(&mut self, candidate: Candidate<'_>, has_own_targets: bool) -> Vec<QueueId> {
+    fn rivals(
+        &mut self,
+        candidate: Candidate<'c>,
+        has_own_targets: bool,
+    ) -> impl Iterator<Item = QueueId> {
+        let own = candidate.waiter.assignment().queue;
+        let borrowers = self.larger_borrowers(candidate, has_own_targets).iter();
+        borrowers.map(|(_, queue)| *queue).filter(move |queue| Some(*queue) != own)
+    }
+
+    fn larger_borrowers(
+        &mut self,
+        candidate: Candidate<'c>,
+        has_own_targets: bool,
+    ) -> &[(Reverse<u64>, QueueId)] {
         let assignment = candidate.waiter.assignment();
-        let Some(root) = assignment.root else { return Vec::new() };
+        let Some(root) = assignment.root else { return &[] };
         let may_shrink = has_own_targets || self.has_leaving_in(Some(root), assignment.queue);
         let Some(least) = self.quotas.least_share_of_rivals(candidate.claim(), may_shrink) else {
-            return Vec::new();
+            return &[];
         };
 
         if self.borrowers.grants != self.grants.len() {
@@ -155,8 +170,7 @@ impl<'c> Round<'c> {
             borrowers
         });
 
-        let rivals = borrowers.iter().take_while(|(Reverse(share), _)| *share >= least);
-        rivals.map(|(_, queue)| *queue).filter(|queue| Some(*queue) != assignment.queue).collect()
+        &borrowers[..borrowers.partition_point(|(Reverse(share), _)| *share >= least)]
     }
 
     /// Whether something may be leaving a tree, or one of its queues.

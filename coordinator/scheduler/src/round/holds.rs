@@ -14,9 +14,9 @@ use super::search::Offer;
 use super::{Candidate, Round};
 use crate::holdings::{Grip, HoldingId};
 use crate::nodes::FOREVER;
-use crate::order::{Lane, Turn};
+use crate::order::{GroupSummary, Lane, Turn};
 use crate::policy::{OVERDUE_AFTER, PATIENCE};
-use crate::quotas::{Fit, QueueId};
+use crate::quotas::{Fit, QueueId, QuotaClaim, Quotas};
 use crate::users::UserId;
 
 /// Limit for the holdings of one tier that are considered for the time at which a hold is due.
@@ -134,23 +134,57 @@ impl<'c> Round<'c> {
         candidate: Candidate<'c>,
         until: Timestamp,
     ) -> Option<(JobId, Due)> {
-        if let Some(holder) = self.limit_holder(candidate) {
-            return Some(holder);
+        self.limit_holder(candidate).or_else(|| self.holder_in_tree(candidate, until))
+    }
+
+    /// Whether no job of a class can get quota in this round, neither now nor from victims. A
+    /// class still needs its turn if no job ahead holds the quota of its queue.
+    pub(super) fn lacks_quota_for_all(&mut self, group: GroupSummary<'_>) -> bool {
+        let class = group.key.class;
+        let has_own_hold =
+            class.queue.is_some_and(|queue| self.holds.of_queue.contains_key(&queue));
+        if class.is_preemptible || !has_own_hold {
+            return false;
         }
 
+        let job = &self.records.jobs[&group.job];
+        let Some(waiter) = job.waiter() else { return false };
+        let shortest = group.rows.iter().map(|row| row.key.time_limit).min().unwrap_or_default();
+        let until = self.now.plus(shortest);
+        let mut choices = (0..waiter.claims.len()).map(|choice| Candidate { job, waiter, choice });
+        choices.all(|candidate| {
+            self.quotas.lacks_quota(candidate.claim()) && !self.has_any_target(candidate)
+                || self.holder_in_tree(candidate, until).is_some()
+        })
+    }
+
+    fn holder_in_tree(
+        &mut self,
+        candidate: Candidate<'c>,
+        until: Timestamp,
+    ) -> Option<(JobId, Due)> {
         let assignment = candidate.waiter.assignment();
-        let own = self.holds.of_queue.get(&assignment.queue?).copied();
-        let own = own.filter(|hold| !is_outranked(*hold, candidate));
-        let mut holds = Vec::from_iter(own);
-        if self.quotas.would_borrow(candidate.claim()) {
-            let others = self.holds.against_borrowers.get(&assignment.root?).into_iter().flatten();
-            holds.extend(others.filter(|hold| {
-                hold.holder.waiter.assignment().queue != assignment.queue
-                    && (self.is_overdue(hold.holder)
-                        || !self.quotas.would_borrow(hold.holder.claim()))
-            }));
+        if let Some(&own) = self.holds.of_queue.get(&assignment.queue?)
+            && !is_outranked(own, candidate)
+            && let Some(holder) = self.enforce(own, candidate, Quotas::lacks_quota, until)
+        {
+            return Some(holder);
         }
-        holds.into_iter().find_map(|hold| self.enforce(hold, candidate, Fit::QuotaInUse, until))
+        if !self.quotas.would_borrow(candidate.claim()) {
+            return None;
+        }
+
+        let root = assignment.root?;
+        for index in 0..self.holds.against_borrowers.get(&root)?.len() {
+            let hold = self.holds.against_borrowers[&root][index];
+            if hold.holder.waiter.assignment().queue != assignment.queue
+                && (self.is_overdue(hold.holder) || !self.quotas.would_borrow(hold.holder.claim()))
+                && let Some(holder) = self.enforce(hold, candidate, Quotas::lacks_quota, until)
+            {
+                return Some(holder);
+            }
+        }
+        None
     }
 
     /// Like [`Self::quota_holder`], but only for the limits of users and of long jobs.
@@ -162,26 +196,30 @@ impl<'c> Round<'c> {
         let mut holds = holds.filter(|hold| !is_outranked(*hold, candidate));
         holds.find_map(|hold| {
             let end = candidate.job.end(assignment, self.now);
-            self.enforce(hold, candidate, Fit::UserLimit, end)
+            self.enforce(hold, candidate, |quotas, claim| quotas.fit(claim) == Fit::UserLimit, end)
         })
     }
 
     /// Returns the holder if it stops a job that would run `until` then. They compete if the job
-    /// would have the fit `conflict`, or a worse one, beside the holder.
+    /// is in `conflict` with the quotas once the holder is charged.
     fn enforce(
         &mut self,
         hold: Hold<'c>,
         candidate: Candidate<'c>,
-        conflict: Fit,
+        conflict: fn(&Quotas, &QuotaClaim) -> bool,
         until: Timestamp,
     ) -> Option<(JobId, Due)> {
         let Hold { holder, fit, .. } = hold;
         if holder.id() == candidate.id() || holder.waiter.waited(self.now) < PATIENCE {
             return None;
         }
-        self.quotas.charge(holder.claim());
-        let competes = self.quotas.fit(candidate.claim()) >= conflict;
-        self.quotas.release(holder.claim());
+        // Without room now, the job has none beside the holder either.
+        let mut competes = conflict(self.quotas, candidate.claim());
+        if !competes {
+            self.quotas.charge(holder.claim());
+            competes = conflict(self.quotas, candidate.claim());
+            self.quotas.release(holder.claim());
+        }
         if !competes {
             return None;
         }

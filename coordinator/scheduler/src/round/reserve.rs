@@ -67,22 +67,22 @@ impl<'c> Round<'c> {
         }
     }
 
-    /// Finds slots for a job that delay no reservation.
+    /// Finds slots that delay no reservation, for a job that has room.
     pub(super) fn fit_beside_reservations(
         &mut self,
         candidate: Candidate<'c>,
         turn: &Turn,
-        slots: Vec<Slot>,
     ) -> Option<Vec<Slot>> {
         self.reserve_for_blocked(Some(turn.turn_priority));
         let until = self.until(candidate);
         if self.quota_holder(candidate, until).is_some() {
             return None;
         }
+        let slots = self.free_slots.get(&candidate.shape().id())?.as_ref()?;
         if slots.iter().any(|slot| self.is_reserved(slot.node, until)) {
             self.nodes.fit(candidate.shape(), 0, until)
         } else {
-            Some(slots)
+            Some(slots.clone())
         }
     }
 
