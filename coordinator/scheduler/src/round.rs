@@ -68,11 +68,12 @@ pub struct Commitments(pub(crate) Memory);
 impl Memory {
     /// What holds for any cluster with the same jobs and nodes.
     pub(crate) fn commitments(&self) -> Commitments {
-        let Self { turns, bookings, homes, .. } = self;
+        let Self { turns, bookings, homes, growing, .. } = self;
         let turns = turns.clone();
         let bookings = bookings.clone();
         let homes = homes.clone();
-        Commitments(Self { turns, bookings, homes, ..Self::default() })
+        let growing = growing.clone();
+        Commitments(Self { turns, bookings, homes, growing, ..Self::default() })
     }
 
     pub(crate) fn note_change(&mut self) {

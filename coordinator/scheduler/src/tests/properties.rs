@@ -129,6 +129,14 @@ proptest! {
     }
 
     #[test]
+    fn each_plan_equals_that_of_a_scheduler_without_history(spec in world()) {
+        // The nodes that a gang has lost are a part of its history that plans depend on.
+        let mut world = World::new(WorldSpec { outages: Vec::new(), ..spec });
+        world.replans = true;
+        world.run_until(Timestamp(8 * HOUR));
+    }
+
+    #[test]
     fn preemptions_end_among_jobs_that_never_do(mut spec in world()) {
         for job in &mut spec.jobs {
             // Preemptible jobs that save take turns on purpose.

@@ -117,6 +117,8 @@ pub(super) struct World {
     pub(super) preemptions: Vec<(Timestamp, JobId)>,
     /// Whether to ask for an outlook before each round.
     pub(super) explains: bool,
+    /// Whether to compare each plan with that of a scheduler that starts from scratch.
+    pub(super) replans: bool,
 }
 
 fn class_name(job: &JobSpec) -> String {
@@ -229,6 +231,7 @@ impl World {
             runs: BTreeMap::new(),
             preemptions: Vec::new(),
             explains: false,
+            replans: false,
         }
     }
 
@@ -248,10 +251,31 @@ impl World {
             if self.explains {
                 self.cluster.outlook(next);
             }
+            let expected = self.replans.then(|| self.rebuilt_cluster().plan(next));
             let plan = self.cluster.plan(next);
+            if let Some(expected) = expected {
+                assert_eq!(plan.actions, expected.actions, "the plans at {next:?} differ");
+            }
             self.wake = if plan.actions.is_empty() { plan.wake } else { Some(next) };
             plan.actions.into_iter().for_each(|action| self.apply(action));
         }
+    }
+
+    /// A scheduler that knows only the present, and what was promised to waiting jobs.
+    fn rebuilt_cluster(&self) -> Cluster {
+        let mut cluster = Cluster::default();
+        cluster.set_config(config(&self.spec));
+        for node in self.cluster.nodes.views() {
+            cluster.set_node(node.clone());
+        }
+        for job in self.active.values() {
+            cluster.set_job(job.view.clone());
+        }
+        for (user, usage) in &self.usage {
+            cluster.set_recent_usage(user.clone(), *usage);
+        }
+        cluster.set_commitments(self.cluster.commitments());
+        cluster
     }
 
     fn next_event(&self) -> Option<Timestamp> {
