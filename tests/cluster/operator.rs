@@ -5,7 +5,10 @@ mod ecosystem;
 mod examples;
 mod faults;
 mod installation;
+mod placing;
+mod restarts;
 mod statuses;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
