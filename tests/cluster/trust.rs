@@ -163,7 +163,8 @@ fn a_user_may_do_what_was_granted_and_nothing_else() {
 
     let bob = secure.token("bob", &["--user", "bob", "--grant", "viewer:team"]);
     assert_eq!(secure.as_user(&bob, &["-n", "team", "get"]).code, 0);
-    assert_eq!(secure.as_user(&bob, &["get"]).code, 3);
+    assert_eq!(secure.as_user(&bob, &["get"]).code, 0, "his only namespace is the default");
+    assert_eq!(secure.as_user(&bob, &["-n", "default", "get"]).code, 3);
     assert_eq!(secure.as_user(&bob, &["get", "-A"]).code, 3);
     assert_eq!(secure.as_user(&bob, &["nodes"]).code, 3);
 
