@@ -1,4 +1,4 @@
-"""trainer_initializer.py KUBECONFIG: the Trainer's SDK trains with an initializer on a built-in runtime."""
+"""trainer_initializer.py KUBECONFIG: the Trainer's SDK trains with an initializer."""
 
 import dataclasses
 import functools
@@ -23,7 +23,9 @@ class MirroredModel(HuggingFaceModelInitializer):
 def start_hub(root: pathlib.Path) -> str:
     """Serves the model team/it under the paths of Hugging Face's hub."""
     files = {
-        "api/models/team/it/tree/main": json.dumps([{"type": "file", "path": "weights", "size": 2}]),
+        "api/models/team/it/tree/main": json.dumps(
+            [{"type": "file", "path": "weights", "size": 2}]
+        ),
         "team/it/resolve/main/weights": "42",
     }
     for name, text in files.items():
@@ -51,7 +53,11 @@ def main(root: pathlib.Path) -> None:
 
     job = api.wait_for_job_status(name, timeout=600)
     steps = sorted((step.name, step.status) for step in job.steps)
-    assert steps == [("model-initializer", "Succeeded"), ("node-0", "Succeeded"), ("node-1", "Succeeded")], job
+    assert steps == [
+        ("model-initializer", "Succeeded"),
+        ("node-0", "Succeeded"),
+        ("node-1", "Succeeded"),
+    ], job
     log = list(api.get_job_logs(name, step="model-initializer"))
     assert "Downloaded hf://team/it to /workspace/model" in log, log
     log = list(api.get_job_logs(name, step="node-1"))
