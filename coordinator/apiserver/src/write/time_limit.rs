@@ -77,7 +77,9 @@ fn plan(
         queues.push((queue, state.queue_time_limit(id, config, queue)));
     }
 
-    let of_queue = queues.iter().filter_map(|(_, limit)| *limit).min();
+    // All indexes get one limit, which must not be lower than what any of them has.
+    let limits: Option<Vec<Millis>> = queues.iter().map(|(_, limit)| *limit).collect();
+    let of_queue = limits.into_iter().flatten().max();
     let of_job = state.time_left(id, of_queue).map(|left| left.total);
     let of_index = state.time_limit_per_index(id, None);
     let present = match (of_index, of_job) {

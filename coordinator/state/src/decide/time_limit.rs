@@ -1,6 +1,6 @@
-//! Extends the time limits of a job. Nothing here shortens one.
+//! Extends the time limits of a job.
 
-use muster_model::{Admission, JobId, JobPhase, Millis, Reason, Severity};
+use muster_model::{Admission, GangPhase, JobId, JobPhase, Millis, Reason, Severity};
 
 use super::check_unfinished;
 use super::schedule::stale;
@@ -32,6 +32,10 @@ pub(super) fn extend(draft: &mut Draft<'_>, extend: &ExtendTimeLimit) -> Result<
     let status = JobStatus { extension, ..status.clone() };
     draft.set_status(job, Some(status));
     raise(draft, job, Some(total), |_| true);
+    // The queue's limit may have risen above `total` since the command was planned.
+    if is_array && draft.expect_gang(job).phase == GangPhase::Running {
+        lifecycle::array::timer_fired(draft, job);
+    }
 
     let subject = if is_array { "The time limit of each index" } else { "The time limit" };
     let message = format!("{subject} was extended to {own}.");
