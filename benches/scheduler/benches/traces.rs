@@ -1,18 +1,21 @@
 //! Replays traces with the default policy, as `muster queue replay` does, and with EASY backfill.
 //!
 //! Each argument is `PATH:GPUS[:TEAMS[:SPEED]]`, with teams separated by commas. `--preemptible`
-//! makes all jobs preemptible, and `--runs=N` sets the number of perturbed traces. Each figure is a
-//! median over these traces, and each ratio compares the two policies on the same trace.
+//! makes all jobs preemptible, `--long-jobs=N` limits the jobs with a time limit above one day to N
+//! GPUs, and `--runs=N` sets the number of perturbed traces. Each figure is a median over these
+//! traces, and each ratio compares the two policies on the same trace.
 
 mod easy;
 mod fixtures;
 
 use muster_model::Millis;
+use muster_model::queues::{LongJobs, SchedulerConfig};
 use muster_scheduler::replay::{Setup, TraceJob, perturbed, read_trace, replay};
 
 use crate::easy::GPUS_PER_NODE;
 
 const DEFAULT_RUNS: u32 = 9;
+const DAY: Millis = Millis(24 * 3_600_000);
 
 /// Waits in hours.
 #[derive(Clone, Copy)]
@@ -37,15 +40,21 @@ fn main() {
     }
 
     let is_preemptible = options.iter().any(|option| option == "--preemptible");
-    let runs = options.iter().find_map(|option| option.strip_prefix("--runs="));
-    let runs = runs.map_or(DEFAULT_RUNS, |runs| runs.parse().expect("a number of runs"));
+    let number = |prefix: &str| {
+        let text = options.iter().find_map(|option| option.strip_prefix(prefix))?;
+        Some(text.parse::<u32>().expect("a whole number"))
+    };
+    let runs = number("--runs=").unwrap_or(DEFAULT_RUNS);
+    let long_jobs = number("--long-jobs=").map(|max_gpus| LongJobs { longer_than: DAY, max_gpus });
     println!("| case | jobs | mean h | longest h | gangs h | CPU s |");
     println!("each cell: Muster, EASY, and their ratio with its range");
 
     for case in cases {
         let (trace, gpus) = read_case(&case);
+        let config = SchedulerConfig { long_jobs, ..SchedulerConfig::default() };
+        let setup = Setup { gpus, gpus_per_node: GPUS_PER_NODE, config, is_preemptible };
         let runs: Vec<Run> =
-            (0..runs).map(|seed| run(&perturbed(&trace, seed), gpus, is_preemptible)).collect();
+            (0..runs).map(|seed| run(&perturbed(&trace, seed), setup.clone())).collect();
         println!(
             "| {case} | {} | {} | {} | {} | {:.1} |",
             trace.len(),
@@ -75,12 +84,12 @@ fn read_case(case: &str) -> (Vec<TraceJob>, u32) {
     (trace, gpus)
 }
 
-fn run(trace: &[TraceJob], gpus: u32, is_preemptible: bool) -> Run {
-    let config = Default::default();
-    let setup = Setup { gpus, gpus_per_node: GPUS_PER_NODE, config, is_preemptible };
+fn run(trace: &[TraceJob], setup: Setup) -> Run {
+    let gpus = setup.gpus;
     let start = fixtures::cpu_time();
     let report = replay(trace, setup, &mut |_| ());
     let cpu_seconds = (fixtures::cpu_time() - start).as_secs_f64();
+    assert_eq!(report.all.jobs, trace.len(), "some jobs can never start");
     let muster = Figures {
         mean: hours(report.all.mean),
         longest: hours(report.all.longest),
