@@ -58,7 +58,8 @@ prop_compose! {
         reclaim in select(vec![PreemptionPolicy::Never, PreemptionPolicy::Any]),
     ) -> Case {
         let weight = is_fair.then_some(1);
-        let queue = QueueSpec { shares: true, weight, is_strict_fifo, reclaim, ..Default::default() };
+        let queue =
+            QueueSpec { shares: true, weight, is_strict_fifo, reclaim, ..Default::default() };
         Case { obstacle, stream, has_arrays, is_large_an_array, was_suspended, queue }
     }
 }
