@@ -17,6 +17,11 @@ impl Quotas {
         limit.is_none_or(|limit| limit.0.saturating_sub(used.0) > longer_than.0)
     }
 
+    /// Whether a claim that is not charged would take the long jobs above their limit.
+    pub(crate) fn exceeds_long_job_limit(&self, claim: &QuotaClaim) -> bool {
+        self.long_job_excess(claim, true).is_some()
+    }
+
     pub(super) fn long_job_excess(
         &self,
         claim: &QuotaClaim,

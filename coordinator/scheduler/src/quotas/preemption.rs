@@ -29,13 +29,6 @@ impl Quotas {
             Some(same) if same == queue => {
                 allows(policy.within_queue, assignment, other).then_some(PreemptionCause::Priority)
             }
-            // Within its quota, a job outranks a job outside the queues like one of its own queue.
-            None if outranks
-                && policy.within_queue != PreemptionPolicy::Never
-                && !self.would_borrow(preemptor) =>
-            {
-                Some(PreemptionCause::Reclaim)
-            }
             _ if !allows(policy.reclaim, assignment, other) => None,
             // A job outside the queues borrows all that it holds.
             None if !self.would_borrow(preemptor) => Some(PreemptionCause::Reclaim),

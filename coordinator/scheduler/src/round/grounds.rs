@@ -236,8 +236,6 @@ impl<'c> Round<'c> {
             }
             PreemptionPolicy::Any => true,
         };
-        let is_allowed = is_allowed
-            || tier.queue.is_none() && outranks && policies.within_queue != PreemptionPolicy::Never;
         let may_borrow = |other| self.quotas.share(other) > 0;
         assignment.can_preempt && is_allowed && (is_own || tier.queue.is_none_or(may_borrow))
     }

@@ -52,7 +52,8 @@ impl<'c> Round<'c> {
     /// Tries to make room for a job. Returns whether room is now held for it.
     pub(super) fn preempt(&mut self, candidate: Candidate<'c>, turn: &Turn) -> bool {
         let class = *candidate.waiter.class();
-        if !self.has_any_target(candidate) {
+        if self.quotas.exceeds_long_job_limit(candidate.claim()) || !self.has_any_target(candidate)
+        {
             return false;
         }
 

@@ -46,6 +46,10 @@ impl<'c> Round<'c> {
     ) -> Wait {
         let Some(waiter) = job.waiter() else { return cause };
         let candidate = Candidate { job, waiter, choice };
+        if self.quotas.exceeds_long_job_limit(candidate.claim()) {
+            return cause;
+        }
+
         let fit = self.quotas.fit(candidate.claim());
         let standing = Standing {
             class: Class { shape: 0, ..*waiter.class() },

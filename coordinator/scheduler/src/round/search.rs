@@ -23,7 +23,7 @@ const MIN_SEARCHED_NODES: usize = 16;
 pub(super) const WIDENING: usize = 8;
 
 /// How many looks at a holding cost as much as releasing one.
-const RELEASE_WORK: usize = 16;
+pub(super) const RELEASE_WORK: usize = 16;
 
 /// The price of several holdings has the highest of their ranks, and the sum of their losses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

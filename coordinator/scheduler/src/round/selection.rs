@@ -5,6 +5,8 @@
 //! victims in almost all cases. If they fail only because a holding did not give way, the sets of
 //! offers are enumerated.
 
+mod room;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
@@ -14,7 +16,7 @@ use super::Round;
 use super::failures::Obstacle;
 use super::grounds::Grounds;
 use super::preempt::Search;
-use super::search::{Offer, Price, least_gpu_millis};
+use super::search::{Offer, Price, RELEASE_WORK, least_gpu_millis};
 use crate::holdings::HoldingId;
 use crate::nodes::Nodes;
 
@@ -23,6 +25,8 @@ use crate::nodes::Nodes;
 const MAX_OFFERS_FOR_ALL_SETS: usize = 12;
 /// Among more offers, the enumeration ends after this much work.
 const MAX_WORK_FOR_SETS: usize = 1024;
+/// With more offers, the first step of the enumeration would use up that work.
+const MAX_OFFERS_FOR_SETS: usize = MAX_WORK_FOR_SETS / RELEASE_WORK;
 
 /// The slots that a job gets once the victims have left.
 pub(super) struct Clearance {
@@ -97,6 +101,7 @@ impl Selection<'_, '_, '_> {
         }
         self.select_within_quota(offers)
             .or_else(|| self.trial(|selection| selection.release_by_size(offers)))
+            .or_else(|| self.trial(|selection| selection.release_by_room(offers)))
             .or_else(|| self.select_from_all_sets(offers))
     }
 
@@ -161,6 +166,10 @@ impl Selection<'_, '_, '_> {
     }
 
     fn select_from_all_sets(&mut self, offers: &[Offer]) -> Option<Clearance> {
+        if offers.len() > MAX_OFFERS_FOR_SETS {
+            return None;
+        }
+
         let mut offers = offers.to_vec();
         offers.sort_by_cached_key(|offer| (self.distance(offer), offer.key()));
         let is_small = offers.len() <= MAX_OFFERS_FOR_ALL_SETS;

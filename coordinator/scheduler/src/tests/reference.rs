@@ -136,7 +136,7 @@ impl Site {
         self.nodes[node].gpus - jobs.iter().map(held).sum::<i64>()
     }
 
-    fn gives_way(&self, job: &Job, position: usize, earlier: &Victims) -> bool {
+    pub(super) fn gives_way(&self, job: &Job, position: usize, earlier: &Victims) -> bool {
         let victim = &self.running[position];
         let staying = self.staying(earlier);
         if self.now < victim.since + MIN_RUN_TIME {
@@ -173,11 +173,8 @@ impl Site {
         if victim.queue == job.queue {
             return allows(policy.within_queue);
         }
-        if victim.queue.is_none() && self.would_borrow(job, running) {
-            return allows(policy.reclaim) && outranks;
-        }
         if victim.queue.is_none() {
-            return allows(policy.reclaim) || outranks && allows(policy.within_queue);
+            return allows(policy.reclaim) && (outranks || !self.would_borrow(job, running));
         }
 
         let Some(own) = self.branch(job.queue, victim.queue) else { return false };

@@ -1,6 +1,8 @@
 //! Compares the choice of victims with [`super::reference`], on small random clusters that change
 //! while a job waits.
 
+mod large;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -58,32 +60,41 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn new(seed: u64) -> Self {
+    fn empty(seed: u64) -> Self {
         let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
         let site = Site { now: HOUR, ..Site::default() };
-        let mut this = Self { seed, random, site, cluster: Cluster::default(), next_id: 0 };
+        Self { seed, random, site, cluster: Cluster::default(), next_id: 0 }
+    }
+
+    fn new(seed: u64) -> Self {
+        let mut this = Self::empty(seed);
         this.add_members();
         this.cluster.set_config(config(&this.site));
 
         let flavors = this.pick(&[1, 1, FLAVORS as u64]);
-        for id in 0..this.pick(&[2, 3, 4]) {
+        for _ in 0..this.pick(&[2, 3, 4]) {
             let node = Node { gpus: this.pick(&[4, 4, 8]), flavor: this.below(flavors) as usize };
-            this.site.nodes.push(node);
-            this.cluster.set_node(NodeView {
-                id: NodeId(id),
-                name: NodeName::new(format!("node-{id}")).unwrap(),
-                labels: flavor_labels(node.flavor),
-                capacity: Resources::new().with("cpu", 64_000).with(GPU, node.gpus as u64),
-                usable: true,
-                cordoned: false,
-                taints: Vec::new(),
-            });
+            this.add_node(node);
         }
 
         for _ in 0..40 {
             this.try_to_start();
         }
         this
+    }
+
+    fn add_node(&mut self, node: Node) {
+        let id = self.site.nodes.len() as u32;
+        self.site.nodes.push(node);
+        self.cluster.set_node(NodeView {
+            id: NodeId(id),
+            name: NodeName::new(format!("node-{id}")).unwrap(),
+            labels: flavor_labels(node.flavor),
+            capacity: Resources::new().with("cpu", 64_000).with(GPU, node.gpus as u64),
+            usable: true,
+            cordoned: false,
+            taints: Vec::new(),
+        });
     }
 
     fn below(&mut self, limit: u64) -> u64 {
