@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::steps::{Step, StepRules};
 use muster_model::{
-    FieldPath, GangSpec, PodSpec, RoleIndex, RoleSpec, SchedulingPolicy, SuccessRule, VolumeSource,
+    FieldPath, GangSpec, PodSpec, RestartPolicy, RoleIndex, RoleSpec, SchedulingPolicy,
+    SuccessRule, VolumeSource,
 };
 
 use crate::jobs::steps::{Until, Workflow};
@@ -232,6 +233,8 @@ fn merge(workflow: &Workflow, origin: Origin, group: &[usize], is_last: bool) ->
     let is_training = |gang: usize| origin == Origin::Runtime && gang == workflow.main;
 
     let mut merged = GangSpec { roles: Vec::new(), ..workflow.gangs[group[0]].gang.clone() };
+    let policies = || group.iter().map(|gang| &workflow.gangs[*gang].gang.run_policy);
+    let has_restarts = policies().any(|policy| policy.backoff_limit != Some(0));
     let mut awaited = Vec::new();
     for index in group.iter().copied() {
         let member = &workflow.gangs[index];
@@ -244,14 +247,20 @@ fn merge(workflow: &Workflow, origin: Origin, group: &[usize], is_last: bool) ->
             if decides {
                 awaited.push(RoleIndex(merged.roles.len()));
             }
-            merged.roles.push(role.clone());
+
+            // A job without restarts, as under the rule FailJobSet, gets none from the others.
+            let mut role = role.clone();
+            let is_fatal = member.gang.run_policy.backoff_limit == Some(0);
+            if origin == Origin::JobSet && is_fatal && has_restarts {
+                role.restart = RestartPolicy::Never;
+            }
+            merged.roles.push(role);
         }
     }
     if awaited.is_empty() {
         awaited.extend((0..merged.roles.len()).map(RoleIndex));
     }
 
-    let policies = || group.iter().map(|gang| &workflow.gangs[*gang].gang.run_policy);
     merged.success = SuccessRule::All(awaited[0]);
     if !is_training(group[0]) {
         // A restart is of the whole gang, so it gets the most restarts that any member allows.

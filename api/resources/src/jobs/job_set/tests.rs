@@ -77,6 +77,18 @@ fn a_job_without_pods_passes_its_dependencies_on() {
 }
 
 #[test]
+fn the_rule_fail_job_set_takes_the_restarts_from_its_targets_only() {
+    let mut manifest = job_set(&[replicated("leader", 1, &[]), replicated("workers", 1, &[])]);
+    let rule = json!({"action": "FailJobSet", "targetReplicatedJobs": ["leader"]});
+    manifest["spec"]["failurePolicy"] = json!({"maxRestarts": 3, "rules": [rule]});
+
+    let gang = admitted(&manifest).gang;
+    let policies: Vec<RestartPolicy> = gang.roles.iter().map(|role| role.restart).collect();
+    assert_eq!(policies, [RestartPolicy::Never, RestartPolicy::OnFailure]);
+    assert_eq!(gang.run_policy.backoff_limit, Some(3));
+}
+
+#[test]
 fn pods_have_the_names_and_labels_of_upstream() {
     let mut manifest = job_set(&[replicated("driver", 1, &[]), replicated("workers", 2, &[])]);
     manifest["spec"]["replicatedJobs"][1]["groupName"] = json!("slices");
