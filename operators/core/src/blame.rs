@@ -42,7 +42,8 @@ impl Inquiry<'_> {
             return None;
         }
 
-        let main = self.plan.main_container(self.plan.role_of(rank));
+        let role = self.plan.role_of(rank);
+        let main = self.plan.main_container(role);
         // The kubelet's final deletion moves the pod's own time to after the kill.
         let stopped = pod.deleted.map(|deleted| match self.ledger.phase {
             Phase::Stopping(_) => deleted.min(self.ledger.since),
@@ -88,7 +89,7 @@ impl Inquiry<'_> {
                 && !pod.has_exited_with_zero(main)
         };
         let exit = exits()
-            .find(|exit| exit.container == main)
+            .find(|exit| self.plan.is_program(role, &exit.container))
             .or_else(|| exits().find(is_retried_init))
             .or_else(|| exits().find(is_abandoned))
             .or_else(|| {

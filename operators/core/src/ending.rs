@@ -1,5 +1,7 @@
 //! What happens to a job that has ended, and to its pods.
 
+use std::sync::Arc;
+
 use muster_kinds::RoleCounts;
 use muster_model::{CleanPodPolicy, ConditionType, Timestamp};
 
@@ -8,7 +10,7 @@ use crate::dependents::Dependents;
 use crate::gang::Gang;
 use crate::ledger::{End, Ledger, Phase};
 use crate::plan::{InvalidJob, Plan};
-use crate::pod::Pod;
+use crate::pod::{ContainerRestart, Pod};
 use crate::status::{Report, end_message};
 
 /// Fails an invalid job, unless it has pods: an edit or a stricter operator must not end a
@@ -73,14 +75,19 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
         (Some(plan), End::Failed { .. } | End::Invalid { .. }) => plan.short_grace(pod),
         _ => Grace::Whole,
     };
-    outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
-    for pod in seen.pods.iter().filter(|pod| !pod.is_over && !is_removed(pod)) {
+    let pods = settled_pods(seen, ledger, outcome);
+    outcome.delete(pods.iter().copied().filter(|pod| is_removed(pod)), grace);
+    for pod in pods.iter().filter(|pod| !pod.is_over && !is_removed(pod)) {
         if is_kept(pod) || stop_time(pod, ledger).is_some_and(|at| outcome.is_due(at, seen.now)) {
             outcome.stop(pod);
         }
     }
 
-    if !is_clean {
+    if has_succeeded && !is_clean {
+        warn_about_failed_container(seen, ledger, outcome);
+    }
+
+    if !is_clean && pods.len() == seen.pods.len() {
         if let Some(plan) = plan {
             let mut objects = Vec::from_iter(plan.pod_group());
             if policy != CleanPodPolicy::None {
@@ -93,6 +100,56 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
 
         let phase = Phase::Ended { end: end.clone(), is_clean: true };
         outcome.actions.push(Action::Record(Box::new(Ledger { phase, ..ledger.clone() })));
+    }
+}
+
+/// Whether the job and the program of this pod have succeeded, and another container still runs.
+pub(crate) fn is_finishing(pod: &Pod, ledger: &Ledger) -> bool {
+    matches!(ledger.phase, Phase::Ended { end: End::Succeeded, .. })
+        && !pod.is_over
+        && has_finished_program(pod, ledger)
+}
+
+/// Whether the program has exited with 0 in a pod that nobody has asked to stop.
+fn has_finished_program(pod: &Pod, ledger: &Ledger) -> bool {
+    let mut programs = ledger.run.main_containers.iter();
+    !pod.is_stopped && !pod.is_terminating() && programs.any(|it| pod.has_exited_with_zero(it))
+}
+
+/// Returns the pods that have no time left to finish their work. An uploader cannot be told from a
+/// proxy, so a container that is cut off is reported.
+fn settled_pods<'a>(
+    seen: &Observation<'a>,
+    ledger: &Ledger,
+    outcome: &mut Outcome,
+) -> Vec<&'a Arc<Pod>> {
+    let mut pods = Vec::new();
+    for pod in seen.pods {
+        let has_time_left = is_finishing(pod, ledger)
+            && stop_time(pod, ledger).is_some_and(|at| !outcome.is_due(at, seen.now));
+        if !has_time_left {
+            pods.push(pod);
+        }
+    }
+
+    if let Some(pod) = pods.iter().find(|pod| is_finishing(pod, ledger)) {
+        let message = format!(
+            "Pod {} is stopped, because a container still runs {} after its program has ended. If \
+             it had work left, such as an upload, raise terminationGracePeriodSeconds.",
+            pod.name, pod.grace
+        );
+        outcome.warn("ContainerStopped", message);
+    }
+    pods
+}
+
+/// Reports the first container that has failed for good beside a program that has succeeded.
+fn warn_about_failed_container(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Outcome) {
+    for pod in seen.pods.iter().filter(|pod| has_finished_program(pod, ledger)) {
+        let mut failures = pod.exits.iter().filter(|exit| !exit.status.is_success());
+        if let Some(exit) = failures.find(|exit| exit.restart == ContainerRestart::Never) {
+            return outcome.warn("ContainerFailed", pod.describe_failure(exit));
+        }
     }
 }
 
@@ -117,6 +174,12 @@ fn stop_time(pod: &Pod, ledger: &Ledger) -> Option<Timestamp> {
 /// Deletes the job when its time to live is over.
 pub(crate) fn expire(seen: &Observation<'_>, outcome: &mut Outcome) {
     let job = seen.job;
+    if let Some(ledger) = &job.ledger
+        && seen.pods.iter().any(|pod| is_finishing(pod, ledger))
+    {
+        return;
+    }
+
     if let (Some(completed), Some(time_to_live)) = (job.status.completed, job.time_to_live())
         && outcome.is_due(completed.plus(time_to_live), seen.now)
     {

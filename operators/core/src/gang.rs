@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_kinds::RoleCounts;
-use muster_model::{Rank, Timestamp};
+use muster_model::{Rank, RoleIndex, Timestamp};
 
 use crate::job::TRAIN_JOB;
 use crate::ledger::{Ledger, RankSet};
@@ -40,7 +40,7 @@ impl<'a> Gang<'a> {
             }
         }
         let succeeded = RankSet::of_sorted(plan.gang.ranks().filter_map(|(rank, role, _)| {
-            let is_success = |pod: &Arc<Pod>| is_success(pod, plan.main_container(role));
+            let is_success = |pod: &Arc<Pod>| is_success(pod, plan, role);
             (ledger.run.succeeded.contains(rank)
                 || members[rank.0 as usize].is_some_and(is_success))
             .then_some(rank)
@@ -133,11 +133,11 @@ impl<'a> Gang<'a> {
 }
 
 /// A program that exits with 0 because it was asked to stop has not finished its work.
-fn is_success(pod: &Pod, main: &str) -> bool {
+fn is_success(pod: &Pod, plan: &Plan, role: RoleIndex) -> bool {
     // The kubelet reports an eviction only with the final phase. That is awaited unless another
     // container delays it.
     let is_settled = pod.phase == PodPhase::Failed || !pod.is_over;
-    let has_succeeded =
-        pod.phase == PodPhase::Succeeded || (is_settled && pod.has_exited_with_zero(main));
+    let has_succeeded = pod.phase == PodPhase::Succeeded
+        || (is_settled && plan.programs(role).all(|name| pod.has_exited_with_zero(name)));
     has_succeeded && !pod.is_terminating() && pod.disruption.is_none()
 }

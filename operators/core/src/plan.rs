@@ -73,6 +73,8 @@ pub struct Plan {
     pub(crate) group_name: String,
     /// The DNS name of rank 0. In a job with steps, it is the trainer's for all gangs.
     pub(crate) leader_host: String,
+    /// Whether each container of a template is a program that has to succeed, as in an initializer.
+    pub(crate) needs_all_containers: bool,
     ranks: BTreeMap<String, Rank>,
 }
 
@@ -168,6 +170,7 @@ impl Plan {
             steps: None,
             group_name: job.name.clone(),
             leader_host: String::new(),
+            needs_all_containers: false,
             ranks,
         };
         plan.leader_host = plan.host(Rank(0));
@@ -270,6 +273,17 @@ impl Plan {
     pub(crate) fn main_container(&self, role: RoleIndex) -> &str {
         let pod = &self.gang.role(role).pod;
         pod.containers.get(pod.main).map_or("", |main| &main.name)
+    }
+
+    /// The containers whose success and failure are those of their rank.
+    pub(crate) fn programs(&self, role: RoleIndex) -> impl Iterator<Item = &str> {
+        let main = self.main_container(role);
+        let names = self.gang.role(role).pod.containers.iter().map(|known| known.name.as_str());
+        names.filter(move |name| self.needs_all_containers || *name == main)
+    }
+
+    pub(crate) fn is_program(&self, role: RoleIndex, container: &str) -> bool {
+        self.programs(role).any(|name| name == container)
     }
 
     /// The grace period of a pod whose gang cannot go on. Python ignores SIGTERM as the first

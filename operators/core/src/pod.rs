@@ -225,6 +225,18 @@ impl Pod {
         !self.is_over && self.exits.iter().any(|exit| is_retried(exit) && !exit.status.is_success())
     }
 
+    /// Says what follows from the failure of a container beside the program.
+    pub(crate) fn describe_failure(&self, exit: &ContainerExit) -> String {
+        let consequence = match exit.restart {
+            ContainerRestart::Never => "it is not restarted",
+            ContainerRestart::OnFailure | ContainerRestart::Always => "it restarts alone",
+        };
+        format!(
+            "Container {} of pod {} ended with {}; {consequence}.",
+            exit.container, self.name, exit.status
+        )
+    }
+
     pub(crate) fn has_exited_with_zero(&self, container: &str) -> bool {
         self.exits.iter().any(|exit| {
             exit.container == container && !exit.is_previous && exit.status.is_success()

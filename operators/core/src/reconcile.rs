@@ -186,10 +186,18 @@ impl<'a> Reconciler<'a> {
         self.outcome.is_due(at, self.seen.now)
     }
 
+    /// A random time of up to half of `timeout`.
+    fn jitter(&self, timeout: Millis) -> Millis {
+        Millis((self.seen.random >> 64) as u64 % (timeout.0 / 2 + 1))
+    }
+
     fn end(&mut self, end: End) -> Next {
         self.events.push(ending::announce(self.seen, &end));
         self.ledger.restart_message = None;
-        self.ledger.run.main_containers = self.plan.main_containers().collect();
+        // Pods of version 0.3 or of upstream's operator were made to run to their end.
+        if self.ledger.run.watches_all_containers {
+            self.ledger.run.main_containers = self.plan.main_containers().collect();
+        }
         Next::Enter(Phase::Ended { end, is_clean: false })
     }
 
@@ -250,6 +258,12 @@ impl<'a> Reconciler<'a> {
             if let Some(blame) = self.interruption(&gang) {
                 return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
             }
+            if let Some(blame) = self.unseen_interruption(&gang) {
+                if !self.seen.pods_are_current {
+                    return Next::Unknown;
+                }
+                return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
+            }
             self.ledger.run.succeeded = gang.succeeded.stored();
             if gang.has_succeeded() {
                 return self.end(End::Succeeded);
@@ -302,6 +316,17 @@ impl<'a> Reconciler<'a> {
             let pod = pod.filter(|pod| pod.node.is_some() && !self.is_alone(rank))?;
             Some(inquiry.stop_notice(rank, pod)).filter(|blame| blame.may_explain_exit(finished))
         })
+    }
+
+    /// The loss of a pod that is gone when the deciding ranks are first seen to have exited with 0,
+    /// as after a drain that also evicted the operator. It may have come at any time.
+    fn unseen_interruption(&self, gang: &Gang<'a>) -> Option<Blame> {
+        if self.ledger.phase != Phase::Running || !gang.has_succeeded() {
+            return None;
+        }
+
+        let rank = gang.missing().find(|rank| !self.is_alone(*rank))?;
+        Some(Blame { at: Some(Timestamp(0)), ..self.inquiry().loss(rank, "was deleted") })
     }
 
     /// Whether a deciding rank has exited with 0, and its kubelet has yet to report the pod's
@@ -372,7 +397,7 @@ impl<'a> Reconciler<'a> {
         let timeout = self.plan.settings.placement_timeout;
         let holds_quota = gang.pods().next().is_some() && gang.pods().all(|pod| pod.is_gated);
         if holds_quota && self.is_due(self.ledger.since.plus(timeout)) {
-            let delay = Millis((self.seen.random >> 64) as u64 % (timeout.0 / 2 + 1));
+            let delay = self.jitter(timeout);
             return Next::Enter(Phase::Stopping(Stop::Requeued { delay }));
         }
         Next::Stay

@@ -114,7 +114,7 @@ impl Plan {
     /// `None` if there is no need for one. An API server without container restart policies
     /// refuses this pod as invalid, or drops the field.
     pub fn with_container_policies(&self, rank: Rank, pod: &Value) -> Option<Value> {
-        let has_others = pod["spec"]["containers"].get(1).is_some();
+        let has_others = !self.needs_all_containers && pod["spec"]["containers"].get(1).is_some();
         if !has_others || pod["spec"]["restartPolicy"] != "Never" || !self.restarts_containers(rank)
         {
             return None;

@@ -49,7 +49,28 @@ pub fn reconcile(seen: &Observation<'_>) -> Outcome {
 fn continue_as_one_gang(seen: &Observation<'_>, steps: &StepPlans) -> Outcome {
     let mut outcome = reconcile_gang(seen);
     let Some(stored) = &seen.job.ledger else { return outcome };
-    if !seen.pods.is_empty() || outcome.actions == [Action::ListPods] {
+    if outcome.actions == [Action::ListPods] {
+        return outcome;
+    }
+
+    let later = steps.indexes().find(|gang| steps.awaits_end_of_training(*gang));
+    if !seen.pods.is_empty() {
+        if let Some(gang) = later
+            && !matches!(stored.phase, Phase::Ended { .. })
+        {
+            let message = format!(
+                "The job was started as one gang, so step {} does not run after the training. \
+                 Suspend and resume the job to run it as steps.",
+                steps.name(gang)
+            );
+            outcome.warn("StepSkipped", message);
+        }
+        return outcome;
+    }
+
+    // A job that was started to end with its training must not wait for a companion from now on.
+    let has_companion = steps.indexes().any(|gang| steps.is_awaited_companion(gang));
+    if has_companion && later.is_none() && stored.generation.0 > 0 {
         return outcome;
     }
 

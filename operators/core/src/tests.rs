@@ -7,6 +7,7 @@ mod placing;
 mod pods;
 mod restarts;
 mod simulation;
+mod step_endings;
 mod steps;
 
 use serde_json::{Value, json};

@@ -55,6 +55,9 @@ pub struct Turns {
     claims: BTreeMap<Uid, TurnPosition>,
     line: BTreeSet<(TurnPosition, Uid)>,
     shortages: BTreeMap<Uid, Shortage>,
+    /// The jobs in `shortages` that hold nodes. The size of the cluster bounds their number, but
+    /// not that of the others.
+    holders: BTreeSet<Uid>,
 }
 
 impl Turns {
@@ -72,13 +75,16 @@ impl Turns {
 
     fn set_shortage(&mut self, job: &Uid, shortage: Option<Shortage>) -> Vec<Uid> {
         let old = self.shortages.remove(job);
+        self.holders.remove(job);
         let Some(shortage) = shortage else { return Vec::new() };
 
         let mut concerned = Vec::new();
         if old.as_ref() != Some(&shortage) {
-            let others = self.shortages.iter();
-            let in_the_way = others.filter(|(_, other)| other.is_in_the_way_of(&shortage));
-            concerned.extend(in_the_way.map(|(uid, _)| uid.clone()));
+            let is_in_the_way = |uid: &&Uid| self.shortages[*uid].is_in_the_way_of(&shortage);
+            concerned.extend(self.holders.iter().filter(is_in_the_way).cloned());
+        }
+        if !shortage.held.is_empty() {
+            self.holders.insert(job.clone());
         }
         self.shortages.insert(job.clone(), shortage);
         concerned
@@ -86,7 +92,8 @@ impl Turns {
 
     /// Whether another gang waits for nodes like those that a job with this shortage holds.
     pub(crate) fn has_rival(&self, job: &Uid, own: &Shortage) -> bool {
-        self.shortages.iter().any(|(uid, other)| uid != job && own.is_in_the_way_of(other))
+        !own.held.is_empty()
+            && self.shortages.iter().any(|(uid, other)| uid != job && own.is_in_the_way_of(other))
     }
 
     fn set_position(&mut self, job: &Uid, claim: Option<TurnPosition>) -> Vec<Uid> {

@@ -43,6 +43,7 @@ pub(crate) struct Cache {
     pub(crate) nodes: Nodes,
     pub(crate) turns: Turns,
     pub(crate) queue: Queue,
+    takes_turns: bool,
     jobs: HashMap<Uid, CachedJob>,
     pods: PodsByOwner,
     /// The lists in progress. That of pods replaces the old one at once, so that the cache always
@@ -66,6 +67,10 @@ fn may_be_later(new: &str, old: &str) -> bool {
 }
 
 impl Cache {
+    pub(crate) fn new(takes_turns: bool) -> Self {
+        Self { takes_turns, ..Self::default() }
+    }
+
     /// Returns `None` if the job is gone.
     pub(crate) fn check_out(&mut self, uid: &Uid) -> Option<Checkout> {
         let cached = self.jobs.get_mut(uid)?;
@@ -124,7 +129,7 @@ impl Cache {
                 CachedJob { resource, version, text, departed: Vec::new(), memo: None },
             );
             // The gang may have the turn from an earlier leader. Its reconciliation will tell.
-            if self.pods_of(&uid).iter().any(|pod| pod.awaits_node()) {
+            if self.takes_turns && self.pods_of(&uid).iter().any(|pod| pod.awaits_node()) {
                 self.set_claim(&uid, Some(Claim::Turn(TurnPosition::Placing)));
             }
         }

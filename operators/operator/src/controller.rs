@@ -63,7 +63,7 @@ impl<'a> Controller<'a> {
             options,
             metrics,
             settings: options.settings(),
-            cache: RefCell::default(),
+            cache: RefCell::new(Cache::new(options.settings().takes_turns)),
             events: Events::default(),
             requests: Semaphore::new(2 * usize::from(options.max_requests)),
             cache_changed: Notify::new(),

@@ -89,8 +89,9 @@ impl<'a> Reconciler<'a> {
         } else {
             let factor = 1 << self.ledger.yields.min(MAX_PATIENCE_DOUBLINGS);
             patience = Millis(timeout.0.saturating_mul(factor));
-            // The scheduler needs time to try the other gang's pods again.
-            delay = Millis(timeout.0 / 2);
+            // The scheduler needs time to try the other gang's pods again. Gangs that give way to
+            // the same one would share the room again if they returned together.
+            delay = Millis(timeout.0 / 2 + self.jitter(timeout).0);
             self.shortage(gang).is_some_and(|shortage| turns.has_rival(uid, &shortage))
         };
         if !is_in_the_way || !self.is_due(self.ledger.since.plus(patience)) {

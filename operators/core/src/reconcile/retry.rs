@@ -8,7 +8,7 @@ use crate::action::Action;
 use crate::blame::LAUNCHER_LIMITS;
 use crate::gang::Gang;
 use crate::ledger::{Blame, Phase, RankSet, Scope, Stop};
-use crate::pod::{ContainerRestart, Pod, PodPhase};
+use crate::pod::{Pod, PodPhase};
 use crate::recovery::Recovery;
 
 impl<'a> Reconciler<'a> {
@@ -165,20 +165,14 @@ impl<'a> Reconciler<'a> {
     pub(super) fn warn_about_other_containers(&mut self, gang: &Gang<'a>) {
         for (rank, pod) in gang.unfinished() {
             let Some(pod) = pod.filter(|pod| !pod.is_terminating()) else { continue };
-            let main = self.plan.main_container(self.plan.role_of(rank));
-            let mut others =
-                pod.exits.iter().filter(|exit| !exit.is_init && exit.container != main);
-            let Some(exit) = others.find(|exit| !exit.status.is_success()) else { continue };
-
-            let consequence = match exit.restart {
-                ContainerRestart::Never => "it is not restarted",
-                ContainerRestart::OnFailure | ContainerRestart::Always => "it restarts alone",
-            };
-            let message = format!(
-                "Container {} of pod {} ended with {}; {consequence}.",
-                exit.container, pod.name, exit.status
-            );
-            return self.outcome.warn("ContainerFailed", message);
+            let role = self.plan.role_of(rank);
+            let mut others = pod
+                .exits
+                .iter()
+                .filter(|exit| !exit.is_init && !self.plan.is_program(role, &exit.container));
+            if let Some(exit) = others.find(|exit| !exit.status.is_success()) {
+                return self.outcome.warn("ContainerFailed", pod.describe_failure(exit));
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use muster_kinds::steps::{Activity, StepState, Workflow};
+use muster_kinds::steps::{Activity, StepState, Until, Workflow};
 use muster_kinds::{Admitted, KubernetesJob};
 use muster_model::Rank;
 use serde_json::Value;
@@ -44,6 +44,7 @@ impl StepPlans {
             if !is_main {
                 plan.group_name = format!("{}-{}", whole.job.name, step.name());
                 plan.leader_host = whole.host(Rank(0));
+                plan.needs_all_containers = true;
             }
             plans.push(Ok(plan));
         }
@@ -70,6 +71,31 @@ impl StepPlans {
             self.indexes().find(has_pod).unwrap_or(self.workflow.main)
         };
         pods.iter().filter(|pod| owner(pod) == gang).cloned().collect()
+    }
+
+    /// Whether a gang waits for the training, directly or through others.
+    pub(super) fn follows_training(&self, gang: usize) -> bool {
+        let Workflow { steps, gangs, main, .. } = &self.workflow;
+        let first = gangs[gang].steps[0];
+        gang != *main && gangs[*main].steps.iter().any(|own| steps.comes_after(first, *own))
+    }
+
+    /// Whether the job waits for a gang that only runs beside the training, and may never end.
+    pub(super) fn is_awaited_companion(&self, gang: usize) -> bool {
+        let Workflow { steps, gangs, main, .. } = &self.workflow;
+        let first = gangs[gang].steps[0];
+        let mut dependencies = steps.steps.iter().flat_map(|step| &step.depends_on);
+        gang != *main
+            && steps.success.needs_all
+            && steps.success.targets.contains(&first)
+            && !self.awaits_end_of_training(gang)
+            && !dependencies.any(|known| known.step == first && known.until == Until::Complete)
+    }
+
+    pub(super) fn awaits_end_of_training(&self, gang: usize) -> bool {
+        let step = &self.workflow.steps.steps[self.workflow.gangs[gang].steps[0]];
+        self.follows_training(gang)
+            && step.depends_on.iter().any(|known| known.until == Until::Complete)
     }
 
     pub(super) fn jobs_status(&self, states: &[StepState], activity: Activity) -> Value {

@@ -81,7 +81,7 @@ impl<'a> Round<'a> {
         }
 
         match self.end(&states) {
-            Some(end) => self.finish(end),
+            Some(end) => self.finish(end, &states),
             None => self.go_on(&states),
         }
     }
@@ -169,6 +169,14 @@ impl<'a> Round<'a> {
             return self.ledger.step(self.steps.name(gang)).is_none();
         }
         !self.steps.workflow.may_start(gang, states)
+            || (self.steps.follows_training(gang) && self.is_training_finishing())
+    }
+
+    /// Whether a container beside the trainer may still write what a later step reads.
+    fn is_training_finishing(&self) -> bool {
+        let main = self.steps.workflow.main;
+        let Some(ledger) = self.ledger.step(self.steps.name(main)) else { return false };
+        self.pods[main].iter().any(|pod| ending::is_finishing(pod, ledger))
     }
 
     /// Reconciles one gang as if it were the job.
@@ -251,8 +259,21 @@ impl<'a> Round<'a> {
     }
 
     /// Ends the job. The actions of its gangs no longer matter.
-    fn finish(mut self, end: End) -> Outcome {
+    fn finish(mut self, end: End, states: &[StepState]) -> Outcome {
         self.events.push(ending::announce(self.seen, &end));
+        for gang in self.steps.indexes() {
+            let is_skipped =
+                states[gang] != StepState::Succeeded && self.steps.awaits_end_of_training(gang);
+            if end == End::Succeeded && is_skipped {
+                let message = format!(
+                    "Step {} has not finished, because the runtime's successPolicy is met without \
+                     it. Add it to targetReplicatedJobs, with the operator All.",
+                    self.steps.name(gang)
+                );
+                self.events.push(Action::Warn { reason: "StepSkipped", message });
+            }
+        }
+
         let plans = self.steps.indexes().filter_map(|gang| self.steps.plan(gang));
         self.ledger.run.main_containers = plans.flat_map(Plan::main_containers).collect();
         self.ledger.enter(Phase::Ended { end, is_clean: false }, self.seen.now);
@@ -282,6 +303,19 @@ impl<'a> Round<'a> {
         self.outcome.actions = actions;
         for warning in &self.plan.warnings {
             self.outcome.warn("SpecWarning", warning.clone());
+        }
+
+        let is_trained = states[self.steps.workflow.main] == StepState::Succeeded;
+        for gang in self.steps.indexes() {
+            let is_running = matches!(states[gang], StepState::Active | StepState::Ready);
+            if is_trained && is_running && self.steps.is_awaited_companion(gang) {
+                let message = format!(
+                    "The training has succeeded, and the job waits for step {}. If that never \
+                     ends, leave it out of successPolicy.targetReplicatedJobs in the runtime.",
+                    self.steps.name(gang)
+                );
+                self.outcome.warn("WaitingForStep", message);
+            }
         }
         self.outcome
     }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::cluster::Cluster;
 use super::operator::Operator;
 use super::{manifest, pytorch, replicas};
+use crate::ledger::Phase;
 
 fn in_pool(mut job: Value, pool: &str) -> Value {
     for spec in job["spec"]["pytorchReplicaSpecs"].as_object_mut().unwrap().values_mut() {
@@ -67,10 +68,24 @@ fn of_two_half_placed_gangs_one_gives_way_and_runs_after_the_other() {
 
     cluster.edit_job("b", |job| job["spec"]["runPolicy"] = json!({"cleanPodPolicy": "All"}));
     cluster.exit("b-master-0", 0, "");
-    cluster.pass(15);
+    cluster.pass(30);
     operator.run(&mut cluster);
     assert_eq!(running_jobs(&cluster), ["a"]);
     assert_eq!(cluster.current().jobs["a"].ledger.as_ref().unwrap().restarts, 0);
+}
+
+#[test]
+fn gangs_that_give_way_to_the_same_gang_return_at_different_times() {
+    let (mut cluster, mut operator) = half_placed([pytorch("a", 2), pytorch("b", 2)]);
+    cluster.put_job(pytorch("c", 9));
+    operator.run(&mut cluster);
+    cluster.pass(30);
+    operator.run(&mut cluster);
+
+    let phase = |job: &str| cluster.current().jobs[job].ledger.clone().unwrap().phase;
+    let phases = [phase("a"), phase("b")];
+    assert!(phases.iter().all(|phase| matches!(phase, Phase::Waiting { .. })), "{phases:?}");
+    assert_ne!(phases[0], phases[1]);
 }
 
 #[test]

@@ -319,6 +319,23 @@ fn a_master_that_exits_with_zero_has_succeeded_only_if_no_disruption_came_first(
 }
 
 #[test]
+fn a_master_that_exits_with_zero_has_not_succeeded_if_a_peer_vanished_unseen() {
+    let mut trial = Trial::start(limited(pytorch("j", 2), 0));
+    trial.cluster.delete_pod("j-worker-0", Grace::Whole);
+    trial.cluster.advance("j-worker-0");
+    trial.cluster.exit("j-master-0", 0, "");
+    trial.run_after(20);
+    assert_eq!((trial.state().as_str(), trial.ledger().generation.0), (Some("Running"), 2));
+
+    trial.cluster.exit("j-worker-0", 0, "");
+    trial.run_after(0);
+    trial.cluster.delete_pod("j-worker-0", Grace::Whole);
+    trial.cluster.exit("j-master-0", 0, "");
+    trial.run_after(0);
+    assert_eq!(trial.state(), "Succeeded");
+}
+
+#[test]
 fn a_second_container_restarts_alone_where_the_cluster_allows_it() {
     let mut trial = Trial::start(with_second_container(pytorch("j", 1), "OnFailure"));
     let plan = Plan::new(&trial.cluster.current().jobs["j"], None, &Settings::default()).unwrap();
@@ -354,10 +371,60 @@ fn a_proxy_is_stopped_after_its_grace_period_and_the_pod_keeps_its_logs() {
     assert_eq!(trial.state(), "Succeeded");
     trial.run_after(29);
     assert!(trial.cluster.is_running("j-master-0"));
+    assert_eq!(trial.operator.warnings("ContainerStopped"), [""; 0]);
 
     trial.run_after(1);
     assert!(!trial.cluster.is_running("j-master-0") && trial.cluster.is_running("j-worker-0"));
     assert_eq!(trial.changed_pods(), [""; 0]);
+    let warnings = trial.operator.warnings("ContainerStopped");
+    assert!(warnings[0].starts_with("Pod j-master-0 is stopped"), "{warnings:?}");
+}
+
+#[test]
+fn an_uploader_has_its_grace_period_whatever_the_job_removes_at_its_end() {
+    let policies = [
+        json!({"cleanPodPolicy": "Running"}),
+        json!({"cleanPodPolicy": "All"}),
+        json!({"ttlSecondsAfterFinished": 0}),
+    ];
+    for policy in policies {
+        let mut job = with_second_container(pytorch("j", 1), "OnFailure");
+        job["spec"]["runPolicy"] = policy.clone();
+        let mut trial = Trial::start(job);
+        trial.set_containers("j-master-0", &trial.ended(0), &running());
+        trial.run_after(0);
+        trial.run_after(29);
+        assert_eq!(trial.state(), "Succeeded", "{policy}");
+        assert!(trial.cluster.is_running("j-master-0"), "{policy}");
+
+        trial.run_after(1);
+        assert_eq!(trial.operator.warnings("ContainerStopped").len(), 1, "{policy}");
+        assert!(trial.cluster.jobs.is_empty() || trial.cluster.pods.is_empty(), "{policy}");
+    }
+}
+
+#[test]
+fn an_uploader_that_fails_after_the_program_has_succeeded_is_reported() {
+    let mut trial = Trial::start(with_second_container(pytorch("j", 1), "OnFailure"));
+    let success = trial.ended(0);
+    trial.set_containers("j-master-0", &success, &running());
+    trial.run_after(0);
+    trial.set_containers("j-master-0", &success, &trial.ended(1));
+    trial.run_after(0);
+    let warning = "Container second of pod j-master-0 ended with exit code 1; it is not restarted.";
+    assert_eq!(trial.operator.warnings("ContainerFailed"), [warning]);
+}
+
+#[test]
+fn an_uploader_in_an_adopted_pod_runs_to_its_end() {
+    let mut trial = Trial::start(with_second_container(single("j"), "OnFailure"));
+    trial.cluster.edit_job("j", |job| job["metadata"]["annotations"] = json!({}));
+    trial.run_after(0);
+    trial.set_containers("j-master-0", &trial.ended(0), &running());
+    trial.run_after(0);
+    trial.run_after(3600);
+    assert_eq!(trial.state(), "Succeeded");
+    assert!(trial.cluster.is_running("j-master-0"));
 }
 
 #[test]

@@ -8,12 +8,12 @@ use super::manifest;
 use super::operator::Operator;
 use crate::{Action, Dependents, Grace, Job, Plan, Settings, items};
 
-const DATA: &str = "j-data-0-0";
-const NODES: [&str; 2] = ["j-node-0-0", "j-node-0-1"];
-const UPLOAD: &str = "j-upload-0-0";
+pub(super) const DATA: &str = "j-data-0-0";
+pub(super) const NODES: [&str; 2] = ["j-node-0-0", "j-node-0-1"];
+pub(super) const UPLOAD: &str = "j-upload-0-0";
 
 /// A replicated job that may restart once. Each dependency is `name:status`.
-fn step(name: &str, after: &[&str]) -> Value {
+pub(super) fn step(name: &str, after: &[&str]) -> Value {
     let dependency = |text: &&str| {
         let (name, status) = text.split_once(':').unwrap();
         json!({"name": name, "status": status})
@@ -26,7 +26,7 @@ fn step(name: &str, after: &[&str]) -> Value {
     })
 }
 
-fn runtime(steps: &[Value]) -> Value {
+pub(super) fn runtime(steps: &[Value]) -> Value {
     json!({
         "kind": "ClusterTrainingRuntime",
         "metadata": {"name": "own"},
@@ -34,7 +34,7 @@ fn runtime(steps: &[Value]) -> Value {
     })
 }
 
-fn three_steps() -> Value {
+pub(super) fn three_steps() -> Value {
     runtime(&[
         step("data", &[]),
         step("node", &["data:Complete"]),
@@ -42,20 +42,20 @@ fn three_steps() -> Value {
     ])
 }
 
-fn job() -> Value {
+pub(super) fn job() -> Value {
     let resources = json!({"limits": {"nvidia.com/gpu": 8}});
     let trainer = json!({"numNodes": 2, "resourcesPerNode": resources});
     let spec = json!({"runtimeRef": {"name": "own"}, "trainer": trainer});
     manifest("trainer.kubeflow.org/v1alpha1", "TrainJob", "j", spec)
 }
 
-fn operator_of(runtime: Value) -> Operator {
+pub(super) fn operator_of(runtime: Value) -> Operator {
     let mut operator = Operator::default();
     operator.runtime = Some(runtime);
     operator
 }
 
-fn started(runtime: Value) -> (Cluster, Operator) {
+pub(super) fn started(runtime: Value) -> (Cluster, Operator) {
     let mut cluster = Cluster::new();
     let mut operator = operator_of(runtime);
     cluster.put_job(job());
@@ -64,7 +64,7 @@ fn started(runtime: Value) -> (Cluster, Operator) {
 }
 
 /// Ends these pods, and lets the delay before a restart pass.
-fn exit(cluster: &mut Cluster, operator: &mut Operator, pods: &[&str], code: u8) {
+pub(super) fn exit(cluster: &mut Cluster, operator: &mut Operator, pods: &[&str], code: u8) {
     for pod in pods {
         cluster.exit(pod, code, "OSError: no such file");
     }
@@ -73,7 +73,7 @@ fn exit(cluster: &mut Cluster, operator: &mut Operator, pods: &[&str], code: u8)
     operator.run(cluster);
 }
 
-fn running(cluster: &Cluster) -> Vec<String> {
+pub(super) fn running(cluster: &Cluster) -> Vec<String> {
     cluster.pod_names().into_iter().filter(|pod| cluster.is_running(pod)).collect()
 }
 
