@@ -98,6 +98,11 @@ pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }
 
+/// Whether the program of a command is the Python interpreter.
+pub(crate) fn starts_python(command: &[String]) -> bool {
+    command.first().is_some_and(|program| is_python(base_name(program)))
+}
+
 /// Returns the script of a command such as `sh -c SCRIPT`.
 pub(crate) fn inline_script(command: &[String]) -> Option<&str> {
     let (program, arguments) = command.split_first()?;

@@ -7,6 +7,7 @@
 mod elastic;
 mod env;
 mod launch;
+mod on_kubernetes;
 mod rendezvous;
 #[cfg(test)]
 mod tests;
@@ -85,15 +86,19 @@ impl Kind for PyTorchJob {
         let has_store = match findings.platform() {
             Platform::Muster => true,
             Platform::Kubernetes { has_sidecar } => {
-                has_sidecar && !matches!(launch, launch::Launch::Launcher { .. })
+                has_sidecar && on_kubernetes::can_use_store(launch, &replica_specs)
             }
         };
+        let mut gpus = replica_specs.iter().map(gpus).max().unwrap_or(0);
+        if gpus == 0 && findings.is_on_kubernetes() {
+            gpus = replica_specs.iter().map(on_kubernetes::max_devices).max().unwrap_or(0);
+        }
 
         let plan = EnvPlan {
             has_store,
             total,
             launch,
-            gpus: replica_specs.iter().map(gpus).max().unwrap_or(0),
+            gpus,
             nproc: &nproc,
             elastic: elastic.as_ref(),
             backoff_limit: job.policies.run.backoff_limit,
@@ -104,7 +109,9 @@ impl Kind for PyTorchJob {
 
         let rendezvous = rendezvous::plan(job, &plan, &replica_specs, findings);
         let mut env = env::variables(&plan, rendezvous);
-        if !findings.is_on_kubernetes() {
+        if findings.is_on_kubernetes() {
+            on_kubernetes::let_manifest_win(&mut env, &replica_specs, elastic.is_some());
+        } else {
             env::remove_unwanted(&mut env, &job.metadata);
         }
 
