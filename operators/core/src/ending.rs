@@ -193,7 +193,7 @@ fn final_counts(
     ledger: &Ledger,
     end: &End,
 ) -> Vec<RoleCounts> {
-    let mut roles = Gang::new(plan, ledger, seen.pods).role_counts();
+    let mut roles = Gang::new(plan, ledger, seen.pods).role_counts(seen.job);
     if *end == End::Succeeded {
         let deciding = &mut roles[plan.gang.success.role().0];
         deciding.succeeded = deciding.succeeded.max(1);

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use muster_kinds::RoleCounts;
-use muster_model::{Rank, RoleIndex, Timestamp};
+use muster_model::{Rank, RoleIndex, RoleName, Timestamp};
 
-use crate::job::TRAIN_JOB;
+use crate::job::{Job, TRAIN_JOB};
 use crate::ledger::{Ledger, RankSet};
 use crate::plan::Plan;
-use crate::pod::{Pod, PodPhase};
+use crate::pod::{Pod, PodPhase, items};
 
 /// A job's pods by rank.
 pub(crate) struct Gang<'a> {
@@ -98,22 +98,16 @@ impl<'a> Gang<'a> {
     }
 
     /// The replicas of each role, counted as upstream does.
-    pub(crate) fn role_counts(&self) -> Vec<RoleCounts> {
-        let roles = self.plan.gang.roles.iter();
-        let mut counts: Vec<RoleCounts> = roles
-            .map(|role| RoleCounts {
-                role: role.name.clone(),
-                pending: 0,
-                active: 0,
-                succeeded: 0,
-                failed: 0,
-            })
-            .collect();
+    pub(crate) fn role_counts(&self, job: &Job) -> Vec<RoleCounts> {
+        let is_train_job = job.kind() == TRAIN_JOB;
+        let roles = &self.plan.gang.roles;
+        let mut counts: Vec<RoleCounts> =
+            roles.iter().map(|role| no_replicas(&role.name)).collect();
         for (rank, role, _) in self.plan.gang.ranks() {
             let counts = &mut counts[role.0];
             match self.members[rank.0 as usize] {
                 _ if self.succeeded.contains(rank) => counts.succeeded += 1,
-                Some(pod) if pod.is_terminating() => {}
+                Some(pod) if pod.is_terminating() => counts.pending += 1,
                 Some(pod)
                     if pod.phase == PodPhase::Failed
                         || (pod.is_over && pod.has_failed_container()) =>
@@ -121,15 +115,48 @@ impl<'a> Gang<'a> {
                     counts.failed += 1
                 }
                 // A job of a runtime is ready once none of its pods is pending.
-                Some(pod) if !pod.is_ready && self.plan.job.kind() == TRAIN_JOB => {
-                    counts.pending += 1
-                }
+                Some(pod) if !pod.is_ready && is_train_job => counts.pending += 1,
                 Some(pod) if pod.phase == PodPhase::Running => counts.active += 1,
                 _ => counts.pending += 1,
             }
         }
+
+        if is_train_job {
+            // Kueue gives away the quota of a job that has succeeded, so all of its pods must have.
+            for (counts, role) in counts.iter_mut().zip(roles) {
+                if counts.succeeded < role.replicas {
+                    counts.succeeded = 0;
+                }
+            }
+            counts.extend(self.initializer_counts(job));
+        }
         counts
     }
+
+    /// The jobs of a runtime that run as init containers of this gang. Kueue takes a TrainJob for
+    /// ready only if each of its jobs is ready or has succeeded.
+    fn initializer_counts(&self, job: &Job) -> Vec<RoleCounts> {
+        let mut pods = self.members.iter().flatten();
+        let has_started =
+            pods.any(|pod| matches!(pod.phase, PodPhase::Running | PodPhase::Succeeded));
+
+        let mut counts = Vec::new();
+        for replicated in items(&self.plan.runtime["template"]["spec"]["replicatedJobs"]) {
+            let Some(name) = replicated["name"].as_str() else { continue };
+            if self.plan.gang.roles.iter().any(|role| role.name.0 == name) {
+                continue;
+            }
+            let had_succeeded = items(&job.status.stored["jobsStatus"])
+                .any(|status| status["name"] == name && status["succeeded"] == 1);
+            let succeeded = u32::from(has_started || had_succeeded);
+            counts.push(RoleCounts { succeeded, ..no_replicas(&RoleName(name.to_owned())) });
+        }
+        counts
+    }
+}
+
+fn no_replicas(role: &RoleName) -> RoleCounts {
+    RoleCounts { role: role.clone(), pending: 0, active: 0, succeeded: 0, failed: 0 }
 }
 
 /// A program that exits with 0 because it was asked to stop has not finished its work.

@@ -140,7 +140,10 @@ impl Plan {
 
         let transport = Transport::of(job, &gang, &runtime_spec);
         let placement = Placement::of(job, &templates, &runtime_spec, settings);
-        let applicable = admitted.warnings.iter().filter(|warning| applies(warning));
+        let applicable = admitted
+            .warnings
+            .iter()
+            .filter(|warning| applies(warning) && !placement.reads(job, warning.path.as_str()));
         let mut warnings: Vec<String> =
             applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
         warnings.extend(placement.unused_fields(job));
@@ -217,6 +220,24 @@ impl Plan {
     /// Whether rank 0 is an MPI launcher that is created only once all other ranks are ready.
     pub(crate) fn has_late_launcher(&self) -> bool {
         self.transport.is_some() && self.gang.roles.len() > 1 && self.gang.roles[0].replicas == 1
+    }
+
+    /// Whether the first launcher of a generation is nevertheless created with its workers: it is
+    /// a worker too, so a gang scheduler must find room for all of them at once.
+    pub(crate) fn groups_launcher(&self) -> bool {
+        let spec = &self.job.manifest["spec"];
+        let is_worker = spec["runLauncherAsWorker"] == true
+            || self.runtime["mlPolicy"]["mpi"]["runLauncherAsNode"] == true;
+        let mut jobs = items(&self.runtime["template"]["spec"]["replicatedJobs"]);
+        let launcher = jobs.find(|job| job["name"] == self.gang.roles[0].name.0);
+        let is_worker_job = |name: &Value| self.gang.roles.iter().any(|role| *name == role.name.0);
+        let awaits_workers = spec["launcherCreationPolicy"] == "WaitForWorkersReady"
+            || launcher.is_some_and(|job| {
+                items(&job["dependsOn"]).any(|earlier| is_worker_job(&earlier["name"]))
+            });
+        let has_group =
+            matches!(self.placement, Placement::Volcano | Placement::Coscheduling { .. });
+        is_worker && has_group && !awaits_workers
     }
 
     /// The number of ranks, from 0, that have a Service of their own.

@@ -14,6 +14,8 @@ use crate::settings::Settings;
 /// The name of Volcano's scheduler.
 pub const VOLCANO: &str = "volcano";
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
+const QUEUE_ANNOTATION: &str = "scheduling.volcano.sh/queue-name";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// How a gang gets its nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +86,11 @@ impl Placement {
             .collect()
     }
 
+    /// Whether this placement reads the field at `path`, which the job's kind ignores.
+    pub(crate) fn reads(&self, job: &Job, path: &str) -> bool {
+        *self == Self::Volcano && queue_overrides(job).iter().any(|(field, _)| field == path)
+    }
+
     /// Makes a pod a member of the job's PodGroup.
     pub(crate) fn add_to(&self, pod: &mut Value, group: &str, role: &RoleSpec) {
         let scheduler = match self {
@@ -109,6 +116,20 @@ impl Placement {
     }
 }
 
+/// Returns the fields with which a TrainJob overrides the queue of its runtime, each with its path.
+/// The last one counts.
+fn queue_overrides(job: &Job) -> Vec<(String, &Value)> {
+    let spec = &job.manifest["spec"];
+    let mut queues = vec![("spec.annotations".to_owned(), &spec["annotations"][QUEUE_ANNOTATION])];
+    for (index, patch) in items(&spec["runtimePatches"]).enumerate() {
+        let metadata = &patch["trainingRuntimeSpec"]["template"]["metadata"];
+        let path = format!("spec.runtimePatches[{index}].trainingRuntimeSpec.template.metadata");
+        queues.push((path, &metadata["annotations"][QUEUE_ANNOTATION]));
+    }
+    queues.retain(|(_, queue)| nonempty(queue).is_some());
+    queues
+}
+
 impl Plan {
     /// The job's PodGroup, if it has one.
     pub(crate) fn pod_group(&self) -> Option<Dependent> {
@@ -123,7 +144,8 @@ impl Plan {
         let wanted = policy["minAvailable"].as_u64().unwrap_or(size);
 
         // The scheduler must not wait for a launcher that waits for the workers.
-        let members = wanted.min(size - u64::from(self.has_late_launcher()));
+        let omits_launcher = self.has_late_launcher() && !self.groups_launcher();
+        let members = wanted.min(size - u64::from(omits_launcher));
         let resources = match &policy["minResources"] {
             Value::Null => self.requests_of_first(wanted),
             given => given.clone(),
@@ -140,10 +162,10 @@ impl Plan {
         };
 
         if self.placement == Placement::Volcano {
-            let queue_annotation = "scheduling.volcano.sh/queue-name";
-            let of_job = &self.job.manifest["metadata"]["annotations"][queue_annotation];
-            let of_job_set = &self.runtime["template"]["metadata"]["annotations"][queue_annotation];
-            set("queue", &[&policy["queue"], of_job, of_job_set, &json!("default")]);
+            let of_patch = queue_overrides(&self.job).pop().map_or(&Value::Null, |(_, name)| name);
+            let of_job = &self.job.manifest["metadata"]["annotations"][QUEUE_ANNOTATION];
+            let of_job_set = &self.runtime["template"]["metadata"]["annotations"][QUEUE_ANNOTATION];
+            set("queue", &[&policy["queue"], of_patch, of_job, of_job_set, &json!("default")]);
             let of_pods = &self.templates[0]["spec"]["priorityClassName"];
             set("priorityClassName", &[&policy["priorityClass"], of_pods]);
             set("networkTopology", &[&of_runtime[VOLCANO]["networkTopology"]]);
@@ -152,7 +174,15 @@ impl Plan {
             set(timeout, &[&policy[timeout], &of_runtime["coscheduling"][timeout]]);
         }
 
-        let object = json!({"apiVersion": api_version, "kind": "PodGroup", "spec": spec});
+        let mut object = json!({"apiVersion": api_version, "kind": "PodGroup", "spec": spec});
+        // Volcano's plugins read annotations such as `sla-waiting-time` there. Of upstream's
+        // operators, only that of the v1 kinds passes them on.
+        if self.job.resource.info().version == "v1" {
+            let annotations = self.job.manifest["metadata"]["annotations"].as_object();
+            let mut annotations = annotations.cloned().unwrap_or_default();
+            annotations.shift_remove(LAST_APPLIED);
+            object["metadata"]["annotations"] = annotations.into();
+        }
         Some(Dependent::new(&self.job, &self.group_name, object, if_exists))
     }
 

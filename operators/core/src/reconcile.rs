@@ -348,7 +348,14 @@ impl<'a> Reconciler<'a> {
 
     /// Whether a rank is a launcher that does not have to exist yet.
     fn is_created_later(&self, rank: Rank) -> bool {
-        rank == Rank(0) && self.plan.has_late_launcher() && self.ledger.phase != Phase::Running
+        if !self.plan.is_launcher(rank) {
+            return false;
+        }
+        match self.ledger.phase {
+            Phase::Creating => !self.plan.groups_launcher(),
+            Phase::Running => false,
+            _ => true,
+        }
     }
 
     /// The refusal that concerns the current generation.

@@ -44,7 +44,7 @@ impl<'a> Reconciler<'a> {
         let report = Report {
             job: self.seen.job,
             ledger: &self.ledger,
-            roles: gang.role_counts(),
+            roles: gang.role_counts(self.seen.job),
             is_suspended: self.is_suspended(),
             obstacle: obstacle.as_deref(),
             now: self.seen.now,

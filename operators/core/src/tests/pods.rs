@@ -1,9 +1,12 @@
 //! The pods and dependents of each kind.
 
 use muster_kinds::Resource;
+use muster_model::annotations::OPERATOR_STATE;
 use muster_model::{Generation, Rank, Timestamp};
 use serde_json::{Value, json};
 
+use super::cluster::Cluster;
+use super::operator::Operator;
 use super::{manifest, mpi, pytorch, replicas};
 use crate::{Dependents, GATE, InvalidJob, Job, Ledger, Plan, Settings, kinds};
 
@@ -177,6 +180,127 @@ fn volcano_gets_a_pod_group_unless_kueue_admits_the_job() {
     job["metadata"]["labels"] = json!({"kueue.x-k8s.io/queue-name": "team"});
     let plan = plan_with(&job, None, &settings).unwrap();
     assert_eq!((plan.pod_group(), plan.warnings.len()), (None, 1));
+}
+
+fn volcano() -> Settings {
+    Settings { gang_scheduler: Some("volcano".to_owned()), ..Settings::default() }
+}
+
+#[test]
+fn a_pod_group_has_the_annotations_of_its_job() {
+    let annotations = json!({"volcano.sh/preemptable": "true", "sla-waiting-time": "1h"});
+    let mut job = pytorch("j", 2);
+    job["metadata"]["annotations"] = annotations.clone();
+    job["metadata"]["annotations"][OPERATOR_STATE] = json!("{}");
+
+    let plan = plan_with(&job, None, &volcano()).unwrap();
+    assert_eq!(plan.pod_group().unwrap().object["metadata"]["annotations"], annotations);
+    assert_eq!(plan.warnings, [""; 0]);
+}
+
+#[test]
+fn a_train_job_chooses_its_volcano_queue_in_a_patch_or_in_its_spec() {
+    let queue = |name: &str| json!({"scheduling.volcano.sh/queue-name": name});
+    let patch = |name: &str| {
+        let template = json!({"metadata": {"annotations": queue(name)}});
+        json!({"manager": format!("example.org/{name}"), "trainingRuntimeSpec": {"template": template}})
+    };
+    for (field, value) in [
+        ("runtimePatches", json!([patch("first"), patch("research")])),
+        ("annotations", queue("research")),
+    ] {
+        let spec = json!({"runtimeRef": {"name": "torch-distributed"}, field: value});
+        let job = manifest("trainer.kubeflow.org/v1alpha1", "TrainJob", "j", spec);
+
+        let with_volcano = plan_with(&job, None, &volcano()).unwrap();
+        assert_eq!(with_volcano.pod_group().unwrap().object["spec"]["queue"], "research");
+        assert_eq!(with_volcano.warnings, [""; 0]);
+        assert!(plan(&job).warnings[0].contains(field));
+    }
+}
+
+#[test]
+fn a_pod_group_counts_a_launcher_that_is_a_worker_and_does_not_wait() {
+    for (is_worker, policy, members) in
+        [(true, "AtStartup", 3), (true, "WaitForWorkersReady", 2), (false, "AtStartup", 2)]
+    {
+        let mut job = mpi("v2beta1", "j", 2);
+        job["spec"]["runLauncherAsWorker"] = json!(is_worker);
+        job["spec"]["launcherCreationPolicy"] = json!(policy);
+        let plan = plan_with(&job, None, &volcano()).unwrap();
+        assert_eq!(plan.pod_group().unwrap().object["spec"]["minMember"], members);
+
+        // The scheduler places nothing before that many pods exist.
+        let mut cluster = Cluster::new();
+        cluster.capacity = 0;
+        cluster.put_job(job);
+        let mut operator = Operator::default();
+        operator.settings = volcano();
+        operator.run(&mut cluster);
+        assert_eq!(cluster.pods.len(), members);
+        assert!(cluster.current().pods.values().all(|pod| !pod.is_gated));
+
+        cluster.capacity = 3;
+        operator.run(&mut cluster);
+        assert_eq!(cluster.state("j")["type"], "Running");
+    }
+}
+
+/// Changes the main container of every role of a PyTorchJob.
+fn with_container_field(mut job: Value, field: &str, value: &Value) -> Value {
+    for role in job["spec"]["pytorchReplicaSpecs"].as_object_mut().unwrap().values_mut() {
+        role["template"]["spec"]["containers"][0][field] = value.clone();
+    }
+    job
+}
+
+#[test]
+fn a_replica_that_may_have_several_devices_gets_no_local_rank() {
+    for (resources, expected) in [
+        (json!({"claims": [{"name": "gpus"}]}), None),
+        (json!({"limits": {"habana.ai/gaudi": 8}}), None),
+        (json!({"limits": {"nvidia.com/gpu": 1, "vpc.amazonaws.com/efa": 4}}), Some("0")),
+        (json!({"limits": {"cpu": 8}}), Some("0")),
+    ] {
+        let job = with_container_field(pytorch("j", 1), "resources", &resources);
+        assert_eq!(variable(&pod(&plan(&job), 0), "LOCAL_RANK"), expected, "{resources}");
+    }
+}
+
+#[test]
+fn only_variables_that_upstream_sets_override_the_manifest() {
+    let env = json!([{"name": "WORLD_SIZE", "value": "16"}, {"name": "NODE_RANK", "value": "7"}]);
+    let mut job = with_container_field(pytorch("j", 2), "env", &env);
+    let with_master = plan(&job);
+    assert_eq!(variable(&pod(&with_master, 1), "WORLD_SIZE"), Some("3"));
+    assert_eq!(variable(&pod(&with_master, 1), "NODE_RANK"), Some("7"));
+    assert_eq!(with_master.warnings.len(), 1);
+
+    job["spec"]["pytorchReplicaSpecs"].as_object_mut().unwrap().shift_remove("Master");
+    let without_master = plan(&job);
+    assert_eq!(variable(&pod(&without_master, 1), "WORLD_SIZE"), Some("16"));
+    assert_eq!(without_master.warnings, [""; 0]);
+}
+
+#[test]
+fn the_sidecar_leaves_the_rendezvous_to_a_command_that_may_start_torchrun() {
+    let settings = Settings {
+        sidecar_image: Some("sidecar".to_owned()),
+        sidecar_by_default: true,
+        ..Settings::default()
+    };
+    for (command, has_store) in [
+        (json!(["python3", "train.py"]), true),
+        (json!(["python3", "-m", "torch.distributed.run", "train.py"]), false),
+        (json!(["bash", "run.sh"]), false),
+        (json!([]), false),
+    ] {
+        let job = with_container_field(pytorch("j", 1), "command", &command);
+        let pod = pod(&plan_with(&job, None, &settings).unwrap(), 0);
+        for name in ["TORCHELASTIC_USE_AGENT_STORE", "PET_RDZV_BACKEND"] {
+            assert_eq!(variable(&pod, name).is_some(), has_store, "{name} for {command}");
+        }
+    }
 }
 
 #[test]

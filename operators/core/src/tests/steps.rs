@@ -262,6 +262,35 @@ fn a_job_is_ready_only_when_all_of_its_pods_are() {
 }
 
 #[test]
+fn a_job_that_restarts_after_one_of_its_pods_has_succeeded_has_not_succeeded() {
+    let (mut cluster, mut operator) = started(runtime(&[step("node", &[])]));
+    exit(&mut cluster, &mut operator, &[NODES[1]], 0);
+    exit(&mut cluster, &mut operator, &[NODES[0]], 1);
+    assert_eq!(running(&cluster), NODES);
+    for job in cluster.history.iter().filter_map(|snapshot| snapshot.jobs.get("j")) {
+        assert_ne!(job.stored_status()["jobsStatus"][0]["succeeded"], 1);
+    }
+}
+
+#[test]
+fn an_initializer_that_runs_inside_the_nodes_has_an_entry_in_the_status() {
+    let mut steps = [step("data", &[]), step("node", &["data:Complete"])];
+    for step in &mut steps {
+        let pod = &mut step["template"]["spec"]["template"]["spec"];
+        pod["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+        pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    }
+    let (mut cluster, mut operator) = started(runtime(&steps));
+    assert_eq!(running(&cluster), NODES);
+    assert_eq!(cluster.jobs["j"]["status"]["jobsStatus"][0]["ready"], 1);
+
+    cluster.capacity = 0;
+    exit(&mut cluster, &mut operator, &[NODES[0]], 1);
+    let entry = &cluster.jobs["j"]["status"]["jobsStatus"][1];
+    assert_eq!((&entry["name"], &entry["succeeded"]), (&json!("data"), &json!(1)));
+}
+
+#[test]
 fn a_refused_pod_of_a_step_is_named_in_a_condition_until_it_is_created() {
     let mut cluster = Cluster::new();
     let mut operator = operator_of(three_steps());
