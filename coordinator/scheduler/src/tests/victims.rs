@@ -156,7 +156,10 @@ impl Comparison {
         let mut job = self.new_job();
         job.flavor = self.below(FLAVORS as u64) as usize;
         job.is_preemptible = self.rarely(&[()]).is_some();
-        job.service = self.rarely(&[0, 0, 1]).filter(|_| job.index.is_none());
+        let service = self.rarely(&[0, 0, 1]);
+        if job.index.is_none() {
+            job.service = service;
+        }
         job.since = self.rarely(&[self.site.now]).unwrap_or(job.submitted);
 
         for index in 0..job.index.map_or(1, |_| 3) {
