@@ -38,8 +38,10 @@ impl Reviews {
         }
 
         let mut view = job.full_view();
+        // Further replicas of an array or a service count from their own start.
+        let has_one_start = !job.is_array && job.view.service_set().is_none();
         let placed_at =
-            if job.is_array { None } else { view.placed.first().map(|first| first.since) };
+            if has_one_start { view.placed.first().map(|first| first.since) } else { None };
         let end = expected_end(job, quotas, placed_at.unwrap_or(self.now));
         let mut is_restricted = false;
         let mut reviews = Vec::new();

@@ -1,12 +1,12 @@
 //! Maintenance windows.
 
 use muster_model::maintenance::MaintenanceWindow;
-use muster_model::{JobId, Millis, Timestamp, Wait};
+use muster_model::{JobId, Millis, NodeId, Timestamp, Wait};
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngSeed};
 
-use super::world::{HOUR, JobSpec, MINUTE, World, WorldSpec};
+use super::world::{HOUR, JobSpec, MINUTE, Outage, World, WorldSpec};
 
 const START: Timestamp = Timestamp(10 * HOUR);
 const END: Timestamp = Timestamp(12 * HOUR);
@@ -81,6 +81,24 @@ fn a_service_starts_until_the_window_does() {
     plan_window(&mut world, &[]);
     world.run_until(Timestamp(100 * HOUR));
     assert_eq!(start_hours(&world), [9, 12]);
+}
+
+#[test]
+fn a_service_is_not_repaired_on_a_node_under_maintenance() {
+    let service = JobSpec { replicas: 2, service: Some("model".into()), ..job(20, None) };
+    let outage =
+        Outage { node: NodeId(1), from: Timestamp(11 * HOUR), until: Timestamp(100 * HOUR) };
+    let mut world = World::new(WorldSpec {
+        nodes: vec![8, 8, 8],
+        jobs: vec![service],
+        outages: vec![outage],
+        ..WorldSpec::default()
+    });
+    plan_window(&mut world, &["node-2"]);
+    world.run_until(Timestamp(100 * HOUR));
+
+    let starts: Vec<Timestamp> = world.runs[&JobId(0)].iter().map(|run| run.from).collect();
+    assert_eq!(starts, [Timestamp(0), END]);
 }
 
 #[test]
