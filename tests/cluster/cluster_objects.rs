@@ -353,3 +353,20 @@ fn kubectl_is_not_left_waiting() {
         clients.instance.muster(&["wait", "job/short", "pod/bare", condition]).ok();
     }
 }
+
+#[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
+fn planning_a_window_again_removes_the_selector_that_kubectl_has_added() {
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let plan = ["nodes", "maintenance", "friday", "--start", "+1d", "--duration", "1h"];
+    clients.instance.muster(&plan).ok();
+    let nodes = clients.json(&["get", "nodes"]);
+    let name = nodes["items"][0]["metadata"]["name"].as_str().unwrap();
+    clients.instance.muster(&["nodes", "label", name, "rack=1"]).ok();
+    let patch = r#"{"spec": {"nodeSelector": {"rack": "1"}}}"#;
+    clients.run(&["patch", "maintenancewindow", "friday", "--type=merge", "-p", patch]).ok();
+
+    clients.instance.muster(&plan).ok();
+    let window = clients.json(&["get", "maintenancewindow", "friday"]);
+    assert_eq!(window["spec"]["nodeSelector"], json!({}));
+}

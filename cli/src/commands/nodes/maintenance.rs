@@ -12,8 +12,11 @@ use serde_json::json;
 use crate::args::Output;
 use crate::args::duration::age;
 use crate::cluster::objects;
+use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
 use crate::output::print_message;
+
+const KIND: &str = "maintenancewindows";
 
 /// `muster nodes maintenance`
 #[derive(Debug, Args)]
@@ -71,16 +74,22 @@ pub(super) async fn run(client: &Client, args: &Maintenance) -> Result<ExitCode,
     let end = format!("{end:.0}");
 
     let selector: BTreeMap<String, String> = args.selector.iter().cloned().collect();
-    let window = json!({
-        "apiVersion": "muster.dev/v1",
-        "kind": "MaintenanceWindow",
-        "metadata": {"name": args.window},
-        "spec": {"start": start, "end": end, "nodes": args.nodes, "nodeSelector": selector},
+    let stored = objects::find(client, KIND, &args.window).await?;
+    // Applying would keep the labels that another tool has added to the selector.
+    let options = ApplyOptions { replace: stored.is_some(), ..ApplyOptions::default() };
+    let mut window = stored.unwrap_or_else(|| {
+        json!({
+            "apiVersion": "muster.dev/v1",
+            "kind": "MaintenanceWindow",
+            "metadata": {"name": args.window},
+        })
     });
-    objects::write(client, "the maintenance window", &[window], Default::default()).await?;
+    window["spec"] =
+        json!({"start": start, "end": end, "nodes": args.nodes, "nodeSelector": selector});
+    objects::write(client, "the maintenance window", &[window], options).await?;
 
     let summary = format!("maintenancewindow/{} lasts from {start} to {end}", args.window);
-    let request = objects::request("maintenancewindows", &args.window);
+    let request = objects::request(KIND, &args.window);
     objects::report(client, request, &summary, args.output.output).await?;
     print_message(
         "from now on, jobs start on its nodes only if their time limit ends before the window; \
