@@ -28,7 +28,7 @@ pub struct KnownNames {
     pub is_workload_class: bool,
     pub missing_jobs: Vec<Dependency>,
     /// The dependencies without a kind whose names belong to an experiment or a run, with its kind.
-    pub object_kinds: std::collections::BTreeMap<Dependency, String>,
+    pub object_kinds: BTreeMap<Dependency, String>,
 }
 
 /// The value of `--array`.
@@ -116,6 +116,14 @@ impl Scheduling {
             }
         }
 
+        if !flags.notify.is_empty() && !flags.search.parameters.is_empty() {
+            problems.push(
+                "--notify with --search: every trial would call the webhook; to be told once, \
+                 submit a job that waits for the search, as in `muster run -d --after any:SEARCH \
+                 --notify WEBHOOK --gpus 0 -- true`"
+                    .to_owned(),
+            );
+        }
         for text in &flags.notify {
             if let Err(error) = text.parse::<Subscription>() {
                 problems.push(format!("--notify {text}: {error}"));
@@ -249,5 +257,17 @@ mod tests {
         let mut problems = Vec::new();
         Scheduling::read(&flags, &KnownNames::default(), &[], &mut problems);
         assert_eq!(problems.len(), 5, "{problems:?}");
+    }
+
+    #[test]
+    fn a_webhook_is_refused_for_a_search() {
+        let mut flags = Program { notify: vec!["chat".into()], ..Program::default() };
+        let mut problems = Vec::new();
+        Scheduling::read(&flags, &KnownNames::default(), &[], &mut problems);
+        assert!(problems.is_empty(), "{problems:?}");
+
+        flags.search.parameters.push("lr=1,2".into());
+        Scheduling::read(&flags, &KnownNames::default(), &[], &mut problems);
+        assert!(matches!(&problems[..], [only] if only.contains("--after any:")), "{problems:?}");
     }
 }

@@ -88,14 +88,22 @@ fn a_job_starts_after_an_experiment_or_a_run() {
     for name in ["search", "dropped"] {
         run(&cluster, &format!("run -d --name {name} {search}"));
     }
-    let started = run(&cluster, "pipeline run pipeline.yaml -p text=abc --detach -o name").stdout;
-    let pipeline_run = started.trim().rsplit('/').next().unwrap();
+    let failing = "--search x=1,2 --minimize loss --max-restarts 0 --image busybox -- false {x}";
+    run(&cluster, &format!("run -d --name broken {failing}"));
+    let start_run = || {
+        let started = run(&cluster, "pipeline run pipeline.yaml -p text=abc --detach -o name");
+        started.stdout.trim().rsplit('/').next().unwrap().to_owned()
+    };
+    let pipeline_run = start_run();
+    let stopped_run = start_run();
 
     for (name, after) in [
         ("report", "search"),
         ("alarm", "failure:experiment/search"),
         ("clean", "any:dropped"),
-        ("publish", pipeline_run),
+        ("publish", &pipeline_run),
+        ("diagnose", "failure:broken"),
+        ("repeat", &format!("failure:{stopped_run}")),
     ] {
         run(&cluster, &format!("run -d --name {name} --after {after} --image busybox -- true"));
     }
@@ -103,8 +111,9 @@ fn a_job_starts_after_an_experiment_or_a_run() {
     wait_for_explanation(&cluster, "publish", "waiting for pipelinerun/");
 
     run(&cluster, "delete experiment dropped");
+    run(&cluster, &format!("pipeline stop {stopped_run}"));
     cluster.admin(&["delete", "maintenancewindow", "hold"]).ok();
-    for name in ["report", "clean", "publish"] {
+    for name in ["report", "clean", "publish", "diagnose", "repeat"] {
         cluster.wait_for_phase(name, "Succeeded");
     }
     wait_for_explanation(&cluster, "alarm", "but it has succeeded");
