@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_controllers::TEAM_GPUS;
-use muster_kinds::queues::{CLUSTER_QUEUES, nvidia_gpus};
+use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow, nvidia_gpus};
 use muster_kinds::{ProfileCondition, ProfileStatus, ResourceStatus};
+use muster_model::annotations::DEFAULT_GPUS;
+use muster_model::queues::DEFAULT_QUEUE;
 use muster_model::{AccessRole, ErrorCode};
 use serde_json::{Value, json};
 
@@ -74,7 +76,7 @@ async fn create(
     objects::write(client, &format!("team {team}"), &[profile], options).await?;
     wait_until_synced(client, team).await?;
     if !queue.is_empty() {
-        update(client, team, queue).await?;
+        configure_new_queue(client, team, queue).await?;
     }
     Ok(())
 }
@@ -108,9 +110,38 @@ async fn change(
     }
     wait_until_synced(client, team).await?;
     if gpus.is_some() {
-        update(client, team, queue).await?;
+        configure_new_queue(client, team, queue).await?;
     }
     Ok(())
+}
+
+/// Applies the options to the queue that the controller has just created.
+async fn configure_new_queue(
+    client: &Client,
+    team: &str,
+    options: &QueueOptions,
+) -> Result<(), Failure> {
+    update(client, team, options).await?;
+
+    // A profile counts only NVIDIA's GPUs, and without any its runs get no GPU by default.
+    let queue = parse(&client.get(request(CLUSTER_QUEUES, team)).await?)?;
+    if nvidia_gpus(&queue) > 0 || all_gpus(&queue) == 0 {
+        return Ok(());
+    }
+    let change = async || {
+        let request =
+            api::GetRequest { namespace: team.into(), ..request(LOCAL_QUEUES, DEFAULT_QUEUE) };
+        let mut local_queue = parse(&client.get(request).await?)?;
+        local_queue["metadata"]["annotations"][DEFAULT_GPUS] = "1".into();
+        Ok::<_, Failure>(vec![local_queue])
+    };
+    objects::update(client, &format!("team {team}"), change).await
+}
+
+/// The quota of GPUs of a ClusterQueue with its status, for all vendors together.
+fn all_gpus(queue: &Value) -> u64 {
+    let rows = QueueRow::of(queue).resources.into_iter().filter(|row| row.resource.is_gpu());
+    rows.filter_map(|row| row.nominal).sum::<f64>() as u64
 }
 
 /// Validates the options for a team that has no queue yet. Returns the number of GPUs for its
@@ -191,7 +222,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
         };
         // A queue from `muster queue create` is not in the profile.
         let gpus = match queues.iter().find(|queue| queue["metadata"]["name"] == *name) {
-            Some(queue) => nvidia_gpus(queue).to_string(),
+            Some(queue) => all_gpus(queue).to_string(),
             None => cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
         };
         rows.push(vec![

@@ -83,6 +83,7 @@ fn a_member_sees_and_uses_quotas_by_model_that_change_only_as_named() {
     assert_refused(&admin(&cluster, "team update vision --gpus 8"), "--gpus MODEL=N");
     let lowered = admin(&cluster, "queue create vision --gpus H100=1").ok();
     assert_has(&lowered.stderr, "uses 2 of nvidia.com/gpu");
+    assert_has(&lowered.stdout, "localqueue/default unchanged in namespace vision");
     member(&cluster, "run --rm --gpus 1 --gpu-model a100 --image busybox -- true").ok();
     assert_eq!(member(&cluster, "explain train -o json").ok().json()["phase"], "Running");
     let mut queue = admin(&cluster, "get clusterqueue vision -o json").ok().json();
@@ -139,4 +140,19 @@ fn a_gang_is_warned_of_mixed_models_and_a_team_takes_its_gpus_back() {
     typo["metadata"]["name"] = "typo".into();
     typo["spec"]["template"]["spec"]["nodeSelector"]["nvidia.com/gpu.product"] = "H100".into();
     assert_has(&admin_applies(&cluster, &typo).ok().stderr, H100);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_team_with_only_amd_gpus_lists_them_and_gets_one_by_default() {
+    let capacity = ["--capacity", "cpu=16,amd.com/gpu=4"];
+    let Some(cluster) = TeamCluster::up_with(&[], &capacity) else { return };
+    admin(&cluster, "nodes label node-1 amd.com/gpu.product-name=AMD_MI300X").ok();
+    admin(&cluster, "team update vision --gpus MI300X=3").ok();
+
+    let teams = admin(&cluster, "team list").ok().stdout;
+    let row = teams.lines().find(|line| line.starts_with("vision")).expect("the team is listed");
+    assert_eq!(row.split_whitespace().nth(2), Some("3"), "{teams}");
+    let queue = member(&cluster, "get localqueue default -o json").ok().json();
+    assert_eq!(queue["metadata"]["annotations"]["muster.dev/default-gpus"], "1");
 }

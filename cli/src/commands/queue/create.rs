@@ -65,7 +65,15 @@ pub(super) async fn create(
         metadata(local, "name") == metadata(&local_queue, "name")
             && local["spec"]["clusterQueue"] == name
     };
-    if !locals.iter().any(is_stored) {
+    let mut unchanged = None;
+    if locals.iter().any(is_stored) {
+        unchanged = Some(api::Ref {
+            kind: "LocalQueue".into(),
+            namespace: namespace.into(),
+            name: metadata(&local_queue, "name").into(),
+            ..api::Ref::default()
+        });
+    } else {
         manifests.push(local_queue);
     }
     if !manifests.is_empty() {
@@ -78,7 +86,9 @@ pub(super) async fn create(
              --queue {name}`"
         ));
     }
-    print_applied(applied, format)
+    let mut results = results_of(applied);
+    results.extend(unchanged.map(|object| result(&object, "unchanged")));
+    print_results(results, format)
 }
 
 pub(super) async fn change(
@@ -102,7 +112,7 @@ pub(super) async fn change(
 
     let updated = update(&client, &args.name, &args.options).await?;
     updated.report_removed();
-    print_applied(updated.applied, format)
+    print_results(results_of(updated.applied), format)
 }
 
 /// Returns the missing flavors and the ClusterQueue of a queue that does not exist yet.
@@ -121,13 +131,13 @@ async fn new_queue(
     Ok(manifests)
 }
 
-fn print_applied(applied: Vec<api::Applied>, format: Format) -> Result<ExitCode, Failure> {
+fn results_of(applied: Vec<api::Applied>) -> Vec<Value> {
     let mut results = Vec::new();
     for object in applied {
         let outcome = outcome_word(&object);
         results.push(result(&object.r#ref.unwrap_or_default(), outcome));
     }
-    print_results(results, format)
+    results
 }
 
 fn print_manifests(manifests: &[Value], format: Format) -> Result<ExitCode, Failure> {
