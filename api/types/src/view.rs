@@ -79,6 +79,8 @@ pub struct Indexes {
     /// How many indexes have yet to start, including those that `parallelism` holds back.
     pub waiting: u32,
     pub parallelism: u32,
+    /// When the newest index was placed, even if it has ended since.
+    pub last_start: Option<Timestamp>,
     /// The terms of the placed indexes that do not run under [`JobView::admission`].
     pub admissions: BTreeMap<Rank, Admission>,
 }

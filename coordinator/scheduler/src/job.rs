@@ -239,6 +239,7 @@ fn position(
 
     // An array waits anew after each start, or a large one would be overdue for good.
     let last_start = view.placed.iter().map(|replica| replica.since).max();
+    let last_start = last_start.max(view.indexes.last_start);
     let waiting_since = last_start.unwrap_or(view.submitted.plus(view.earlier_run_time));
     let priority = quotas.config().priority(&view.policy, &view.namespace, &view.user);
     let used = if is_array { Millis(0) } else { view.earlier_run_time };

@@ -157,6 +157,12 @@ impl State {
         last.map_or(0, |(id, _)| id.rank.0 + 1)
     }
 
+    /// When the last index that has started was placed.
+    fn last_index_start(&self, job: JobId) -> Option<Timestamp> {
+        let rank = Rank(self.next_new_rank(job).checked_sub(1)?);
+        Some(self.replica(ReplicaId { job, rank })?.index.as_ref()?.since)
+    }
+
     /// The indexes of an array that wait for their first start.
     pub(crate) fn unstarted_indexes(&self, id: JobId) -> RankSet {
         let Some((job, status)) = self.job(id).zip(self.status(id)) else {
@@ -221,6 +227,7 @@ impl State {
         Indexes {
             waiting: self.waiting_indexes(job.id),
             parallelism: job.gang.parallelism.unwrap_or(job.gang.size()),
+            last_start: self.last_index_start(job.id),
             admissions: admissions.collect(),
         }
     }

@@ -136,6 +136,24 @@ fn check(case: &Case) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+#[test]
+fn a_job_gets_its_turn_behind_an_older_array_whose_indexes_end_together() {
+    let job = JobSpec {
+        user: "owner".into(),
+        submitted: Timestamp(MINUTE),
+        replicas: 1,
+        gpus: 8,
+        duration: Millis(HOUR),
+        ..JobSpec::default()
+    };
+    let array = JobSpec { submitted: Timestamp(0), gpus: 4, indexes: Some(100), ..job.clone() };
+    let jobs = vec![job, array];
+
+    let mut world = World::new(WorldSpec { nodes: vec![8], jobs, ..WorldSpec::default() });
+    world.run_until(END);
+    assert_eq!(world.unfinished(), [JobId(1)]);
+}
+
 fn config(cases: u32) -> Config {
     Config { cases, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() }
 }

@@ -503,6 +503,7 @@ impl World {
             let Demand::Replicas(wanted) = job.view.demand else { panic!("job {id} is no array") };
             job.view.demand = Demand::Replicas(wanted.checked_sub(slots.len() as u32).unwrap());
             job.view.indexes.waiting -= slots.len() as u32;
+            job.view.indexes.last_start = Some(world.now);
             job.view.admit_indexes(admission);
             job.view.nomination = None;
             let stopping = job.view.placed.iter().filter(|replica| replica.is_releasing).count();

@@ -87,6 +87,16 @@ fn an_array_whose_first_index_is_cancelled_while_it_waits_starts_with_the_second
 }
 
 #[test]
+fn the_scheduler_knows_the_last_start_of_an_array_without_running_indexes() {
+    let (mut world, job) = start("0.4.0", 3, 1);
+    let started = world.state.job_view(job).unwrap().placed[0].since;
+    world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));
+
+    let view = world.state.job_view(job).unwrap();
+    assert_eq!((view.placed.len(), view.indexes.last_start), (0, Some(started)));
+}
+
+#[test]
 fn an_index_that_has_succeeded_is_not_cancelled() {
     let (mut world, job) = start("0.4.0", 2, 1);
     world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));
