@@ -146,8 +146,8 @@ pub use template::{
 pub use time::{Millis, Timestamp};
 pub use topology::{GpuLinks, Nic, PciPlace, Topology, Transport};
 pub use training::{
-    Arrival, Closed, Fault, Gathering, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport,
-    TrainingSettings,
+    Arrival, Closed, Fault, Gathering, JobDeadline, Offer, Restore, SaveRequest, TrainingOrder,
+    TrainingReport, TrainingSettings,
 };
 pub use usage::{RecentUsage, UsageRate};
 pub use user::UserName;

@@ -15,7 +15,7 @@ use crate::pins::{Pin, PinId, PinRequest};
 use crate::sequence::{CurrentTraining, TrainingClaim};
 use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
-use crate::time::Millis;
+use crate::time::{Millis, Timestamp};
 
 /// The checkpoint and fault-tolerance settings of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,9 +193,20 @@ pub struct TrainingOrder {
     /// with its stop order, and SIGTERM this much later. The order's grace period includes this
     /// time.
     pub signal_lead: Option<Millis>,
+    /// Set for a running replica whose job has asked for a signal before its time limit. The limit
+    /// may have been extended since the replica was launched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<JobDeadline>,
     /// `None` if the coordinator keeps only one training for each job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<CurrentTraining>,
+}
+
+/// When a running job reaches its time limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobDeadline {
+    At(Timestamp),
+    Never,
 }
 
 /// Whether a gang may resume.

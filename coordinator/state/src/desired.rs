@@ -8,8 +8,8 @@ use muster_model::{
     AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, VolumeSource, Watcher,
 };
 use muster_model::{
-    GangPhase, GenerationContext, JobId, LaunchSpec, Millis, NodeId, ReplicaId, ReplicaPhase,
-    Timestamp, TrainingOrder,
+    GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ReplicaId,
+    ReplicaPhase, Timestamp, TrainingOrder,
 };
 
 use crate::array::{IndexPhase, IndexStop};
@@ -88,8 +88,22 @@ impl State {
             (Order::Prepare(_) | Order::Clear, _) => None,
         };
         let recovery = recovery(self.gang(id.job)?, replica);
-        let training = training.map(|order| Box::new(TrainingOrder { recovery, ..order }));
+        let deadline = self.signal_deadline(id.job);
+        let training =
+            training.map(|order| Box::new(TrainingOrder { recovery, deadline, ..order }));
         Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
+    }
+
+    /// Returns the deadline of a running gang that asks for a signal before it.
+    pub(crate) fn signal_deadline(&self, id: JobId) -> Option<JobDeadline> {
+        let spec = &self.job(id)?.gang;
+        if spec.parallelism.is_some() || self.gang(id)?.phase != GangPhase::Running {
+            return None;
+        }
+        spec.roles.iter().find_map(|role| role.pod.options().signal().ok()?)?;
+
+        let timer = self.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
+        Some(timer.map_or(JobDeadline::Never, |timer| JobDeadline::At(timer.at)))
     }
 
     /// Returns how long before SIGTERM a replica that is preempted, or vacates a GPU, gets the

@@ -94,6 +94,11 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             {
                 moved_gangs.insert(*id);
             }
+            Change::Timer(TimerKey { job, kind: TimerKind::Deadline }, _)
+                if before.signal_deadline(*job).is_some() =>
+            {
+                moved_gangs.insert(*job);
+            }
             // A gang may be waiting for an object, such as a ConfigMap or a queue, or for room to
             // grow. The level decides whether jobs can be preempted.
             Change::Object(..) | Change::Timer(TimerKey { kind: TimerKind::Resize, .. }, _) => {

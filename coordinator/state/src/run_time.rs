@@ -42,6 +42,8 @@ pub struct TimeLeft {
     pub remaining: Millis,
     /// When the job reaches the limit, if its time is running.
     pub deadline: Option<Timestamp>,
+    /// Whether it is the limit of a step that others follow.
+    pub is_of_early_step: bool,
 }
 
 impl RunTime {
@@ -56,6 +58,7 @@ pub(crate) enum LimitSource {
     ActiveDeadline,
     ExecutionLimit,
     Extension,
+    Step,
     Queue,
 }
 
@@ -99,7 +102,7 @@ fn first_limit(
     let steps = if extended.is_none() { job.gang.steps.as_ref() } else { None };
     let of_step = steps.and_then(|steps| steps.rules.time_limit);
     let limits = own.into_iter().chain([
-        limit(LimitSource::ActiveDeadline, of_step, in_step),
+        limit(LimitSource::Step, of_step, in_step),
         limit(LimitSource::Queue, of_queue, earlier),
     ]);
     limits.flatten().min_by_key(TimeLimit::remaining)
@@ -173,11 +176,13 @@ impl State {
         }
 
         let limit = first_limit(job, status.extension, run_time, of_queue)?;
+        let has_later_steps = job.gang.steps.as_ref().is_some_and(|steps| !steps.after.is_empty());
         Some(TimeLeft {
             limit: limit.length,
             total: Millis(run_time.earlier.0.saturating_add(limit.remaining().0)),
             remaining: limit.remaining(),
             deadline: deadline(job, status, self.gang(id)?),
+            is_of_early_step: limit.source == LimitSource::Step && has_later_steps,
         })
     }
 

@@ -40,7 +40,7 @@ use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use muster_model::{ExitStatus, GenerationContext, Millis, Recovery};
+use muster_model::{ExitStatus, GenerationContext, JobDeadline, Millis, Recovery};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -143,6 +143,8 @@ pub(super) struct Supervisor {
     stop_requested: bool,
     /// The signal to send ahead of the job's time limit.
     early_signal: Option<EarlySignal>,
+    /// See [`muster_model::TrainingOrder::deadline`].
+    job_deadline: Option<JobDeadline>,
     /// Set while the replica runs, if it gets a standby.
     forecaster: Option<Forecaster>,
     /// Set if the replica is or was a standby.
@@ -206,6 +208,7 @@ impl Supervisor {
             exit_status: None,
             stop_requested: false,
             early_signal: None,
+            job_deadline: None,
             forecaster: None,
             interpreters: None,
             deadline: None,
@@ -435,6 +438,9 @@ impl Supervisor {
                     && attempt != self.launch.spec.fence.attempt
                 {
                     self.watch = None;
+                }
+                if let Some(deadline) = order.deadline {
+                    self.follow_job_deadline(deadline);
                 }
                 self.signal_lead = order.signal_lead;
                 if self.signal_lead.is_none() {

@@ -21,6 +21,11 @@ pub enum ExtensionError {
     )]
     WholeArray(JobKey),
     #[error(
+        "the time limit that {0} reaches first is that of its present step, and only the last step \
+         can be extended; raise that step's activeDeadlineSeconds, and run the job again"
+    )]
+    EarlyStep(JobKey),
+    #[error(
         "that would let the job run for {total}, and {} allows {max}; extend it by at most {}, or \
          ask an admin of the cluster to run this command",
         .queue.as_ref().map_or("this cluster".to_owned(), |name| format!("queue {name}")),
@@ -80,7 +85,13 @@ fn plan(
     // All indexes get one limit, which must not be lower than what any of them has.
     let limits: Option<Vec<Millis>> = queues.iter().map(|(_, limit)| *limit).collect();
     let of_queue = limits.into_iter().flatten().max();
-    let of_job = state.time_left(id, of_queue).map(|left| left.total);
+    let time_left = state.time_left(id, of_queue);
+    // An extension limits the whole job, so it would cut the later steps short.
+    if time_left.is_some_and(|left| left.is_of_early_step) {
+        return Err(ExtensionError::EarlyStep(job.key.clone()));
+    }
+
+    let of_job = time_left.map(|left| left.total);
     let of_index = state.time_limit_per_index(id, None);
     let present = match (of_index, of_job) {
         _ if !is_array => of_job,

@@ -65,9 +65,9 @@ pub(super) async fn extend_time_limit(
         ExtensionError::AboveMaximum { .. } => {
             with_code(Code::PermissionDenied, ErrorCode::PERMISSION_DENIED, error.to_string())
         }
-        ExtensionError::Unlimited(_) | ExtensionError::WholeArray(_) => {
-            Status::failed_precondition(error.to_string())
-        }
+        ExtensionError::Unlimited(_)
+        | ExtensionError::WholeArray(_)
+        | ExtensionError::EarlyStep(_) => Status::failed_precondition(error.to_string()),
     })?;
 
     let leader = LeaderView { waits: &context.pending_reasons, details: &context.preparation };
@@ -78,11 +78,13 @@ pub(super) async fn extend_time_limit(
     context.read(reply).await
 }
 
-/// A replica learns the time of its signal when it starts.
+/// An index learns the time of its signal only when it starts.
 fn signal_warning(state: &State, id: JobId) -> Option<String> {
+    let spec = &state.job(id)?.gang;
+    spec.parallelism?;
     state.live_replicas_of(id).next()?;
-    state.job(id)?.gang.roles.iter().find_map(|role| role.pod.options().signal().ok()?)?;
-    Some("the replicas that run now still get their --signal before the old limit".to_owned())
+    spec.roles.iter().find_map(|role| role.pod.options().signal().ok()?)?;
+    Some("the indexes that run now still get their --signal before the old limit".to_owned())
 }
 
 async fn find(

@@ -159,6 +159,7 @@ impl Training {
             copies: self.copies_order(),
             recovery: None,
             signal_lead: None,
+            deadline: None,
             current: None,
         }
     }

@@ -1,8 +1,8 @@
 //! Barriers of large gangs, and what follows from checkpoints.
 
 use muster_model::{
-    Ack, CheckpointId, ExitStatus, GangPhase, JobId, JobPhase, Millis, Rank, Reason, ReplicaId,
-    Shards, TrainingReport, TrainingSettings, TrainingStep,
+    Ack, CheckpointId, ExitStatus, GangPhase, JobDeadline, JobId, JobPhase, Millis, Rank, Reason,
+    ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
 use muster_state::{Apply, Body, Goodput, ReplicaReport, ReportReplicas, Reported};
 
@@ -152,6 +152,28 @@ fn the_early_signal_and_the_time_limit_each_request_a_checkpoint() {
     assert_eq!(world.phase(job), Some(JobPhase::Failed));
     save(&mut world, job, 0..1, 2);
     assert_eq!(kept(&world, job), [1, 2]);
+}
+
+#[test]
+fn a_later_deadline_reaches_the_replicas_and_moves_the_checkpoints_before_it() {
+    let (mut world, job) = running_with_signal();
+    let deadline = |world: &World| {
+        let (_, ordered) = world.state.order(ReplicaId { job, rank: Rank(0) }).expect("it runs");
+        ordered.training.expect("it may save").deadline
+    };
+    let Some(JobDeadline::At(old)) = deadline(&world) else { panic!("it has a time limit") };
+    let limit = Some(Millis::from_secs(300));
+    world.change("ddp", |gang| gang.run_policy.active_deadline = limit).expect("it may");
+    assert_eq!(deadline(&world), Some(JobDeadline::At(old.plus(Millis::from_secs(200)))));
+
+    // The request that was scheduled for the old limit is still made.
+    for (seconds, expected) in [(50, 1), (180, 1), (20, 2)] {
+        world.advance(Millis::from_secs(seconds));
+        assert_eq!(world.state.tables().trainings.get(&job).unwrap().requested.0, expected);
+    }
+
+    world.change("ddp", |gang| gang.run_policy.active_deadline = None).expect("it may");
+    assert_eq!(deadline(&world), Some(JobDeadline::Never));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use muster_model::JobDeadline;
 use rustix::process::Signal;
 
 use super::{Phase, Supervisor};
@@ -19,7 +20,14 @@ impl Supervisor {
     /// could not handle it yet.
     pub(super) fn schedule_early_signal(&mut self) {
         let spec = &self.launch.spec;
-        let Some(ends) = spec.deadline else { return };
+        let Some(at_launch) = spec.deadline else { return };
+        // The program takes a signal before `MUSTER_SIGNAL_TIME` for one with another purpose.
+        let ends = match self.job_deadline {
+            Some(JobDeadline::At(deadline)) => deadline.max(at_launch),
+            Some(JobDeadline::Never) => return,
+            None => at_launch,
+        };
+
         match spec.role.pod.options().signal() {
             Ok(None) => {}
             Ok(Some(early)) => {
@@ -30,6 +38,14 @@ impl Supervisor {
                     parse_signal(early.name).zip(at).map(|(signal, at)| EarlySignal { signal, at });
             }
             Err(error) => self.control.notice(error.to_string()),
+        }
+    }
+
+    /// Moves a signal that has not been sent. A program expects it only once.
+    pub(super) fn follow_job_deadline(&mut self, deadline: JobDeadline) {
+        let has_changed = self.job_deadline.replace(deadline) != Some(deadline);
+        if has_changed && self.early_signal.take().is_some() {
+            self.schedule_early_signal();
         }
     }
 
