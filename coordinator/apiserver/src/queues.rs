@@ -42,14 +42,20 @@ struct CountedJob {
     queues: Vec<ObjectKey>,
     /// What it holds, or `None` if it waits.
     claim: Option<QuotaClaim>,
-    /// Each index of an array is admitted by itself, and so counts as a workload.
+    count: Count,
+}
+
+/// An array is one workload, as a Job is in Kueue. Its indexes are counted beside that.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+struct Count {
     workloads: u64,
+    indexes: u64,
 }
 
 #[derive(Debug, Default)]
 struct Tally {
-    waiting: u64,
-    running: u64,
+    waiting: Count,
+    running: Count,
     /// In thousandths of each resource's base unit.
     usage: BTreeMap<(FlavorName, ResourceName), u128>,
 }
@@ -145,23 +151,25 @@ impl Overview {
 
         let is_array = job.policy.array.is_some();
         let held = self.quotas.held_claims(&job, |node| Some(state.node(node)?.all_labels()));
-        let mut parts = Vec::new();
+        let mut parts: Vec<CountedJob> = Vec::new();
         for (index, claim) in held.claims.into_iter().enumerate() {
-            let workloads = match &held.by_replica[..] {
-                _ if !is_array => 1,
+            let indexes = match &held.by_replica[..] {
+                _ if !is_array => 0,
                 [] => job.placed.len(),
                 by_replica => by_replica.iter().filter(|other| **other == index).count(),
             };
             let queues = queues(claim.assignment.queue.map(|queue| self.quotas.queue_name(queue)));
-            parts.push(CountedJob { queues, claim: Some(claim), workloads: workloads as u64 });
+            let is_counted = parts.iter().any(|part| part.queues == queues);
+            let count = Count { workloads: (!is_counted).into(), indexes: indexes as u64 };
+            parts.push(CountedJob { queues, claim: Some(claim), count });
         }
 
         let is_waiting = job.placed.is_empty() && state.is_pending(id);
-        let workloads = if is_array { job.indexes.waiting.into() } else { is_waiting.into() };
+        let count = Count { workloads: is_waiting.into(), indexes: job.indexes.waiting.into() };
         let queue = local.map(|(_, local)| &local.queue);
         let queues = queues(queue.filter(|name| config.queues.contains_key(name)));
-        parts.push(CountedJob { queues, claim: None, workloads });
-        parts.retain(|part| part.workloads > 0 && !part.queues.is_empty());
+        parts.push(CountedJob { queues, claim: None, count });
+        parts.retain(|part| part.count != Count::default() && !part.queues.is_empty());
         parts
     }
 
@@ -169,8 +177,15 @@ impl Overview {
     fn count(&mut self, job: &CountedJob, is_added: bool) {
         for key in &job.queues {
             let tally = self.tallies.entry(key.clone()).or_default();
-            let jobs = if job.claim.is_some() { &mut tally.running } else { &mut tally.waiting };
-            *jobs = if is_added { *jobs + job.workloads } else { *jobs - job.workloads };
+            let count = if job.claim.is_some() { &mut tally.running } else { &mut tally.waiting };
+            if is_added {
+                count.workloads += job.count.workloads;
+                count.indexes += job.count.indexes;
+            } else {
+                count.workloads -= job.count.workloads;
+                count.indexes -= job.count.indexes;
+            }
+
             for pool in job.claim.iter().flat_map(|claim| self.quotas.amounts(claim)) {
                 let usage =
                     tally.usage.entry((pool.flavor.clone(), pool.resource.clone())).or_default();

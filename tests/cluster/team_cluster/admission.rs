@@ -37,13 +37,32 @@ fn a_member_reads_cancels_and_throttles_indexes_and_extends_a_time_limit() {
     extend_time_limit(&cluster);
 }
 
+#[test]
+#[ignore = "long: needs root, and waits for a signal"]
+fn an_extension_postpones_the_signal_of_a_running_job() {
+    let Some(cluster) = cluster_with_queue(&[]) else { return };
+    let script = "trap 'echo late by $(($(date +%s) - MUSTER_SIGNAL_TIME)); exit' USR1; \
+        echo begun; while :; do sleep 0.1; done";
+    cluster.write("save.sh", script);
+    run(&cluster, "run -d --name train --image busybox --time 100s --signal USR1@60 -- sh save.sh");
+    cluster.wait_for_logs("train", "] begun", 1);
+    run(&cluster, "extend train 10s");
+
+    cluster.wait_for_phase("train", "Succeeded");
+    let logs = run(&cluster, "logs train").stdout;
+    let seconds = logs.lines().find_map(|line| line.split_once("late by ")?.1.parse::<u32>().ok());
+    assert!(seconds >= Some(9), "{logs}");
+}
+
 fn manage_indexes(cluster: &TeamCluster) {
     cluster.write("trial.sh", "echo trial $MUSTER_ARRAY_INDEX; exec sleep 3000");
     run(cluster, "run -d --name sweep --image busybox --nodes 1 --array 11-20%2 -- sh trial.sh");
     cluster.wait_for_logs("sweep", "] trial", 2);
     assert_eq!(run(cluster, "logs sweep 12").stdout, "[index-12] trial 12\n");
     let queues = run(cluster, "queue list -o json").json();
-    assert_eq!((&queues[0]["running"], &queues[0]["waiting"]), (&2.into(), &8.into()));
+    let fields = ["running", "waiting", "runningIndexes", "waitingIndexes"];
+    assert_eq!(fields.map(|field| queues[0][field].as_u64().unwrap()), [1, 0, 2, 8]);
+    assert!(run(cluster, "queue list").stdout.contains("2 running, 8 waiting"));
 
     for command in ["cancel", "logs"] {
         let outcome = cluster.muster(&[command, "sweep", "7"]);

@@ -23,6 +23,11 @@ pub struct QueueRow {
     /// The number of jobs that hold resources.
     pub running: u64,
     pub waiting: u64,
+    /// The number of indexes of arrays that hold resources.
+    #[serde(rename = "runningIndexes")]
+    pub running_indexes: u64,
+    #[serde(rename = "waitingIndexes")]
+    pub waiting_indexes: u64,
     pub resources: Vec<ResourceRow>,
     /// The namespaces that have a LocalQueue for it.
     pub namespaces: Vec<String>,
@@ -88,6 +93,8 @@ impl QueueRow {
             share: status["fairSharing"]["weightedShare"].as_f64().unwrap_or(0.0) / 1000.0,
             running: status["admittedWorkloads"].as_u64().unwrap_or(0),
             waiting: status["pendingWorkloads"].as_u64().unwrap_or(0),
+            running_indexes: status["admittedIndexes"].as_u64().unwrap_or(0),
+            waiting_indexes: status["pendingIndexes"].as_u64().unwrap_or(0),
             resources,
             namespaces: Vec::new(),
             problem: (active["status"] == "False").then(|| text(&active["message"])),

@@ -94,6 +94,9 @@ fn table(rows: &[QueueRow], is_wide: bool) -> TextTable {
     let queue_columns = header.len();
     header.extend(["RESOURCE", "FLAVOR", "QUOTA", "USED", "BORROWED"]);
     header.extend(is_wide.then_some("NAMESPACES"));
+    let has_arrays = rows.iter().any(|row| row.running_indexes + row.waiting_indexes > 0);
+    header.extend(has_arrays.then_some("INDEXES"));
+
     let mut lines = Vec::new();
     for row in rows {
         let in_cohort = |text: String| if row.cohort.is_some() { text } else { "-".to_owned() };
@@ -113,10 +116,20 @@ fn table(rows: &[QueueRow], is_wide: bool) -> TextTable {
             if is_wide {
                 cells.push(if index == 0 { row.namespaces.join(",") } else { String::new() });
             }
+            if has_arrays {
+                cells.push(if index == 0 { indexes_cell(row) } else { String::new() });
+            }
             lines.push(cells);
         }
     }
     TextTable { header, rows: lines }
+}
+
+fn indexes_cell(row: &QueueRow) -> String {
+    match (row.running_indexes, row.waiting_indexes) {
+        (0, 0) => "-".to_owned(),
+        (running, waiting) => format!("{running} running, {waiting} waiting"),
+    }
 }
 
 fn resource_cells(row: &ResourceRow) -> [String; 5] {

@@ -70,13 +70,20 @@ impl Overview {
         let groups = queue.into_iter().flat_map(|queue| &queue.member.groups);
         let flavors: Vec<Value> = groups.flat_map(|group| &group.flavors).map(flavor).collect();
         // A job gets its quota and its nodes in one step, so all that is reserved is also used.
-        json!({
-            "pendingWorkloads": tally.waiting,
-            "reservingWorkloads": tally.running,
-            "admittedWorkloads": tally.running,
+        let mut status = json!({
+            "pendingWorkloads": tally.waiting.workloads,
+            "reservingWorkloads": tally.running.workloads,
+            "admittedWorkloads": tally.running.workloads,
             "flavorsReservation": flavors,
             "flavorsUsage": flavors,
-        })
+        });
+
+        // Kueue has no such fields, so only a queue with arrays shows them.
+        if tally.waiting.indexes + tally.running.indexes > 0 {
+            status["pendingIndexes"] = tally.waiting.indexes.into();
+            status["admittedIndexes"] = tally.running.indexes.into();
+        }
+        status
     }
 
     fn fair_sharing(&self, member: Option<QueueId>) -> Value {
