@@ -78,10 +78,12 @@ impl State {
         let references = job.gang.roles.iter().flat_map(|role| role.pod.references());
         let objects = references.map(|found| found.source.key(&job.key.namespace));
         // The scheduler sets a nomination aside while one of its nodes is unusable. Any of a job's
-        // trainings may have checkpoints on the nodes' own disks.
+        // trainings may have checkpoints on the nodes' own disks. A step before the training
+        // creates its claims on the nodes that suit the training.
         let depends_on_nodes = gang.is_under_repair()
             || gang.nomination.is_some()
-            || self.tables().trainings.get(&id).is_some();
+            || self.tables().trainings.get(&id).is_some()
+            || job.gang.step() < job.gang.main_step() && self.places_claims(job);
         let claims = job.gang.roles.iter().flat_map(|role| role.pod.claims().into_keys());
         let namespace = job.key.namespace.as_str();
         let claims = claims.flat_map(|name| {

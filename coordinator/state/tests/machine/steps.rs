@@ -150,6 +150,40 @@ fn members_of_0_3_get_initializers_as_init_containers_and_no_later_steps() {
     assert!(gang.roles.iter().all(|role| role.pod.init_containers.len() == 1));
 }
 
+#[test]
+fn a_step_that_creates_a_claim_starts_when_another_node_begins_to_suit_the_training() {
+    let (mut world, nodes) = listed_world(&[4, 4]);
+    world.label(nodes[0], &["pool=training"]).unwrap();
+    let selector = [("pool".to_owned(), "training".to_owned())].into();
+    let training = Shape { selector, cpu: 4000, ..Shape::ddp(0) };
+    let other = world.create("other", &training);
+    world.command(other).into_result().unwrap();
+    world.settle();
+
+    let resource = "persistentvolumeclaims".to_owned();
+    let claim = muster_state::PutObject {
+        key: muster_model::ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
+        based_on: None,
+        uid: muster_model::Uid("claim".into()),
+        json: "{}".into(),
+        held: false,
+        quota: None,
+        owner: None,
+    };
+    world.command(Body::PutObject(claim)).into_result().unwrap();
+    let mut steps = vec![step(0, 1), Step::new(training.gang(), StepRules::default())];
+    for role in steps.iter_mut().flat_map(|step| &mut step.gang.roles) {
+        let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: false };
+        role.pod.volumes.push(Volume { name: CLAIM.into(), source });
+    }
+    let job = start(&mut world, steps);
+    assert!(world.state.is_pending(job));
+
+    world.label(nodes[1], &["pool=training"]).unwrap();
+    world.settle();
+    assert_eq!(node_of_master(&world, job), nodes[1]);
+}
+
 fn primary(world: &World) -> Place {
     let mut copies = world.state.copies_of_claim("default", CLAIM);
     copies.find(|(_, record)| record.role == DataRole::Primary).unwrap().0.place
