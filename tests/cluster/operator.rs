@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod ecosystem;
+mod endings;
 mod examples;
 mod faults;
 mod installation;
@@ -141,8 +142,9 @@ fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
     let steps = data.join("steps");
     fs::write(&steps, "1000000").expect("the file system is writable");
     let manifest = fs::read_to_string(example("checkpoints/kubernetes.yaml")).expect("an example");
-    let command = "[sh, -c, 'exec python /script/train.py --save-every 10 --print-every 10 --steps \
-        `cat steps`']";
+    // With a shell as the command, the sidecar would not serve the store.
+    let command = r#"[python, -c, 'import os; os.execvp("python", ("python /script/train.py
+                --save-every 10 --print-every 10 --steps " + open("steps").read()).split())']"#;
     let changed = manifest.replace("[python, /script/train.py]", command);
     assert_ne!(changed, manifest);
     cluster.kubectl_with_input(&["apply", "--filename=-"], &changed).ok();

@@ -72,6 +72,11 @@ impl Kubernetes {
         self.request("DELETE", path, "application/json", "")
     }
 
+    /// Deletes an object with these `DeleteOptions`.
+    pub fn delete_with(&self, path: &str, options: &Value) -> Response {
+        self.request("DELETE", path, "application/json", &options.to_string())
+    }
+
     /// Polls `path` until its response satisfies `holds`, and returns that response.
     ///
     /// # Panics

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Kubernetes;
-use super::api::PROXY_PORT;
+use super::api::{PROXY_PORT, Response};
 use super::operator::OPERATOR_NAMESPACE;
 
 /// A request of the operator.
@@ -41,6 +41,7 @@ type Rule = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
 struct Shared {
     rule: Mutex<Rule>,
     watches: Mutex<Vec<TcpStream>>,
+    refusals: Mutex<Vec<(Request, Response)>>,
     is_closed: AtomicBool,
 }
 
@@ -59,6 +60,7 @@ impl FaultProxy {
             let shared = Arc::new(Shared {
                 rule: Mutex::new(Box::new(|_| None)),
                 watches: Mutex::default(),
+                refusals: Mutex::default(),
                 is_closed: AtomicBool::new(false),
             });
             let accepting = listener.try_clone().expect("a descriptor");
@@ -76,6 +78,11 @@ impl FaultProxy {
     /// Passes all requests on again.
     pub fn heal(&self) {
         self.inject(|_| None);
+    }
+
+    /// Takes the requests that the API server itself has refused so far, with its answers.
+    pub fn take_refusals(&self) -> Vec<(Request, Response)> {
+        std::mem::take(&mut self.shared.refusals.lock())
     }
 
     /// Closes the connections of all watches.
@@ -118,8 +125,8 @@ fn serve(mut client: TcpStream, shared: &Shared) -> io::Result<()> {
             if request.is_watch {
                 shared.watches.lock().push(client.try_clone()?);
             }
-            let copied = io::copy(&mut forward()?, &mut client);
-            client.shutdown(Shutdown::Both).and(copied.map(drop))
+            let copied = relay(forward()?, &mut client, request, shared);
+            client.shutdown(Shutdown::Both).and(copied)
         }
         Some(Fault::Refuse(code)) => answer(&mut client, code, &status(code).to_string()),
         Some(Fault::LoseAnswer) => {
@@ -132,6 +139,27 @@ fn serve(mut client: TcpStream, shared: &Shared) -> io::Result<()> {
             answer(&mut client, 200, &format!("{event}\n"))
         }
     }
+}
+
+/// Passes the server's answer on to the client, and records it if it is a refusal.
+fn relay(
+    server: TcpStream,
+    client: &mut TcpStream,
+    request: Request,
+    shared: &Shared,
+) -> io::Result<()> {
+    let mut server = BufReader::new(server);
+    let mut answer = String::new();
+    server.read_line(&mut answer)?;
+    let code = answer.split(' ').nth(1).and_then(|code| code.parse().ok());
+    if let Some(code @ 400..) = code {
+        server.read_to_string(&mut answer)?;
+        let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+        shared.refusals.lock().push((request, Response { code, body: body.to_owned() }));
+    }
+
+    client.write_all(answer.as_bytes())?;
+    io::copy(&mut server, client).map(drop)
 }
 
 /// Reads a request, and returns it with the bytes to send to the server.

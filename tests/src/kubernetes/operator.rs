@@ -1,5 +1,6 @@
 //! Installs Muster's operator in a cluster, or runs it beside one.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::json;
@@ -81,6 +82,17 @@ impl Kubernetes {
     /// Runs the operator as a process beside the node, with the service account of a chart that was
     /// installed with `replicas=0`. `name` names its log.
     pub fn run_operator(&self, name: &str, proxy: Option<&FaultProxy>, flags: &[&str]) -> Process {
+        self.run_operator_binary(&operator_binaries().operator, name, proxy, flags)
+    }
+
+    /// Like [`Kubernetes::run_operator`], with another build of the operator.
+    pub fn run_operator_binary(
+        &self,
+        binary: &Path,
+        name: &str,
+        proxy: Option<&FaultProxy>,
+        flags: &[&str],
+    ) -> Process {
         let file = format!("{name}.kubeconfig");
         let config = match proxy {
             Some(proxy) => {
@@ -89,7 +101,7 @@ impl Kubernetes {
             }
             None => self.write_kubeconfig(&file, &self.operator_token()),
         };
-        let mut operator = self.sandbox.command(&operator_binaries().operator);
+        let mut operator = self.sandbox.command(binary);
         operator.args(["--metrics-bind-address=0", "--health-probe-bind-address=0"]);
         operator.args(["--leader-election-namespace", OPERATOR_NAMESPACE]);
         operator.args(flags).env("KUBECONFIG", config);

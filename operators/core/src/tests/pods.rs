@@ -203,7 +203,8 @@ fn a_train_job_chooses_its_volcano_queue_in_a_patch_or_in_its_spec() {
     let queue = |name: &str| json!({"scheduling.volcano.sh/queue-name": name});
     let patch = |name: &str| {
         let template = json!({"metadata": {"annotations": queue(name)}});
-        json!({"manager": format!("example.org/{name}"), "trainingRuntimeSpec": {"template": template}})
+        let manager = format!("example.org/{name}");
+        json!({"manager": manager, "trainingRuntimeSpec": {"template": template}})
     };
     for (field, value) in [
         ("runtimePatches", json!([patch("first"), patch("research")])),
