@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::annotations::PER_NODE;
 use crate::container::{PodSpec, VolumeSource};
+use crate::ids::Generation;
 use crate::model_source::ModelLocation;
 
 /// The claim with the artifacts of a namespace's pipelines. They travel between nodes, so it does
@@ -98,8 +99,10 @@ pub struct ClaimCopy {
 /// The directories of a claim that a node copies into its own before a replica starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimInputs {
-    /// The position of the step. A node copies the files once for each.
-    pub step: usize,
+    /// The last generation of the earlier steps. A node copies the files once for each.
+    pub after: Generation,
+    /// Whether the files replace those of the node. Otherwise the newer of two stays.
+    pub replaces: bool,
     /// The address of each node's agent by the node's name. It is empty if the node has none.
     pub sources: BTreeMap<String, String>,
     /// The Unix group of the namespace, if it has one.
@@ -107,6 +110,23 @@ pub struct ClaimInputs {
 }
 
 impl PodSpec {
+    /// Whether a container can leave files in a volume. Shared memory does not count.
+    pub fn may_write_to(&self, volume: &str) -> bool {
+        let containers = self.init_containers.iter().chain(&self.containers);
+        let mut mounts = containers.flat_map(|container| &container.mounts);
+        mounts.any(|mount| mount.volume == volume && !mount.read_only && mount.path != "/dev/shm")
+    }
+
+    /// Whether a container can leave files in a claim.
+    pub fn may_write_claim(&self, claim: &str) -> bool {
+        self.volumes.iter().any(|volume| match &volume.source {
+            VolumeSource::Claim { name, read_only: false, .. } => {
+                name == claim && self.may_write_to(&volume.name)
+            }
+            _ => false,
+        })
+    }
+
     /// The claims that the pod uses, except [`ARTIFACT_CLAIM`], and whether it may write to each.
     pub fn claims(&self) -> BTreeMap<&str, bool> {
         let mut claims = BTreeMap::new();
@@ -153,6 +173,8 @@ pub enum ClaimProblem {
     Deleting,
     /// No node mounts the shared storage that has the claim.
     NotMounted,
+    /// No node has what earlier steps of the job wrote to the claim.
+    InputsLost,
     /// The same replica needs this claim too, which is on another node.
     Apart {
         claim: String,
@@ -215,6 +237,11 @@ impl fmt::Display for ClaimWait {
             ClaimProblem::Deleting => {
                 write!(f, "waiting until the old files of claim {claim} on {place} are deleted")
             }
+            ClaimProblem::InputsLost => write!(
+                f,
+                "what its earlier steps wrote to claim {claim} is gone: restore that directory, or \
+                 delete the job and apply it again"
+            ),
             ClaimProblem::NotMounted => write!(
                 f,
                 "its claim {claim} is on shared storage that no reachable node mounts: start an \

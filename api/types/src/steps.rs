@@ -138,6 +138,7 @@ impl GangSpec {
     }
 
     /// Turns the earlier steps into init containers of every replica, as version 0.3 runs them.
+    /// Later steps stay.
     pub fn flatten_steps(&mut self) {
         let Some(steps) = self.steps.take() else { return };
         let earlier_roles = steps.before.iter().flat_map(|step| &step.gang.roles);
@@ -153,6 +154,10 @@ impl GangSpec {
             }
         }
 
+        if !steps.after.is_empty() {
+            self.steps = Some(Box::new(Steps { before: Vec::new(), main: 0, ..*steps }));
+            return;
+        }
         let limits = self.run_policy.active_deadline.into_iter().chain(steps.rules.time_limit);
         self.run_policy.active_deadline = limits.min();
     }

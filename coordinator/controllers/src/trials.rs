@@ -113,7 +113,7 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
     manifest["metadata"]["ownerReferences"] = view.owner_references(API_VERSION, "Trial");
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
-    for role in &mut admitted.gang.roles {
+    for role in admitted.gang.all_roles_mut() {
         role.pod.labels.insert(TRIAL_LABEL.into(), trial.name.clone());
         for container in role.pod.init_containers.iter_mut().chain(&mut role.pod.containers) {
             let source = EnvSource::Value(trial.name.clone());

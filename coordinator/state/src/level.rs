@@ -306,7 +306,7 @@ impl fmt::Display for Feature {
             Self::FailureHistory => "a history of failures",
             Self::IndexCancellation => "cancelled indexes",
             Self::JobFinalizers => "finalizers of jobs",
-            Self::JobSteps => "JobSets, and steps after a training",
+            Self::JobSteps => "JobSets, downloads by initializers, and steps after a training",
             Self::Lighthouses => "lighthouses",
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::MaintenanceWindows => "maintenance windows",

@@ -11,6 +11,14 @@ use crate::record::{Job, Replica};
 /// It is above the rank of any replica.
 const FIRST_FINISHED_RANK: u32 = 1 << 30;
 
+/// Whether a job cannot run as release 0.3 runs initializers: it has other steps, or one of
+/// Muster's own downloads.
+pub(crate) fn needs_steps(spec: &GangSpec) -> bool {
+    let mut roles = spec.gangs().flat_map(|gang| &gang.roles);
+    let downloads = !spec.is_service() && roles.any(|role| role.pod.models().next().is_some());
+    downloads || !spec.can_flatten_steps()
+}
+
 /// A step that has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishedStep {

@@ -119,6 +119,7 @@ impl State {
         if self.requires_isolation(&job.key.namespace) {
             rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
         }
+        self.exclude_old_agents(&job.gang, &mut rules);
         rules
     }
 

@@ -109,6 +109,41 @@ fn the_steps_of_a_train_job_run_once_in_order_and_their_files_reach_every_node()
     assert_eq!(run(&cluster, "explain train -o json").json()["restarts"], 1);
 }
 
+#[test]
+#[ignore = "long: restarts the coordinator, and needs root"]
+fn an_initializer_needs_no_gpu_quota_and_is_not_repeated_by_a_new_leader() {
+    let capacity = ["--capacity", "cpu=16,nvidia.com/gpu=2"];
+    let Some(mut cluster) = TeamCluster::up_with(&[], &capacity) else { return };
+    cluster.admin(&["team", "update", TeamCluster::TEAM, "--gpus", "2"]).ok();
+    let spec = set_spec(&[
+        step("prepare", None, None, "echo row >> /files/rows"),
+        step("node", None, Some("prepare"), "echo read $(cat /files/rows)"),
+    ]);
+    let runtime = json!({
+        "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainingRuntime",
+        "metadata": {"name": "steps"}, "spec": {"template": {"spec": spec}},
+    });
+    apply(&cluster, &runtime);
+    let trainer = json!({"numNodes": 2, "resourcesPerNode": {"limits": {"nvidia.com/gpu": 2}}});
+    let reference = json!({"kind": "TrainingRuntime", "name": "steps"});
+    let job = train_job("train", &json!({"runtimeRef": reference, "trainer": trainer}));
+    apply(&cluster, &job);
+    muster_tests::until("the training waits for quota", || {
+        let status = &run(&cluster, "get trainjob train -o json").json()["status"];
+        let waits = run(&cluster, "explain train").stdout.contains("nvidia.com/gpu");
+        (status["jobsStatus"][0]["succeeded"] == 1 && waits).then_some(())
+    });
+
+    cluster.machines.kill(TeamCluster::COORDINATOR);
+    cluster.machines.launch(TeamCluster::COORDINATOR);
+    cluster.machines.wait_for_ready_nodes();
+    apply(&cluster, &job);
+    cluster.admin(&["team", "update", TeamCluster::TEAM, "--gpus", "4"]).ok();
+    run(&cluster, "wait train --timeout 120s");
+    let logs = run(&cluster, "logs train").stdout;
+    assert_eq!(logs.matches("read row\n").count(), 2, "{logs}");
+}
+
 /// Starts a hub on a node, and returns a function that describes a download from it.
 fn start_hub(cluster: &TeamCluster) -> impl Fn(&str) -> Value + use<> {
     let container = json!({"name": "hub", "image": "python", "command": ["sh", "-ec", HUB]});

@@ -6,7 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use muster_agent_core::launch::network_variables;
 use muster_model::{
-    ContainerSpec, Datum, EnvSource, HUB_CONTENT, LaunchSpec, ModelLocation, SourceKind, SourceRef,
+    ContainerSpec, Datum, EnvSource, HUB_CONTENT, LaunchSpec, ModelLocation, PodSpec, SourceKind,
+    SourceRef, VolumeSource,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -82,6 +83,19 @@ pub fn node_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     own.cloned().chain(network_variables(agent)).collect()
 }
 
+/// Returns the container whose variables apply to a model: the main one, unless only an initializer
+/// that runs as an init container mounts it.
+fn fetching_container<'p>(pod: &'p PodSpec, location: &ModelLocation) -> &'p ContainerSpec {
+    let volume = pod.volumes.iter().find(|volume| {
+        matches!(&volume.source, VolumeSource::Model(model) if model.location == *location)
+    });
+    let mounts_it = |container: &&ContainerSpec| {
+        volume.is_some_and(|volume| container.mounts.iter().any(|it| it.volume == volume.name))
+    };
+    let main = pod.main_container();
+    [main].into_iter().chain(&pod.init_containers).find(mounts_it).unwrap_or(main)
+}
+
 impl Settings {
     /// Combines the node's variables, those of the main container, the location's settings and its
     /// Secret. Later ones take precedence.
@@ -101,7 +115,7 @@ impl Settings {
             let config = secret.get(key).map(|json| fields(json)).unwrap_or_default();
             secret = std::mem::replace(&mut settings, config);
         }
-        let container = variables(spec, spec.role.pod.main_container());
+        let container = variables(spec, fetching_container(&spec.role.pod, location));
         Self::from_layers(uri, [node.iter().cloned().collect(), container, settings, secret])
     }
 

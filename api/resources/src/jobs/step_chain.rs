@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::steps::{Step, StepRules};
 use muster_model::{
-    FieldPath, GangSpec, PodSpec, RestartPolicy, RoleIndex, RoleSpec, SchedulingPolicy,
+    FieldPath, GangSpec, PodSpec, RestartPolicy, RoleIndex, RoleName, RoleSpec, SchedulingPolicy,
     SuccessRule, VolumeSource,
 };
 
 use crate::jobs::steps::{Until, Workflow};
+use crate::parse::cursor::items;
 use crate::parse::findings::Findings;
 
 /// How often a download is repeated if the manifest sets no limit, which is the default of
@@ -41,63 +42,80 @@ pub(crate) fn of_train_job(
     findings: &mut Findings,
 ) -> Option<GangSpec> {
     let path = FieldPath::root().field("spec").field("runtimeRef");
-    let gang = chain(workflow, Origin::Runtime, &path, findings)?;
+    let mut gang = chain(workflow, Origin::Runtime, &path, findings)?;
     if gang.gangs().count() == 1 {
         return Some(flat);
     }
 
-    let initializers = gang.gangs().take(gang.step()).flat_map(|earlier| &earlier.roles);
-    for role in initializers {
-        let shared = |is_kind| shared_volume(&role.pod, &gang.roles[0].pod, is_kind);
-        let advice = "use a claim, such as one of volumeClaimPolicies";
-        let name = &role.name;
-        if let Some(volume) = shared(is_scratch) {
-            if !gang.has_next_step() {
-                let warning = format!(
-                    "{name} passes files in the emptyDir {volume}, so the initializers run in \
-                     every node at each start; to run them once, {advice}"
-                );
-                findings.note(&path, warning);
-                return Some(flat);
-            }
-            let warning = format!("the nodes do not see the emptyDir {volume} of {name}; {advice}");
-            findings.note(&path, warning);
-        } else if let Some(volume) = shared(is_host_path) {
-            let warning = format!(
-                "{name} runs once, so all machines must share the hostPath {volume}; if they do \
-                 not, {advice}"
-            );
-            findings.note(&path, warning);
-        } else if role.pod.options().folder().is_some() && role.pod.claims().is_empty() {
-            let warning = format!(
-                "what {name} writes to the job's folder stays on its machine; to pass files to \
-                 the nodes, {advice}"
-            );
-            findings.note(&path, warning);
-        }
+    let several = with_several_containers(workflow);
+    let others = gang.gangs().skip(gang.step()).flat_map(|step| &step.roles);
+    for role in others.filter(|role| several.contains(&&role.name)) {
+        let warning = format!(
+            "the pods of {} end with their container {}; the others are then stopped, and their \
+             results are ignored, so move work that must finish into that container",
+            role.name,
+            role.pod.main_container().name
+        );
+        findings.note(&path, warning);
     }
+
+    let warning = gang.gangs().take(gang.step()).flat_map(|step| &step.roles).find_map(|role| {
+        // A step ends with its main container, whereas all init containers have to succeed.
+        if several.contains(&&role.name) {
+            return Some(format!(
+                "{} has several containers, so those of the initializers run one after the other \
+                 in every node at each start; to run them once, give each a job of its own",
+                role.name
+            ));
+        }
+        let place = local_place(&role.pod, &gang)?;
+        Some(format!(
+            "{} may pass files in {place}, so the initializers run in every node at each start; to \
+             run them once, use only a claim, such as one of volumeClaimPolicies",
+            role.name
+        ))
+    });
+    let Some(warning) = warning else { return Some(gang) };
+
+    findings.note(&path, warning);
+    if !gang.has_next_step() {
+        return Some(flat);
+    }
+    gang.flatten_steps();
     Some(gang)
 }
 
-fn is_scratch(source: &VolumeSource) -> bool {
-    matches!(source, VolumeSource::EmptyDir { memory: false, .. })
+/// Returns the roles of a runtime that have several containers. Only the template tells those from
+/// native sidecars, which need not finish.
+fn with_several_containers(workflow: &Workflow) -> Vec<&RoleName> {
+    let mut names = Vec::new();
+    for step in &workflow.gangs {
+        for (role, template) in step.gang.roles.iter().zip(&step.templates) {
+            if items(&template["spec"]["containers"]).len() > 1 {
+                names.push(&role.name);
+            }
+        }
+    }
+    names
 }
 
-fn is_host_path(source: &VolumeSource) -> bool {
-    matches!(source, VolumeSource::HostPath { .. })
-}
+/// Describes a place in which an initializer may leave files for the training, and which only its
+/// own pod or machine sees.
+fn local_place(initializer: &PodSpec, training: &GangSpec) -> Option<String> {
+    let volumes = || training.roles.iter().flat_map(|role| &role.pod.volumes);
+    for volume in initializer.volumes.iter().filter(|it| initializer.may_write_to(&it.name)) {
+        match &volume.source {
+            VolumeSource::EmptyDir { .. } if volumes().any(|it| it.name == volume.name) => {
+                return Some(format!("the emptyDir {}", volume.name));
+            }
+            VolumeSource::HostPath { .. } => return Some(format!("the hostPath {}", volume.name)),
+            _ => {}
+        }
+    }
 
-/// Returns the name of a volume of some kind that two pods have.
-fn shared_volume<'p>(
-    first: &'p PodSpec,
-    second: &PodSpec,
-    is_kind: fn(&VolumeSource) -> bool,
-) -> Option<&'p str> {
-    let mut of_kind = first.volumes.iter().filter(|volume| is_kind(&volume.source));
-    let found = of_kind.find(|volume| {
-        second.volumes.iter().any(|other| other.name == volume.name && is_kind(&other.source))
-    });
-    found.map(|volume| volume.name.as_str())
+    let writes_claim = initializer.claims().keys().any(|claim| initializer.may_write_claim(claim));
+    let uses_folder = initializer.options().folder().is_some() && !writes_claim;
+    uses_folder.then(|| "the job's folder".to_owned())
 }
 
 /// Joins the gangs of a workflow into one job with steps. `path` is the field for messages.

@@ -122,8 +122,11 @@ fn in_sent_folder(scope: Scope<'_>, job: &Job, path: String) -> Result<Place, Mo
     Ok(Place { location, node: Some(node_name(scope, job, id)?) })
 }
 
-/// The node of rank 0.
+/// The node of the training's rank 0.
 fn first_node(scope: Scope<'_>, job: &Job) -> Option<NodeId> {
+    if let Some(training) = job.finished_steps.get(job.gang.main_step()) {
+        return training.replicas.first().map(|replica| replica.node);
+    }
     scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node)
 }
 

@@ -13,7 +13,7 @@ use muster_model::{
 };
 
 use super::claims::{Claim, Sites, selects};
-use super::steps::{follows_step, is_written_earlier, nodes_for_training};
+use super::steps::{follows_step, is_written_earlier, lacks_inputs, nodes_for_training};
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::draft::Draft;
 use crate::record::Job;
@@ -63,6 +63,10 @@ fn pins<'j>(
         if follows_checkpoints || state.is_per_node(job.key.namespace.as_str(), name) {
             continue;
         }
+        if lacks_inputs(job, draft.expect_gang(job.id), name, &claim) {
+            return Err(claim.wait("", ClaimProblem::InputsLost));
+        }
+
         let first_role = spec.role(roles[0]);
         let main_nodes = claim.main_nodes(first_role);
         if follows_step(job, draft.expect_gang(job.id), name) {

@@ -4,23 +4,23 @@
 //! belongs to the job follows the training, whose nodes an initializer must not decide.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use muster_model::data::ClaimInputs;
-use muster_model::{GangSpec, JobId, NodeId, Rank, RoleSpec, VolumeSource};
+use muster_model::{
+    GangSpec, JobId, NameRule, NodeId, NodeRules, NodeTerm, Rank, RoleSpec, VolumeSource,
+};
 
+use super::claims::Claim;
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::draft::Draft;
-use crate::record::{Gang, Job, replica_id};
+use crate::record::{Gang, Job, Node, replica_id};
 use crate::state::State;
-
-fn writes(role: &RoleSpec, claim: &str) -> bool {
-    role.pod.claims().get(claim) == Some(&true)
-}
 
 /// Whether a step before the one of `spec` may write to a claim.
 pub(super) fn is_written_earlier(spec: &GangSpec, claim: &str) -> bool {
     let mut roles = spec.gangs().take(spec.step()).flat_map(|gang| &gang.roles);
-    roles.any(|role| writes(role, claim))
+    roles.any(|role| role.pod.may_write_claim(claim))
 }
 
 fn belongs_to_job(spec: &GangSpec, claim: &str) -> bool {
@@ -37,6 +37,35 @@ fn has_started(gang: &Gang) -> bool {
 /// Whether a claim goes to the nodes of the job's current step, wherever that is placed.
 pub(super) fn follows_step(job: &Job, gang: &Gang, claim: &str) -> bool {
     !has_started(gang) && belongs_to_job(&job.gang, claim) && is_written_earlier(&job.gang, claim)
+}
+
+/// Whether no copy of a claim is known to have what earlier steps wrote to it. A separate directory
+/// has these files only once the current step has started.
+pub(super) fn lacks_inputs(job: &Job, gang: &Gang, name: &str, claim: &Claim<'_>) -> bool {
+    is_written_earlier(&job.gang, name)
+        && claim.copies().all(|(_, copy)| copy.role == DataRole::Extra && !has_started(gang))
+}
+
+/// Whether one of a job's steps may write to a claim that a later one uses.
+fn passes_files(spec: &GangSpec) -> bool {
+    let mut written = BTreeSet::new();
+    for gang in spec.gangs() {
+        let pods = || gang.roles.iter().map(|role| &role.pod);
+        if pods().flat_map(|pod| pod.claims().into_keys()).any(|claim| written.contains(claim)) {
+            return true;
+        }
+        for pod in pods() {
+            written.extend(pod.claims().into_keys().filter(|claim| pod.may_write_claim(claim)));
+        }
+    }
+    false
+}
+
+/// Whether other agents can be relied on to fetch a node's files. On loopback, a cluster may run
+/// without TLS, and its agents then serve none.
+fn serves_files(node: &Node) -> bool {
+    let address = node.peer_address.parse::<SocketAddr>();
+    !node.peer_address.is_empty() && !address.is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Returns the nodes for a new claim that stays where `role` creates it: those that the training
@@ -98,6 +127,35 @@ pub(crate) fn adopt_claims(draft: &mut Draft<'_>, id: JobId) {
 }
 
 impl State {
+    /// Says why some node cannot get the files that the steps of a job pass on.
+    pub(crate) fn copy_obstacle(&self, spec: &GangSpec) -> Option<String> {
+        if spec.steps.is_none() || !passes_files(spec) {
+            return None;
+        }
+        let nodes = &self.tables().nodes;
+        for (id, node) in nodes.iter() {
+            if !node.manages_data() {
+                return Some(format!("the agent of node {} is older than 0.4", node.name));
+            }
+            if nodes.len() > 1 && !serves_files(node) && !self.shares_claims(*id) {
+                return Some(format!("node {} may not serve its files to others", node.name));
+            }
+        }
+        None
+    }
+
+    /// Keeps steps that pass files away from agents that would start them without the files.
+    pub(crate) fn exclude_old_agents(&self, spec: &GangSpec, rules: &mut NodeRules) {
+        if spec.steps.is_none() || !passes_files(spec) {
+            return;
+        }
+        for (_, node) in self.tables().nodes.iter().filter(|(_, node)| !node.manages_data()) {
+            for term in rules.affinity.get_or_insert_with(|| vec![NodeTerm::default()]) {
+                term.names.push(NameRule::IsNot(node.name.to_string()));
+            }
+        }
+    }
+
     /// Returns what a node must copy into its directory of a claim for the job's current step.
     pub(super) fn claim_inputs(&self, job: &Job, claim: &str, node: NodeId) -> Option<ClaimInputs> {
         if !is_written_earlier(&job.gang, claim) {
@@ -105,7 +163,8 @@ impl State {
         }
         let namespace = job.key.namespace.as_str();
         let own = self.claim_key_on(namespace, claim, node);
-        let needs_writers = !has_started(self.gang(job.id)?) || self.is_per_node(namespace, claim);
+        let is_first_start = !has_started(self.gang(job.id)?);
+        let needs_writers = is_first_start || self.is_per_node(namespace, claim);
         let writers = if needs_writers { last_writers(job, claim) } else { BTreeSet::new() };
         let written: BTreeSet<DataKey> =
             writers.into_iter().map(|node| self.claim_key_on(namespace, claim, node)).collect();
@@ -131,7 +190,14 @@ impl State {
 
         let account = self.tables().namespace_accounts.get(&namespace.to_owned());
         let group = account.map(|account| account.id);
-        (!sources.is_empty()).then(|| ClaimInputs { step: job.gang.step(), sources, group })
+        // What is left of an earlier job may look newer: programs can keep the times of files.
+        let is_leftover = |record: &DataRecord| record.role != DataRole::Primary;
+        let replaces = is_first_start
+            && sources.len() == 1
+            && !written.contains(&own)
+            && self.tables().data.get(&own).is_none_or(is_leftover);
+        let after = job.generation_before(job.gang.step());
+        (!sources.is_empty()).then_some(ClaimInputs { after, replaces, sources, group })
     }
 }
 
@@ -142,7 +208,7 @@ fn last_writers(job: &Job, claim: &str) -> BTreeSet<NodeId> {
     for (step, gang) in job.finished_steps.iter().zip(job.gang.gangs()) {
         let mut nodes = BTreeSet::new();
         for (Rank(rank), role, index) in gang.ranks() {
-            if index == 0 && writes(gang.role(role), claim) {
+            if index == 0 && gang.role(role).pod.may_write_claim(claim) {
                 nodes.extend(step.replicas.get(rank as usize).map(|replica| replica.node));
             }
         }

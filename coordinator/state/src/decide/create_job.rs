@@ -1,8 +1,8 @@
 //! Creates a job. Its gang is queued unless the job is suspended.
 
 use muster_model::{
-    Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, RankSet, Reason, Severity,
-    Timestamp,
+    Attempt, Conditions, GangPhase, GangSpec, Generation, JobId, JobPhase, RankSet, Reason,
+    Severity, Timestamp,
 };
 
 use crate::accounts;
@@ -19,6 +19,7 @@ use crate::quota::{self, Usage};
 use crate::record::{Gang, Job, JobStatus, RoleTally};
 use crate::run_time::TimeExtension;
 use crate::state::State;
+use crate::steps::needs_steps;
 
 impl State {
     /// Returns the position of the first of `jobs` that would be refused if they were created
@@ -37,6 +38,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
 
     let mut gang = create.gang.clone();
     let unsupported = draft.restrict(&mut gang);
+    let step_warning = adapt_to_agents(draft, &mut gang);
     let gang = gang.at_step(0);
     let role_count = gang.roles.len();
     let id = draft.new_job_id();
@@ -91,7 +93,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
         }
     }
 
-    for warning in &create.warnings {
+    for warning in create.warnings.iter().chain(&step_warning) {
         draft.event(id, Severity::Warning, "Manifest".into(), warning.clone());
     }
     for feature in unsupported {
@@ -99,6 +101,19 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     }
 
     Ok(id)
+}
+
+/// Runs initializers in every replica if their files might not reach a node. Returns a warning.
+fn adapt_to_agents(draft: &Draft<'_>, gang: &mut GangSpec) -> Option<String> {
+    let obstacle = draft.base.copy_obstacle(gang)?;
+    if needs_steps(gang) {
+        return Some(format!(
+            "{obstacle}; the steps of this job pass files, so they run only on agents of 0.4, \
+             which need TLS to copy them"
+        ));
+    }
+    gang.flatten_steps();
+    Some(format!("{obstacle}, so the initializers run in every node at each start"))
 }
 
 /// Checks the job's name, its namespace and quotas, and the features that it needs.
@@ -122,7 +137,7 @@ fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
     if create.held {
         draft.require(Feature::JobFinalizers)?;
     }
-    if !create.gang.can_flatten_steps() {
+    if needs_steps(&create.gang) {
         draft.require(Feature::JobSteps)?;
     }
     if create.gang.is_service() {

@@ -15,6 +15,7 @@ use crate::messages;
 use crate::notifications;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job};
+use crate::steps::needs_steps;
 use crate::training;
 
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
@@ -194,7 +195,7 @@ fn update_gang(
         }
         job.gang = scaled;
     } else if job.gang != *requested {
-        if !new.can_flatten_steps() {
+        if needs_steps(new) {
             draft.require(Feature::JobSteps)?;
         }
         job.gang = replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| {

@@ -1,7 +1,9 @@
 //! Moves a job from one step to the next. The gang of a step that has succeeded is stopped and
 //! queued again, as the gang of the next step.
 
-use muster_model::{AfterStop, ConditionType, GangSpec, JobId, JobPhase, Millis, Severity};
+use muster_model::{
+    AfterStop, ConditionType, GangSpec, JobId, JobPhase, Millis, PodSpec, Severity,
+};
 
 use super::settle::has_succeeded;
 use super::{set_condition, set_job_phase, stop};
@@ -71,7 +73,7 @@ pub(super) fn advance_if_done(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Puts a job whose gang an update has replaced, or that is reopened, at the step where it goes on.
-/// `old` is its gang before the update. Finished steps count only if their replicas are the same.
+/// `old` is its gang before the update. Finished steps count only if they would do the same again.
 pub(crate) fn align_steps(draft: &mut Draft<'_>, job: &mut Job, old: &GangSpec, last: usize) {
     if job.gang.steps.is_none() && old.steps.is_none() {
         return;
@@ -80,13 +82,25 @@ pub(crate) fn align_steps(draft: &mut Draft<'_>, job: &mut Job, old: &GangSpec, 
         gang.roles.iter().map(|role| (role.name.clone(), role.replicas)).collect()
     };
     let pairs = old.gangs().zip(job.gang.gangs());
-    let unchanged = pairs.take_while(|(old, new)| shape(old) == shape(new)).count();
+    let unchanged = pairs.take_while(|(old, new)| shape(old) == shape(new) && runs_same(old, new));
+    let unchanged = unchanged.count();
 
     job.gang = job.gang.clone().at_step(last.min(unchanged));
     job.finished_steps.truncate(job.gang.step());
     if job.gang.step() != old.step() || shape(&job.gang) != shape(old) {
         begin(draft, job);
     }
+}
+
+/// Whether two gangs of one shape run the same programs on the same volumes.
+fn runs_same(old: &GangSpec, new: &GangSpec) -> bool {
+    let programs = |pod: &PodSpec| -> Vec<_> {
+        let containers = pod.init_containers.iter().chain(&pod.containers).cloned();
+        containers.map(|it| (it.image, it.command, it.args, it.env, it.env_from)).collect()
+    };
+    old.roles.iter().zip(&new.roles).all(|(old, new)| {
+        programs(&old.pod) == programs(&new.pod) && old.pod.claims() == new.pod.claims()
+    })
 }
 
 /// Lets the finished steps of a reopened job count against none of its limits, which start anew.

@@ -27,7 +27,7 @@ fn unlisted_world(cores: &[u64]) -> (World, Vec<NodeId>) {
     (world, nodes)
 }
 
-fn register(world: &mut World, id: NodeId, version: &str) {
+pub(crate) fn register(world: &mut World, id: NodeId, version: &str) {
     let node = world.state.node(id).unwrap().clone();
     let register = RegisterNode {
         name: node.name,
@@ -57,7 +57,7 @@ fn data(world: &mut World, command: DataCommand) -> Result<Accepted, Reason> {
 }
 
 /// Records an inventory in which the claim has this size, if the node has it.
-fn list(world: &mut World, node: NodeId, bytes: Option<u64>) {
+pub(crate) fn list(world: &mut World, node: NodeId, bytes: Option<u64>) {
     list_volume(world, node, bytes, &format!("volume-{node}"));
 }
 

@@ -3,12 +3,12 @@
 use muster_model::steps::{Step, StepRules};
 use muster_model::{
     ConditionType, ExitStatus, GangPhase, GangSpec, JobId, JobPhase, Millis, NodeId, Rank, Reason,
-    ReplicaId, RoleIndex, RunPolicy, Volume, VolumeSource,
+    ReplicaId, RoleIndex, RunPolicy, Volume, VolumeMount, VolumeSource,
 };
 use muster_state::{Accepted, Apply, Body, DataRole, Order, Place};
 use proptest::prelude::*;
 
-use crate::claims::listed_world;
+use crate::claims::{list, listed_world, register};
 use crate::world::{Shape, World};
 
 const CLAIM: &str = "files";
@@ -24,6 +24,9 @@ fn with_claim(mut step: Step) -> Step {
     for role in &mut step.gang.roles {
         let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: true };
         role.pod.volumes.push(Volume { name: CLAIM.into(), source });
+        let mount =
+            VolumeMount { volume: CLAIM.into(), path: "/files".into(), ..Default::default() };
+        role.pod.containers[0].mounts.push(mount);
     }
     step
 }
@@ -211,6 +214,58 @@ fn a_claim_of_the_job_follows_a_training_that_does_not_fit_on_the_node_of_its_in
 
     world.settle();
     assert_eq!(primary(&world), Place::Node(node_of_master(&world, job)));
+}
+
+#[test]
+fn initializers_run_in_every_replica_while_an_agent_is_too_old_to_copy_their_files() {
+    let (mut world, nodes) = listed_world(&[8, 8]);
+    register(&mut world, nodes[1], "0.3.0");
+    let job = start(&mut world, vec![with_claim(step(0, 1)), with_claim(step(1, 8))]);
+    assert_eq!(world.phase(job), Some(JobPhase::Running));
+    assert_eq!(world.state.job(job).unwrap().gang.steps, None);
+}
+
+#[test]
+fn a_step_waits_rather_than_start_on_an_agent_that_would_not_copy_its_files() {
+    let (mut world, nodes) = listed_world(&[8, 8]);
+    register(&mut world, nodes[1], "0.3.0");
+    let job = start(&mut world, [step(0, 1), step(1, 8), step(0, 1)].map(with_claim).into());
+    end_master(&mut world, job, 0);
+    world.settle();
+    assert_eq!((position(&world, job), world.gang_phase(job)), (1, GangPhase::Waiting));
+
+    register(&mut world, nodes[1], "0.4.0");
+    world.settle();
+    assert_eq!(world.phase(job), Some(JobPhase::Running));
+}
+
+#[test]
+fn a_step_waits_if_the_files_of_the_earlier_one_are_gone() {
+    let (mut world, nodes) = listed_world(&[8]);
+    let job = start(&mut world, vec![with_claim(step(0, 1)), with_claim(step(0, 1))]);
+    end_master(&mut world, job, 0);
+    list(&mut world, nodes[0], None);
+    world.settle();
+    let demand = world.state.job_view(job).unwrap().demand;
+    assert!(format!("{demand:?}").contains("InputsLost"), "{demand:?}");
+}
+
+#[test]
+fn a_finished_step_runs_again_only_if_its_program_is_changed() {
+    let (mut world, _) = listed_world(&[8]);
+    let job = start(&mut world, vec![step(0, 1), step(2, 2)]);
+    end_master(&mut world, job, 0);
+    world.suspend("job", true).unwrap();
+    world.settle();
+
+    world.change("job", |gang| gang.roles[0].pod.containers[0].args.push("new".into())).unwrap();
+    assert_eq!(position(&world, job), 1);
+    let change_first_step = |gang: &mut GangSpec| {
+        let first = &mut gang.steps.as_mut().unwrap().before[0].gang;
+        first.roles[0].pod.containers[0].args.push("new".into());
+    };
+    world.change("job", change_first_step).unwrap();
+    assert_eq!(position(&world, job), 0);
 }
 
 proptest! {

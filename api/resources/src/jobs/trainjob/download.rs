@@ -21,7 +21,17 @@ const IMAGES: &str = "ghcr.io/kubeflow/trainer";
 const WORKSPACE: &str = "/workspace";
 const CLAIM: &str = "initializer";
 const SCHEMES: [&str; 5] = ["hf", "s3", "gs", "http", "https"];
-const COPY: &str = r#"mkdir -p "$2" && cp -RLf "$1"/. "$2" && echo "Downloaded $3 to $2""#;
+/// A claim outlives its job. Files of two models in one folder would load as either of them.
+const COPY: &str = r#"set -e
+mkdir -p "$2"
+if [ -f "$2/.source" ] && read -r old < "$2/.source" && [ "$old" != "$3" ]; then
+    echo "$2 has the files of $old; delete that folder or its claim (muster disk delete)" >&2
+    exit 1
+fi
+printf '%s\n' "$3" > "$2/.source"
+cp -RLf "$1"/. "$2"
+echo "Downloaded $3 to $2"
+"#;
 
 /// Upstream's variables, and their usual names.
 const VARIABLES: [(&str, &str); 5] = [

@@ -2,7 +2,7 @@
 //! directory of that claim.
 //!
 //! The directory may be in use, so it is never replaced. The files arrive where no job can reach
-//! them, and each gets its place by a rename. Of two files with one name, the newer one stays.
+//! them, and each gets its place by a rename.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use muster_disk::Durability;
 use muster_folders::tree;
-use muster_model::Uid;
 use muster_model::data::{ClaimInputs, DataKind};
+use muster_model::{Generation, Uid};
 use muster_proto::v1 as wire;
 use parking_lot::Mutex;
 use rustix::fs::CWD;
@@ -40,7 +40,7 @@ type LastMerge = Arc<tokio::sync::Mutex<Option<Merge>>>;
 #[derive(Debug)]
 struct Merge {
     job: Uid,
-    step: usize,
+    after: Generation,
     at: Instant,
 }
 
@@ -86,7 +86,7 @@ impl NodeData {
         let last = Arc::clone(self.merges.0.lock().entry(key).or_default());
         let mut last = last.lock().await;
         let directory = self.layout.claims_of(namespace)?.join(checked(claim)?);
-        let is_done = last.as_ref().is_some_and(|it| it.job == *job && it.step == inputs.step);
+        let is_done = last.as_ref().is_some_and(|it| it.job == *job && it.after == inputs.after);
         if is_done && directory.exists() {
             return Ok(());
         }
@@ -115,8 +115,9 @@ impl NodeData {
 
             let parent = self.layout.create_parent(DataKind::Claim, namespace, inputs.group)?;
             let claim = claim.to_owned();
+            let replaces = inputs.replaces;
             let place = move || {
-                merge_entry(&open_directory(CWD, &arrival)?, &parent, claim.as_ref(), 0)?;
+                merge_entry(&open_directory(CWD, &arrival)?, &parent, claim.as_ref(), replaces, 0)?;
                 // What cannot be deleted now goes to the trash later.
                 let _ = tree::remove(&arrival);
                 io::Result::Ok(rustix::fs::syncfs(&parent)?)
@@ -125,13 +126,20 @@ impl NodeData {
         }
 
         self.sizes.forget(&directory);
-        *last = Some(Merge { job: job.clone(), step: inputs.step, at: Instant::now() });
+        *last = Some(Merge { job: job.clone(), after: inputs.after, at: Instant::now() });
         Ok(())
     }
 }
 
-/// Moves the entry `name` from one directory to another, without following a link.
-fn merge_entry(from: &File, to: &File, name: &OsStr, depth: usize) -> io::Result<()> {
+/// Moves the entry `name` from one directory to another, without following a link. Unless it
+/// `replaces` files, the newer of two with one name stays.
+fn merge_entry(
+    from: &File,
+    to: &File,
+    name: &OsStr,
+    replaces: bool,
+    depth: usize,
+) -> io::Result<()> {
     let source = path_in(from, "").join(name);
     let target = path_in(to, "").join(name);
     match rename_new(&source, &target) {
@@ -146,7 +154,8 @@ fn merge_entry(from: &File, to: &File, name: &OsStr, depth: usize) -> io::Result
         return Err(io::Error::other(format!("{name} is a directory on only one of the nodes")));
     }
     if !new.is_dir() {
-        return if new.modified()? > old.modified()? { fs::rename(source, target) } else { Ok(()) };
+        let wins = replaces || new.modified()? > old.modified()?;
+        return if wins { fs::rename(source, target) } else { Ok(()) };
     }
     if depth == MAX_DEPTH {
         return Err(io::Error::other(format!(
@@ -158,7 +167,7 @@ fn merge_entry(from: &File, to: &File, name: &OsStr, depth: usize) -> io::Result
     let to = open_directory(to, Path::new(name))?;
     let entries: Vec<_> = fs::read_dir(path_in(&from, ""))?.collect::<io::Result<_>>()?;
     for entry in entries {
-        merge_entry(&from, &to, &entry.file_name(), depth + 1)?;
+        merge_entry(&from, &to, &entry.file_name(), replaces, depth + 1)?;
     }
     Ok(())
 }
@@ -174,9 +183,9 @@ mod tests {
         File::open(path).unwrap().set_modified(modified).unwrap();
     }
 
-    fn merge(root: &Path) -> io::Result<()> {
+    fn merge(root: &Path, replaces: bool) -> io::Result<()> {
         let open = |name| open_directory(CWD, &root.join(name)).unwrap();
-        merge_entry(&open("from"), &open("to"), "claim".as_ref(), 0)
+        merge_entry(&open("from"), &open("to"), "claim".as_ref(), replaces, 0)
     }
 
     #[test]
@@ -190,10 +199,21 @@ mod tests {
             write(&root.join("to/claim").join(name), "local", 5);
         }
 
-        merge(root).unwrap();
+        merge(root, false).unwrap();
         let texts = ["a/new", "a/newer", "a/older", "own"]
             .map(|name| fs::read_to_string(root.join("to/claim").join(name)).unwrap());
         assert_eq!(texts, ["arrived", "arrived", "local", "local"]);
+    }
+
+    #[test]
+    fn merging_can_replace_a_newer_file() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        write(&root.join("from/claim/a/file"), "arrived", 1);
+        write(&root.join("to/claim/a/file"), "local", 5);
+
+        merge(root, true).unwrap();
+        assert_eq!(fs::read_to_string(root.join("to/claim/a/file")).unwrap(), "arrived");
     }
 
     #[test]
@@ -205,7 +225,7 @@ mod tests {
         fs::create_dir(root.join("outside")).unwrap();
         std::os::unix::fs::symlink(root.join("outside"), root.join("to/claim/a")).unwrap();
 
-        let error = merge(root).unwrap_err();
+        let error = merge(root, true).unwrap_err();
         assert_eq!(error.to_string(), "a is a directory on only one of the nodes");
         assert!(!root.join("outside/file").exists());
     }

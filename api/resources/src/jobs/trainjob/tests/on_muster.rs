@@ -56,8 +56,79 @@ fn an_initializer_that_shares_an_empty_dir_with_the_nodes_stays_their_init_conta
 }
 
 #[test]
+fn all_containers_of_an_initializer_run_before_the_nodes() {
+    let admit_with_second = |job: usize, list: &str, second: &Value| {
+        let mut runtime = with_initializers();
+        let job = &mut runtime["spec"]["template"]["spec"]["replicatedJobs"][job];
+        let list = &mut job["template"]["spec"]["template"]["spec"][list];
+        *list = list.as_array().into_iter().flatten().chain([second]).cloned().collect();
+        let job = admit_with(runtime, &own(&[])).unwrap();
+        let warnings: Vec<String> = job.warnings.iter().map(ToString::to_string).collect();
+        (job.gang, warnings.join("\n"))
+    };
+
+    let mut second = json!({"name": "second", "image": "python:3", "command": ["fetch"]});
+    let (gang, warnings) = admit_with_second(0, "containers", &second);
+    let init: Vec<&str> = gang.roles[0].pod.init_containers.iter().map(|it| &*it.name).collect();
+    assert_eq!(init, ["dataset-initializer", "second", "model-initializer"]);
+    assert!(warnings.contains("dataset-initializer has several containers"), "{warnings}");
+
+    let (gang, warnings) = admit_with_second(2, "containers", &second);
+    assert_eq!(gang.step(), 2);
+    assert!(warnings.contains("the pods of node end with their container node"), "{warnings}");
+
+    second["restartPolicy"] = json!("Always");
+    assert_eq!(admit_with_second(0, "initContainers", &second).0.step(), 2);
+}
+
+#[test]
 fn another_runtime_must_have_the_initializer_that_a_job_sets() {
     let job = own(&[("spec.initializer", json!({"model": {"storageUri": "hf://a/b"}}))]);
     let rejection = admit_with(runtime(&[]), &job).unwrap_err().to_string();
     assert!(rejection.contains("the runtime has no job model-initializer"), "{rejection}");
+}
+
+#[test]
+fn an_initializer_that_writes_to_a_host_path_stays_an_init_container_also_before_a_later_step() {
+    let jobs = "spec.template.spec.replicatedJobs";
+    let volumes = format!("{jobs}.1.template.spec.template.spec.volumes");
+    let host_path = json!([{"name": "data", "hostPath": {"path": "/data"}}]);
+    let mut runtime = with(with_initializers(), &[(&volumes, host_path)]);
+    let flat = gang(runtime.clone(), &own(&[]));
+    assert_eq!((&flat.steps, flat.roles[0].pod.init_containers.len()), (&None, 2));
+
+    let list = runtime["spec"]["template"]["spec"]["replicatedJobs"].as_array_mut().unwrap();
+    let after = json!([{"name": "node", "status": "Complete"}]);
+    list.push(with(list[0].clone(), &[("name", json!("export")), ("dependsOn", after)]));
+    let gang = gang(runtime, &own(&[]));
+    assert_eq!(names(&gang), ["node", "export"]);
+    assert_eq!((gang.main_step(), gang.roles[0].pod.init_containers.len()), (0, 2));
+}
+
+#[test]
+fn an_initializer_without_a_claim_stays_an_init_container_if_the_job_has_a_folder() {
+    let digest = format!("sha256:{}", "ab".repeat(32));
+    let mut job = own(&[]);
+    job["metadata"]["annotations"][muster_model::annotations::FOLDER] = digest.into();
+    let job = admit_with(with_initializers(), &job).unwrap();
+    assert_eq!((&job.gang.steps, job.gang.roles[0].pod.init_containers.len()), (&None, 2));
+    assert!(job.warnings.iter().any(|warning| warning.to_string().contains("the job's folder")));
+}
+
+#[test]
+fn a_download_refuses_a_folder_with_the_files_of_another_source() {
+    let manifest =
+        with_built_in("torch-distributed", &json!({"model": {"storageUri": "hf://a/b"}}));
+    let first = crate::testing::admitted(&manifest).gang.at_step(0);
+    let script = &first.roles[0].pod.main_container().command[2];
+
+    let root = std::env::temp_dir().join(format!("muster-download-{}", std::process::id()));
+    std::fs::create_dir_all(root.join("cache")).unwrap();
+    let succeeded = ["hf://a/b", "hf://a/b", "hf://a/c"].map(|uri| {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script, "sh", "cache", "model", uri]).current_dir(&root);
+        shell.output().unwrap().status.success()
+    });
+    std::fs::remove_dir_all(root).unwrap();
+    assert_eq!(succeeded, [true, true, false]);
 }
