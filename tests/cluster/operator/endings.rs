@@ -79,7 +79,11 @@ fn run_table(cluster: &Kubernetes, namespace: &'static str, cases: Vec<Case>) {
 
     drop(operator);
     cluster.delete(&format!("/api/v1/namespaces/{namespace}/pods?gracePeriodSeconds=0")).ok();
-    cluster.delete(DEFINITIONS).ok();
+    // Deleting the whole collection would leave the jobs in etcd, in a version that is gone.
+    for definition in cluster.list(DEFINITIONS) {
+        let name = definition["metadata"]["name"].as_str().expect("a name");
+        cluster.delete(&format!("{DEFINITIONS}/{name}")).ok();
+    }
     cluster.wait_for(DEFINITIONS, |list| list.code == 200 && super::items(&list.json()).is_empty());
 }
 
