@@ -1,6 +1,6 @@
 //! A replicated coordinator must lose no acknowledged change when members fail.
 
-use muster_tests::{Job, Members, Role, until};
+use muster_tests::{Instance, Job, Members, Role, until};
 use rustix::process::Signal;
 
 fn apply(members: &Members, name: &str) {
@@ -255,4 +255,29 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     let usage = members.muster(&["usage", "--records", "-o", "json"]).ok().json();
     let jobs = usage["items"].as_array().expect("a list").iter().map(|record| &record["job"]);
     assert_eq!(jobs.collect::<Vec<_>>(), ["earlier", "counting", "afterwards"]);
+}
+
+#[test]
+fn a_member_that_was_killed_before_it_had_the_state_catches_up() {
+    let mut members = Members::start(1);
+    let first = &members.instances[0];
+    let token = first.data().join("token").to_string_lossy().into_owned();
+
+    // The leader cannot send the state, because nothing listens at the advertised address yet.
+    let mut second = Instance::new();
+    let address = second.own_server().replace("http://", "");
+    let mut joining = second.command(&["coordinator", "--advertise", &address]);
+    joining.args(["--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]);
+    joining.args(["--join", &first.server(), "--join-token-file", &token]);
+    let mut joining = joining.spawn().expect("muster starts");
+    let has_exited = until("it has joined", || {
+        let has_exited = joining.try_wait().expect("it is our child").is_some();
+        (has_exited || second.data().join("endpoint.json").exists()).then_some(has_exited)
+    });
+    joining.kill().and_then(|()| joining.wait()).expect("it is our child");
+    assert!(!has_exited);
+
+    second.start(Role::Coordinator);
+    members.instances.push(second);
+    members.wait_for_voters(2);
 }

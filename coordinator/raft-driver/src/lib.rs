@@ -22,6 +22,7 @@ mod convert;
 mod disk;
 mod disk_latency;
 mod handle;
+mod join_addresses;
 mod machine;
 mod metrics;
 mod outbox;

@@ -35,6 +35,7 @@ pub(crate) struct Machine {
     pub(crate) outbox: Outbox,
     pub(crate) role: watch::Sender<RoleView>,
     pub(crate) members: watch::Sender<AddressBook>,
+    pub(crate) join_addresses: AddressBook,
     pub(crate) state: watch::Sender<Arc<State>>,
     /// When the entry in flight was proposed.
     pub(crate) proposed: Option<Instant>,
@@ -51,10 +52,14 @@ impl Machine {
     /// Publishes the member addresses.
     pub(crate) fn publish_members(&self, state: &State) {
         let members = state.tables().members.iter();
-        let book: AddressBook =
+        let mut book: AddressBook =
             members.map(|(id, member)| (id.0, member.address.clone())).collect();
-        // A member that has just joined keeps the addresses from the join reply until the state
-        // lists members.
+
+        // A state from before this member joined may lack the leader, or have an old address of it.
+        if state.meta().last_member.0 < self.role.borrow().member {
+            book.extend(self.join_addresses.clone());
+        }
+
         if !book.is_empty() {
             self.members.send_if_modified(|old| {
                 let changed = *old != book;

@@ -24,6 +24,7 @@ use crate::handle::{
     AddressBook, Driver, INPUT_QUEUE_CAPACITY, Input, PEER_QUEUE_CAPACITY, PeerInbox, PeerInput,
     Reader, Reply,
 };
+use crate::join_addresses;
 use crate::machine::{Machine, Subscriber};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
@@ -63,7 +64,7 @@ pub struct DriverConfig {
     pub data: PathBuf,
     /// How to initialize an empty directory.
     pub origin: Origin,
-    /// Member addresses to use until the state provides them.
+    /// The addresses that a new member was given when it joined. Empty at later starts.
     pub known: AddressBook,
 }
 
@@ -116,6 +117,8 @@ pub struct Opened {
 
 /// Recovers a member from its data directory and starts the Raft thread.
 pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
+    // These are stored before the identity, after which the member does not join again.
+    let join_addresses = join_addresses::store_or_load(&config.data, &config.known)?;
     let Recovery { disk, boot, state, cluster, member, applied } =
         recovery::open(&config.data, &config.origin)?;
     let Parts { subscriber, metrics, outbox, stop, ready, on_idle } = parts;
@@ -131,7 +134,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let (inputs, queue) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let (peer_inputs, peer_queue) = mpsc::channel(PEER_QUEUE_CAPACITY);
     let (role, roles) = watch::channel(RoleView { member, ..RoleView::default() });
-    let (members, members_rx) = watch::channel(config.known.clone());
+    let (members, members_rx) = watch::channel(AddressBook::new());
 
     let (state_tx, states) = watch::channel(Arc::new(state.clone()));
     let machine = Machine {
@@ -141,6 +144,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
         outbox,
         role,
         members,
+        join_addresses,
         state: state_tx,
         proposed: None,
         latency: DiskLatency::default(),

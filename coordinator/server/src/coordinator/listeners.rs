@@ -7,7 +7,6 @@ use muster_apiserver::AccessLayer;
 use muster_blobs::BlobService;
 use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
 use muster_gateway::{GatewayService, Parts as GatewayParts};
-use muster_model::MemberId;
 use muster_proto::v1::agents_server::AgentsServer;
 use muster_proto::v1::blobs_server::BlobsServer;
 use muster_proto::v1::folder_parts_server::FolderPartsServer;
@@ -41,9 +40,6 @@ const GRPC_TASK: TaskKind =
     TaskKind { name: "grpc", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
 const HTTP_TASK: TaskKind =
     TaskKind { name: "http", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
-
-/// The member that creates a cluster.
-const FIRST_MEMBER: MemberId = MemberId(1);
 
 /// The maximum number of concurrent streams per gRPC connection.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
@@ -146,12 +142,8 @@ impl Coordinator {
             // A single member accepts connections only once it leads; until then they wait in the
             // backlog. A member of a larger cluster must accept them at once to take part
             // in elections.
-            let id = MemberId(driver.role().member);
-            let is_only_member = driver.read_applied(|state| {
-                // A member that has joined may have stopped before it received its own record.
-                let is_catching_up = id != FIRST_MEMBER && state.member(id).is_none();
-                state.tables().members.len() <= 1 && !is_catching_up
-            });
+            let id = driver.role().member;
+            let is_only_member = driver.members().borrow().keys().all(|member| *member == id);
             if is_only_member && !is_joining && driver.leads().await.is_err() {
                 return Ok(());
             }
