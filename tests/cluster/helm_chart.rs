@@ -31,8 +31,14 @@ fn the_chart_lints_renders_without_secrets_and_refuses_wrong_values() {
     let pool = format!(r#"pools.agent={{"isolateUsers": false, "resources": {resources}}}"#);
     let rendered = render(&pool).ok().stdout;
     let capacity = rendered.lines().find(|line| line.contains("--capacity")).expect("a flag");
-    assert!(capacity.contains(",example.com/nic=3") && !capacity.contains("gpu"), "{capacity}");
+    assert!(capacity.contains(",example.com/nic=3") && !capacity.contains("nvidia"), "{capacity}");
     assert!(!rendered.contains("SYS_ADMIN") && !rendered.contains("value: void"), "{rendered}");
+
+    // Neither a network adapter nor another vendor's GPU gives a pod the machine's NVIDIA GPUs.
+    let resources = r#"{"cpu": 8, "memory": "9Gi", "nvidia.com/hostdev": 1, "amd.com/gpu": 1}"#;
+    let rendered = render(&format!("pools.agent.resources={resources}")).ok().stdout;
+    assert!(rendered.contains(",nvidia.com/gpu=0,nvidia.com/hostdev=1"), "{rendered}");
+    assert!(rendered.contains("value: void") && !rendered.contains("amd.com/gpu="), "{rendered}");
 
     for (values, named) in [
         ("members.replicas=2", "replicas"),

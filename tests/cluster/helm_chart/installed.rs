@@ -65,11 +65,14 @@ impl Release {
         let agents = json!({"image": SYSTEM_IMAGE, "resources": {"cpu": "700m", "memory": "3Gi"}});
         let release = Self { cluster, values: json!({"agents": agents, "pools": {"agent": pool}}) };
         release.apply_values();
-
-        let token = release.in_member("token create --user admin --grant admin").ok().stdout;
-        fs::write(release.file("admin.token"), token).unwrap();
-        fs::set_permissions(release.file("admin.token"), Permissions::from_mode(0o600)).unwrap();
+        release.create_admin();
         release
+    }
+
+    fn create_admin(&self) {
+        let token = self.in_member("token create --user admin --grant admin").ok().stdout;
+        fs::write(self.file("admin.token"), token).unwrap();
+        fs::set_permissions(self.file("admin.token"), Permissions::from_mode(0o600)).unwrap();
     }
 
     fn apply_values(&self) {
@@ -120,6 +123,17 @@ impl Release {
             let pod = leader["address"].as_str()?.split('.').next()?;
             (members.iter().filter(follows).count() == 2).then(|| pod.to_owned())
         })
+    }
+
+    /// Removes the member that has lost its volume, and waits until its pod has joined again.
+    fn replace_first_member(&self) {
+        until("the member is removed", || {
+            (self.muster("members remove 1").code == 0).then_some(())
+        });
+        until("its pod is a new member", || {
+            self.muster("members -o name").stdout.contains("member/4").then_some(())
+        });
+        self.wait_for_members();
     }
 
     /// Deletes pods, and waits until their successors have addresses.
@@ -309,10 +323,25 @@ fn members_return_without_their_addresses_or_a_volume(release: &Release) {
     // The first pod must join the others, although it once created the cluster.
     release.cluster.kubectl(&["delete", "pvc", "data-muster-member-0", "--wait=false"]).ok();
     release.replace(&["muster-member-0"]);
-    until("the member is removed", || (release.muster("members remove 1").code == 0).then_some(()));
-    until("its pod is a new member", || {
-        release.muster("members -o name").stdout.contains("member/4").then_some(())
-    });
-    release.wait_for_members();
+    release.replace_first_member();
     release.muster(&format!("pipeline run {} --no-cache", example(PIPELINE))).ok();
+}
+
+#[test]
+#[ignore = "long: installs Muster on a Kubernetes cluster"]
+fn a_reinstallation_without_the_first_volume_creates_no_second_cluster() {
+    let Some(cluster) = Kubernetes::start() else { return };
+    cluster.load_muster_image();
+    cluster.add_local_volumes(4);
+    let release = Release { cluster, values: json!({"pools": {"agent": null}}) };
+    release.apply_values();
+    release.create_admin();
+    release.wait_for_members();
+
+    release.cluster.helm(&["uninstall", "muster", "--wait"]).ok();
+    assert!(release.object("secrets/muster-join-member")["data"]["token"].is_string());
+    release.cluster.kubectl(&["delete", "pvc", "data-muster-member-0"]).ok();
+    release.cluster.helm(&["install", "muster", muster_chart(), "--set=pools.agent=null"]).ok();
+
+    release.replace_first_member();
 }

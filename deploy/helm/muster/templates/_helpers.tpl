@@ -72,13 +72,14 @@ capabilities:
 {{- /* These would be detected from the machine, although the pod has none. */}}
 {{- $amounts := dict "hugepages-2Mi" 0 "hugepages-1Gi" 0 "vpc.amazonaws.com/efa" 0 }}
 {{- $_ := set $amounts "ephemeral-storage" .storage }}
-{{- if not (include "muster.hasGpus" .) }}
-{{- $_ := set $amounts "nvidia.com/gpu" 0 }}
-{{- $_ := set $amounts "amd.com/gpu" 0 }}
+{{- range $vendor := list "nvidia.com" "amd.com" }}
+{{- if not (include "muster.hasGpus" (list $ $vendor)) }}
+{{- $_ := set $amounts (print $vendor "/gpu") 0 }}
+{{- end }}
 {{- end }}
 {{- /* The container can open only its own GPUs, so the agent finds them and their health. */}}
 {{- range $name, $amount := omit .resources "cpu" "memory" "ephemeral-storage" }}
-{{- if not (regexMatch "^(nvidia|amd)\\.com/" $name) }}
+{{- if not (include "muster.isGpu" $name) }}
 {{- $_ := set $amounts $name $amount }}
 {{- end }}
 {{- end -}}
@@ -86,9 +87,14 @@ cpu=$(POD_MILLICORES)m,memory=$(POD_MEMORY)
 {{- range $name, $amount := $amounts }},{{ $name }}={{ $amount }}{{ end }}
 {{- end }}
 
-{{/* Not empty if the pool has GPUs. */}}
+{{/* Not empty if the resource is a GPU. Network adapters have names such as nvidia.com/hostdev. */}}
+{{- define "muster.isGpu" }}
+{{- if regexMatch "^(nvidia\\.com/(gpu|gpu\\.shared|mig-.+)|amd\\.com/(gpu|.px_nps.))$" . }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if a pool has GPUs of a vendor. The arguments are the pool and the vendor's domain. */}}
 {{- define "muster.hasGpus" }}
-{{- range $name, $amount := .resources }}
-{{- if and (regexMatch "^(nvidia|amd)\\.com/" $name) (int $amount) }}true{{ end }}
+{{- range $name, $amount := (first .).resources }}
+{{- if and (hasPrefix (last $) $name) (include "muster.isGpu" $name) (int $amount) }}true{{ end }}
 {{- end }}
 {{- end }}

@@ -89,7 +89,7 @@ spec:
             - name: USER
               value: muster
             {{- end }}
-            {{- if not (include "muster.hasGpus" $pool) }}
+            {{- if not (include "muster.hasGpus" (list $pool "nvidia.com")) }}
             # CUDA images ask for all GPUs of the machine with this variable.
             - name: NVIDIA_VISIBLE_DEVICES
               value: void

@@ -5,6 +5,11 @@ apiVersion: v1
 kind: Secret
 metadata:
   {{- include "muster.metadata" (list $ (print "join-" $role)) | nindent 2 }}
+  {{- if eq $role "member" }}
+  annotations:
+    # Its token shows that a cluster exists, so it must last as long as the members' claims.
+    helm.sh/resource-policy: keep
+  {{- end }}
 {{- end }}
 ---
 apiVersion: v1
