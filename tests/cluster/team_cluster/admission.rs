@@ -41,7 +41,7 @@ fn a_member_reads_cancels_and_throttles_indexes_and_extends_a_time_limit() {
 #[ignore = "long: needs root, and waits for a signal"]
 fn an_extension_postpones_the_signal_of_a_running_job() {
     let Some(cluster) = cluster_with_queue(&[]) else { return };
-    let script = "trap 'echo late by $(($(date +%s) - MUSTER_SIGNAL_TIME)); exit' USR1; \
+    let script = "trap 'echo late by $(($(date +%s) - MUSTER_SIGNAL_TIME)); exit 0' USR1; \
         echo begun; while :; do sleep 0.1; done";
     cluster.write("save.sh", script);
     run(&cluster, "run -d --name train --image busybox --time 100s --signal USR1@60 -- sh save.sh");
@@ -102,5 +102,11 @@ fn extend_time_limit(cluster: &TeamCluster) {
 
     cluster.admin(&["extend", "-n", TeamCluster::TEAM, "train", "2h"]).ok();
     assert_eq!(hours(), 4);
-    assert_refused(&cluster.muster(&["extend", "train", "1m"]), "ask an admin");
+    assert_refused(&cluster.muster(&["extend", "train", "1m"]), "maximum, so ask an admin");
+
+    cluster.admin(&["nodes", "maintenance", "friday", "--start", "+6h", "--duration", "1h"]).ok();
+    for (time, reaches_window) in [("1h", false), ("3h", true)] {
+        let extended = cluster.admin(&["extend", "-n", TeamCluster::TEAM, "train", time]).ok();
+        assert_eq!(extended.stderr.contains("window friday"), reaches_window, "{extended:?}");
+    }
 }
