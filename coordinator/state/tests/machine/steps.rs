@@ -131,9 +131,11 @@ fn the_time_limit_of_a_step_counts_only_that_step() {
     steps[0].rules.time_limit = Some(Millis::from_secs(100));
     steps[1].rules.time_limit = Some(Millis::from_secs(200));
     let job = start(&mut world, steps);
+    assert!(world.state.time_left(job, None).unwrap().is_of_early_step);
     world.advance(Millis::from_secs(90));
     end_master(&mut world, job, 0);
     world.settle();
+    assert!(!world.state.time_left(job, None).unwrap().is_of_early_step);
 
     world.advance(Millis::from_secs(190));
     assert_eq!(world.phase(job), Some(JobPhase::Running));
