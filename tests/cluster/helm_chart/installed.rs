@@ -333,6 +333,7 @@ fn a_reinstallation_without_the_first_volume_creates_no_second_cluster() {
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.load_muster_image();
     cluster.add_local_volumes(4);
+    fs::create_dir(cluster.path().join("project")).unwrap();
     let release = Release { cluster, values: json!({"pools": {"agent": null}}) };
     release.apply_values();
     release.create_admin();
