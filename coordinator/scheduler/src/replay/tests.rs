@@ -69,7 +69,7 @@ fn a_record_of_the_ledger_arrives_when_its_attempt_was_queued() {
 }
 
 #[test]
-fn the_output_of_sacct_is_read_without_its_steps() {
+fn the_output_of_sacct_is_read_without_steps_and_jobs_that_never_started() {
     let jobs = read(
         "JobID|User|Account|Priority|Submit|Start|End|Elapsed|AllocTRES\n\
          7|al|vision|4294|1970-01-01T01:00:00|1970-01-01T02:00:00|1970-01-02T04:00:00|1-02:00:00|\
@@ -77,7 +77,9 @@ fn the_output_of_sacct_is_read_without_its_steps() {
          7.batch||vision||1970-01-01T02:00:00|1970-01-01T02:00:00|Unknown|00:01:00|gres/gpu=2\n\
          8_1|bo|speech|1|1970-01-01T02:00:00|1970-01-01T02:00:00|Unknown|00:30:00|\
          gres/gpu:a100=1,gres/gpu:h100=2,gres/gpumem=80G\n\
-         9|bo|speech|1|1970-01-01T03:00:00|None|Unknown|00:00:00|\n",
+         9|bo|speech|1|1970-01-01T03:00:00|None|Unknown|00:00:00|gres/gpu=1\n\
+         10_[1-9%2]|bo|speech|1|1970-01-01T03:00:00|1970-01-01T03:00:00|Unknown|00:00:00|\n\
+         11+0|bo|speech|1|1970-01-01T03:00:00|1970-01-01T03:00:00|Unknown|00:01:00|cpu=1\n",
     );
     let job = |hour: u64, minutes: u64, gpus: u64, user: &str, team: &str| TraceJob {
         submitted: Timestamp(hour * HOUR),
@@ -89,7 +91,7 @@ fn the_output_of_sacct_is_read_without_its_steps() {
         priority: 0,
     };
     let first = job(1, 26 * 60, 2, "al", "vision");
-    assert_eq!(jobs, [first, job(2, 30, 3, "bo", "speech"), job(3, 0, 0, "bo", "speech")]);
+    assert_eq!(jobs, [first, job(2, 30, 3, "bo", "speech"), job(3, 1, 0, "bo", "speech")]);
 
     // Other files may use the names of Slurm's columns for anything.
     let other = read("submit,start,end,elapsed,gpus,user,account\n0,0,60,5,1,al,vision\n");
@@ -126,6 +128,7 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
         ("submit,duration,gpus,team\n0,1,NaN,a\n", "line 2: gpus is \"NaN\""),
         ("Submit|Elapsed|AllocTRES|Account\n", "the header lacks user"),
         ("Submit|Elapsed|AllocTRES|User\n0|1|gres/gpu=x|a\n", "line 2: alloctres is"),
+        ("Submit|Elapsed|AllocTRES|User\n0|1|cpu=8,node=1|a\n", "no job has gres/gpu"),
         (
             "Submit|Start|End|AllocTRES|User\n0|1|Unknown|gres/gpu=1|a\n",
             "line 2: end is \"Unknown\", because the job still runs",

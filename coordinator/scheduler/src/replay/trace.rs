@@ -56,6 +56,8 @@ pub enum TraceError {
         problem: CellProblem,
     },
     NoJobs,
+    /// Slurm records the GPUs of jobs only if it is configured to.
+    NoRecordedGpus,
 }
 
 /// Why a cell cannot be used.
@@ -115,7 +117,7 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     let rows = csv::rows(text, header.delimiter).filter(|row| row.line > header.line);
     // Exports that were joined repeat their header.
     let rows: Vec<Row> =
-        rows.filter(|row| !header.is_repeated_by(row) && !header.is_step(row)).collect();
+        rows.filter(|row| !header.is_repeated_by(row) && header.is_job(row)).collect();
     let decimal_mark = header.decimal_mark(&rows);
     let mut jobs = Vec::with_capacity(rows.len());
     for row in &rows {
@@ -123,6 +125,9 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     }
     if rows.is_empty() {
         errors.push(TraceError::NoJobs);
+    }
+    if header.is_sacct && errors.is_empty() && jobs.iter().all(|job| job.gpu_millis == 0) {
+        errors.push(TraceError::NoRecordedGpus);
     }
 
     if errors.is_empty() { Ok(jobs) } else { Err(errors) }
@@ -178,12 +183,17 @@ impl Header {
         self.find(GPUS).and_then(cell) == Some(true)
     }
 
-    /// Whether a row of `sacct` is a step, which runs on the GPUs of its job.
-    fn is_step(&self, row: &Row) -> bool {
+    /// `sacct` also lists steps, which run on the GPUs of their jobs, and jobs that never started.
+    fn is_job(&self, row: &Row) -> bool {
+        if !self.is_sacct {
+            return true;
+        }
         let cell = |column| row.cells.get(self.find(column)?.0);
-        self.is_sacct
-            && (cell(SACCT_ID).is_some_and(|id| id.contains('.'))
-                || cell(SACCT_USER).is_some_and(String::is_empty))
+        let is_step = cell(SACCT_ID).is_some_and(|id| id.contains('.'))
+            || cell(SACCT_USER).is_some_and(String::is_empty);
+        let never_started = cell(GPUS).is_some_and(String::is_empty)
+            || cell(START).is_some_and(|start| sacct::MISSING_TIMES.contains(&start.as_str()));
+        !is_step && !never_started
     }
 
     /// The mark that the first unambiguous number proves. Files with commas between cells use
@@ -305,12 +315,7 @@ impl<'r> Reader<'r> {
     }
 
     fn span(&mut self) -> Option<Millis> {
-        let is_missing =
-            |column| self.header.is_sacct && sacct::MISSING_TIMES.contains(&self.text(column));
-        if is_missing(START) {
-            return Some(Millis(0));
-        }
-        if is_missing(END) {
+        if self.header.is_sacct && sacct::MISSING_TIMES.contains(&self.text(END)) {
             return self.fail(END, CellProblem::StillRuns);
         }
 
@@ -358,6 +363,10 @@ impl fmt::Display for TraceError {
                 write!(f, "line {line}: {column} is {text:?}, {problem}")
             }
             Self::NoJobs => f.write_str("there are no jobs"),
+            Self::NoRecordedGpus => f.write_str(
+                "no job has gres/gpu in AllocTRES: Slurm records GPUs only if \
+                 AccountingStorageTRES includes gres/gpu",
+            ),
         }
     }
 }
