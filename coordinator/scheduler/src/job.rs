@@ -254,6 +254,7 @@ fn position(
             is_preemptible,
             never_preempts: priority.is_ok_and(|priority| priority.never_preempts),
             was_preempted: view.was_preempted,
+            is_long: assignment.is_long,
             // Unlike the others, an array that runs already counts as a job of its user.
             array: (is_array && !view.placed.is_empty()).then_some(view.id),
         },

@@ -18,6 +18,7 @@ pub(crate) struct Class {
     pub(crate) is_preemptible: bool,
     pub(crate) never_preempts: bool,
     pub(crate) was_preempted: bool,
+    pub(crate) is_long: bool,
     pub(crate) array: Option<JobId>,
 }
 

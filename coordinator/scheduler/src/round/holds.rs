@@ -28,8 +28,11 @@ pub(super) struct Holds<'c> {
     of_queue: BTreeMap<QueueId, Hold<'c>>,
     /// Those of `of_queue` that also stop the borrowers of other queues, by the root of their tree.
     against_borrowers: BTreeMap<QueueId, Vec<Hold<'c>>>,
-    of_user: BTreeMap<UserId, Hold<'c>>,
+    /// For the limits of each queue, and with `None` for those of the cluster.
+    of_user: BTreeMap<(UserId, Option<QueueId>), Hold<'c>>,
     of_long_jobs: Option<Hold<'c>>,
+    /// The holders for which the round has found no end of their wait, with what it assumes.
+    without_end: BTreeMap<JobId, Due>,
 }
 
 #[derive(Clone, Copy)]
@@ -58,7 +61,9 @@ impl<'c> Round<'c> {
         let assignment = holder.waiter.assignment();
 
         if self.quotas.limits_users(assignment.queue) {
-            self.holds.of_user.entry(holder.job.user).or_insert(hold);
+            for scope in [assignment.queue, None] {
+                self.holds.of_user.entry((holder.job.user, scope)).or_insert(hold);
+            }
         }
         if assignment.is_long && !self.quotas.exceeds_user_limit(claim) {
             self.holds.of_long_jobs.get_or_insert(hold);
@@ -190,9 +195,10 @@ impl<'c> Round<'c> {
     /// Like [`Self::quota_holder`], but only for the limits of users and of long jobs.
     pub(super) fn limit_holder(&mut self, candidate: Candidate<'c>) -> Option<(JobId, Due)> {
         let assignment = candidate.waiter.assignment();
-        let of_user = self.holds.of_user.get(&candidate.job.user).copied();
+        let of_user = [assignment.queue, None]
+            .map(|scope| self.holds.of_user.get(&(candidate.job.user, scope)).copied());
         let of_long_jobs = if assignment.is_long { self.holds.of_long_jobs } else { None };
-        let holds = of_user.into_iter().chain(of_long_jobs);
+        let holds = of_user.into_iter().flatten().chain(of_long_jobs);
         let mut holds = holds.filter(|hold| !is_outranked(*hold, candidate));
         holds.find_map(|hold| {
             let end = candidate.job.end(assignment, self.now);
@@ -232,6 +238,10 @@ impl<'c> Round<'c> {
     /// When enough jobs have ended for a job to get the quota or the limit that it lacks.
     fn due_of(&mut self, hold: Hold<'c>) -> Due {
         let candidate = hold.holder;
+        if let Some(due) = self.holds.without_end.get(&candidate.id()) {
+            return *due;
+        }
+
         let booking =
             self.memory.bookings.get(&candidate.id()).filter(|booking| booking.nodes.is_empty());
         let is_busy = self.work > MAX_WORK;
@@ -264,20 +274,21 @@ impl<'c> Round<'c> {
         }
         self.work += offers.len();
 
-        // Without an answer, jobs that start in this round hold the quota, and the next round knows
-        // more.
-        if let Some(last) = last {
-            let price = offers[last].price;
-            due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };
-            let renew_at = self.now.plus(RENEWAL_INTERVAL);
-            self.memory
-                .bookings
-                .insert(candidate.id(), Booking { due, nodes: BTreeSet::new(), renew_at });
-        } else if has_services {
-            // The quota may never be free, so the job must not hold back the others.
-            due = Due { time: FOREVER, is_guess: true };
-        }
+        let Some(last) = last else {
+            // With services, the quota may never be free, so the job must not hold back the others.
+            // Otherwise, jobs that start in this round hold it, and the next round knows more.
+            if has_services {
+                due = Due { time: FOREVER, is_guess: true };
+            }
+            self.holds.without_end.insert(candidate.id(), due);
+            return due;
+        };
 
+        let price = offers[last].price;
+        due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };
+        let renew_at = self.now.plus(RENEWAL_INTERVAL);
+        let booking = Booking { due, nodes: BTreeSet::new(), renew_at };
+        self.memory.bookings.insert(candidate.id(), booking);
         due
     }
 

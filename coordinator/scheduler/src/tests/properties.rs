@@ -53,7 +53,10 @@ prop_compose! {
         reclaim in select(vec![PreemptionPolicy::Never, PreemptionPolicy::LowerPriority, PreemptionPolicy::Any]),
     ) -> QueueSpec {
         let name = String::new();
-        QueueSpec { name, gpus, shares, borrowing_limit, weight, is_strict_fifo, within_queue, reclaim }
+        QueueSpec {
+            name, gpus, shares, borrowing_limit, weight, is_strict_fifo, within_queue, reclaim,
+            gpus_per_user: None,
+        }
     }
 }
 

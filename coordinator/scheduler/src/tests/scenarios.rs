@@ -126,6 +126,7 @@ fn queue(name: &str, words: &[&str]) -> QueueSpec {
             ("reclaims", _) => queue.reclaim = PreemptionPolicy::Any,
             ("preempts", _) => queue.within_queue = PreemptionPolicy::LowerPriority,
             ("StrictFIFO", _) => queue.is_strict_fifo = true,
+            ("per-user", gpus) => queue.gpus_per_user = Some(gpus.parse().unwrap()),
             ("weight", weight) => queue.weight = Some(weight.parse().unwrap()),
             _ => panic!("unknown option {word}"),
         }

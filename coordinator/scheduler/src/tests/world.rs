@@ -61,6 +61,7 @@ pub(super) struct QueueSpec {
     pub(super) shares: bool,
     pub(super) borrowing_limit: Option<u64>,
     pub(super) weight: Option<u64>,
+    pub(super) gpus_per_user: Option<u32>,
     pub(super) is_strict_fifo: bool,
     pub(super) within_queue: PreemptionPolicy,
     pub(super) reclaim: PreemptionPolicy,
@@ -147,7 +148,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
         };
 
         let quotas = BTreeMap::from([(ResourceName::nvidia_gpu(), quota)]);
-        let definition = ClusterQueue {
+        let mut definition = ClusterQueue {
             member: Member {
                 parent: queue.shares.then(|| CohortName("shared".into())),
                 groups: vec![ResourceGroup { flavors: vec![FlavorQuotas { flavor, quotas }] }],
@@ -162,6 +163,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
             },
             ..ClusterQueue::default()
         };
+        definition.limits.gpus_per_user = queue.gpus_per_user;
         config.queues.insert(name.clone(), definition);
         let local = LocalQueue { queue: name, stop: StopPolicy::None };
         config.local_queues.entry("default".into()).or_default().insert(queue.name.clone(), local);
