@@ -57,6 +57,10 @@ impl Cluster {
     /// Adds or updates a node.
     pub fn set_node(&mut self, mut node: NodeView) {
         maintenance::label_node(&mut node, &self.quotas.config().maintenance_windows);
+        if self.nodes.has_node(&node) {
+            return;
+        }
+        self.memory.note_change();
         self.records.holdings.add_node(node.id);
         self.nodes.set_node(node);
     }

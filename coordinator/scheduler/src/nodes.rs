@@ -119,6 +119,11 @@ impl Nodes {
         }
     }
 
+    /// Whether [`Self::set_node`] would change nothing.
+    pub(crate) fn has_node(&self, node: &NodeView) -> bool {
+        self.row_of.get(&node.id).is_some_and(|row| self.rows[*row].view.as_ref() == Some(node))
+    }
+
     /// Removes a node. Slots on it can still be released.
     pub fn remove_node(&mut self, id: NodeId) {
         if let Some(row) = self.row_of.get(&id).copied() {

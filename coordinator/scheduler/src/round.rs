@@ -57,8 +57,11 @@ pub(crate) struct Memory {
     next_sample: NodeId,
     /// The number of rounds that have tried the waiting jobs.
     rounds: usize,
-    /// How many of them there were when a job last changed.
+    /// How many of them there were when a job or a node last changed, or `timer` was due.
     rounds_at_change: usize,
+    /// The earliest time for which a turn of a thinned round has asked. Later rounds may skip its
+    /// class, and would then not ask again.
+    timer: Option<Timestamp>,
 }
 
 /// The reservations and turns that rounds have promised to waiting jobs.
@@ -234,6 +237,9 @@ impl<'c> Round<'c> {
         let mut order = self.order();
         let mut is_complete = true;
         let mut turns = 0usize;
+        if self.memory.timer.take_if(|timer| *timer <= self.now).is_some() {
+            self.memory.note_change();
+        }
         self.memory.rounds = self.memory.rounds.wrapping_add(1);
         while let Some(turn) = self.next_turn(&mut order) {
             if self.grants.len() >= MAX_STARTS && self.grants.iter().any(|grant| grant.is_start) {
@@ -247,6 +253,10 @@ impl<'c> Round<'c> {
                 self.thin_out(&mut order);
             }
         }
+        if turns >= TURNS_BEFORE_THINNING {
+            self.wake_for_skipped_classes();
+        }
+
         let pinned = std::mem::take(&mut self.memory.turns.pinned);
         self.memory.turns = order.into_turns();
         self.memory.turns.pinned = pinned;
@@ -257,7 +267,7 @@ impl<'c> Round<'c> {
     /// that each of them gets to look for victims now and then.
     fn thin_out(&mut self, order: &mut Order<'c>) {
         let records = self.records;
-        let parts = records.line.groups.len().div_ceil(TURNS_BEFORE_THINNING);
+        let parts = self.parts_of_line();
         let part = self.memory.rounds % parts;
         // Only tolerations give a job nodes that it would not have without its queue.
         let depends_on_queue =
@@ -279,7 +289,18 @@ impl<'c> Round<'c> {
             let key = (class.shape, if depends_on_queue { class.queue } else { None });
             *has_room.entry(key).or_insert_with(fits) && !self.lacks_quota_for_all(group)
         });
-        if self.memory.rounds.wrapping_sub(self.memory.rounds_at_change) < parts {
+    }
+
+    /// The number of thinned rounds in which each class gets a turn.
+    fn parts_of_line(&self) -> usize {
+        self.records.line.groups.len().div_ceil(TURNS_BEFORE_THINNING)
+    }
+
+    /// Asks for rounds until each class has had a turn since the last change or timer.
+    fn wake_for_skipped_classes(&mut self) {
+        self.wake = self.wake.into_iter().chain(self.memory.timer).min();
+        self.memory.timer = self.wake;
+        if self.memory.rounds.wrapping_sub(self.memory.rounds_at_change) < self.parts_of_line() {
             self.wake_at(self.now.plus(THINNED_ROUND_INTERVAL));
         }
     }

@@ -142,13 +142,14 @@ impl<'c> Round<'c> {
         self.limit_holder(candidate).or_else(|| self.holder_in_tree(candidate, until))
     }
 
-    /// Whether no job of a class can get quota in this round, neither now nor from victims. A
-    /// class still needs its turn if no job ahead holds the quota of its queue.
+    /// Whether a job ahead holds the quota that each job of a class needs. A class still needs its
+    /// turn if it might hold the quota of its queue, or a limit.
     pub(super) fn lacks_quota_for_all(&mut self, group: GroupSummary<'_>) -> bool {
         let class = group.key.class;
         let has_own_hold =
             class.queue.is_some_and(|queue| self.holds.of_queue.contains_key(&queue));
-        if class.is_preemptible || !has_own_hold {
+        let may_hold_limit = class.is_long || self.quotas.limits_users(class.queue);
+        if class.is_preemptible || !has_own_hold || may_hold_limit {
             return false;
         }
 
@@ -157,10 +158,7 @@ impl<'c> Round<'c> {
         let shortest = group.rows.iter().map(|row| row.key.time_limit).min().unwrap_or_default();
         let until = self.now.plus(shortest);
         let mut choices = (0..waiter.claims.len()).map(|choice| Candidate { job, waiter, choice });
-        choices.all(|candidate| {
-            self.quotas.lacks_quota(candidate.claim()) && !self.has_any_target(candidate)
-                || self.holder_in_tree(candidate, until).is_some()
-        })
+        choices.all(|candidate| self.holder_in_tree(candidate, until).is_some())
     }
 
     fn holder_in_tree(
