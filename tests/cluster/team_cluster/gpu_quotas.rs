@@ -100,6 +100,20 @@ fn a_member_sees_and_uses_quotas_by_model_that_change_only_as_named() {
     // This command returns once the controller has seen the edit.
     admin(&cluster, "team update vision --owner boss").ok();
     assert_eq!(quotas(&cluster), json!([[h100, 2.0], [a100, 0.0]]));
+
+    // The running job stays charged to the model that its queue loses.
+    let removed = admin(&cluster, "queue update vision --gpus H100=none,A100=100").ok();
+    assert_has(&removed.stderr, &format!("uses 2 of nvidia.com/gpu in the flavor {h100}"));
+    assert_has(&removed.stderr, &format!("the cluster has only 4 {A100}"));
+    let rows = member(&cluster, "queue -o json").ok().json();
+    let used = |index: usize| &rows[0]["resources"][index]["used"];
+    assert_eq!((used(0), used(1)), (&json!(0.0), &json!(2.0)), "{rows}");
+    let late = member(&cluster, &format!("run -d --name late --gpus 1 --gpu-model h100 {sleep}"));
+    assert_has(&late.ok().stderr, &format!("queue vision has no quota of {H100}"));
+    until("the job names the model of its queue", || {
+        let shown = member(&cluster, "explain late").ok().stdout;
+        shown.contains(&format!("{A100}, which the job does not accept")).then_some(())
+    });
 }
 
 #[test]

@@ -103,17 +103,22 @@ pub(crate) fn overuse(
     new: &SchedulerConfig,
     name: &QueueName,
 ) -> Vec<String> {
-    let (Some(before), Some(mut lowered)) = (nominal_quotas(old, name), nominal_quotas(new, name))
-    else {
+    let (Some(before), Some(after)) = (nominal_quotas(old, name), nominal_quotas(new, name)) else {
         return Vec::new();
     };
+    let is_any_removed = before.keys().any(|pool| !after.contains_key(pool));
+    let mut lowered = after.clone();
     lowered.retain(|pool, nominal| before.get(pool).is_none_or(|before| *nominal < *before));
-    if lowered.is_empty() {
+    if lowered.is_empty() && !is_any_removed {
         return Vec::new();
     }
 
     let overview = Overview::with_config(state, new.clone());
     let Some(tally) = overview.tallies.get(&cluster_queue_key(name)) else { return Vec::new() };
+    if is_any_removed {
+        let unlisted = tally.usage.keys().filter(|pool| !after.contains_key(*pool));
+        lowered.extend(unlisted.map(|pool| (pool.clone(), 0)));
+    }
     let consequence = if new.queues[name].member.parent.is_some() {
         "the rest is now borrowed, and the other queues of the cohort can take it back"
     } else {

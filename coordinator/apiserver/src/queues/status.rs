@@ -1,5 +1,7 @@
 //! The statuses of ClusterQueues, LocalQueues and Cohorts, in Kueue's format.
 
+use std::collections::BTreeMap;
+
 use muster_kinds::queues::{CLUSTER_QUEUES, COHORTS, LOCAL_QUEUES};
 use muster_model::queues::{
     CohortName, FlavorQuotas, QueueFault, QueueName, QueueWait, Quota, StopPolicy,
@@ -68,7 +70,9 @@ impl Overview {
         };
         let queue = self.quotas.config().queues.get(cluster_queue);
         let groups = queue.into_iter().flat_map(|queue| &queue.member.groups);
-        let flavors: Vec<Value> = groups.flat_map(|group| &group.flavors).map(flavor).collect();
+        let listed: Vec<&FlavorQuotas> = groups.flat_map(|group| &group.flavors).collect();
+        let unlisted = unlisted_flavors(tally, &listed);
+        let flavors: Vec<Value> = listed.into_iter().chain(&unlisted).map(flavor).collect();
         // A job gets its quota and its nodes in one step, so all that is reserved is also used.
         let mut status = json!({
             "pendingWorkloads": tally.waiting.workloads,
@@ -90,6 +94,17 @@ impl Overview {
         let share = member.map_or(0, |member| self.quotas.share(member));
         json!({"weightedShare": share.div_ceil(1000)})
     }
+}
+
+/// Quotas of 0 for the flavors in which jobs still run although their queue does not list them.
+fn unlisted_flavors(tally: &Tally, listed: &[&FlavorQuotas]) -> Vec<FlavorQuotas> {
+    let mut unlisted: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    for ((flavor, resource), used) in &tally.usage {
+        if *used > 0 && listed.iter().all(|quotas| quotas.flavor != *flavor) {
+            unlisted.entry(flavor.clone()).or_default().insert(resource.clone(), Quota::default());
+        }
+    }
+    unlisted.into_iter().map(|(flavor, quotas)| FlavorQuotas { flavor, quotas }).collect()
 }
 
 /// The `Active` condition of a queue. `problem` is the reason and the message if it is inactive.

@@ -69,7 +69,7 @@ pub(super) fn review(
             Some(Apply::Create(job)) if !job.external => {
                 let user = job.owner.clone().unwrap_or_else(UserName::unknown);
                 let mut warnings = job_warnings(&config, &job.gang, &job.key.namespace, &user);
-                warnings.extend(gpu_models::of_job(state, &job.gang));
+                warnings.extend(gpu_models::of_job(state, &config, &job.gang, &job.key.namespace));
                 job.warnings.extend(warnings.iter().cloned());
                 waiting.add(&job.gang, &job.key.namespace, &user).map(|()| warnings)
             }
@@ -151,6 +151,7 @@ fn quota_warnings(
             let name = QueueName(key.name.clone());
             let mut warnings = overuse(state, before, config, &name);
             warnings.extend(gpu_models::of_queue(config, &name));
+            warnings.extend(gpu_models::above_capacity(state, before, config, &name));
             warnings
         }
         _ => Vec::new(),

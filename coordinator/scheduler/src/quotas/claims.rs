@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use muster_model::queues::{QueueWait, StopPolicy};
 use muster_model::{Admission, JobView, NodeId, PlacedReplica};
 
+use super::flavors::covered;
 use super::tree::{Amount, Pool};
 use super::{Flavors, Held, QueueAssignment, QuotaClaim, Quotas, Request};
 
@@ -144,10 +145,15 @@ impl Quotas {
 
         let mut claims = Vec::with_capacity(groups.len());
         for (admission, replicas) in groups {
-            let labels = replicas.last().and_then(|replica| labels_of(replica.slot.node));
+            let mut labels: Vec<Option<L>> = job.roles.iter().map(|_| None).collect();
+            for run in replicas.chunk_by(|first, second| first.role == second.role) {
+                if let Some(of_role) = labels.get_mut(run[0].role.0) {
+                    *of_role = run.last().and_then(|replica| labels_of(replica.slot.node));
+                }
+            }
             let assignment = self.assignment_under(job, admission, true);
-            let labels = labels.as_ref().map(Borrow::borrow);
-            let flavors = self.held_flavors(assignment.queue, job, admission, labels);
+            let labels: Vec<_> = labels.iter().map(|own| own.as_ref().map(L::borrow)).collect();
+            let flavors = self.held_flavors(assignment.queue, job, admission, &labels);
             let claim = self.claim(assignment, flavors, &request_of(job, &replicas));
             claims.push(counted_once(claim, &claims));
         }
@@ -161,14 +167,15 @@ impl Quotas {
         node_labels: Option<&BTreeMap<String, String>>,
     ) -> QuotaClaim {
         let assignment = self.assignment(job);
-        let flavors = self.held_flavors(assignment.queue, job, job.admission.as_ref(), node_labels);
+        let labels = vec![node_labels; job.roles.len()];
+        let flavors = self.held_flavors(assignment.queue, job, job.admission.as_ref(), &labels);
         self.claim(assignment, flavors, &request_of(job, &job.placed.iter().collect::<Vec<_>>()))
     }
 
     /// The claim of the room that is held for a job under this admission.
     pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> QuotaClaim {
         let assignment = self.assignment(job);
-        let flavors = self.held_flavors(assignment.queue, job, Some(admission), None);
+        let flavors = self.held_flavors(assignment.queue, job, Some(admission), &[]);
         self.claim(assignment, flavors, request)
     }
 
@@ -195,10 +202,10 @@ impl Quotas {
         for (role, sum) in &request.0 {
             held.milli_gpus = held.milli_gpus.saturating_add(sum.milli_gpus);
             held.jobs = held.jobs.max(sum.replicas.min(1));
-            for quotas in self.chosen(assignment.queue, flavors.of_role(*role)) {
-                for resource in quotas.quotas.keys() {
+            for chosen in self.chosen(assignment.queue, flavors.of_role(*role)) {
+                for resource in covered(chosen.group) {
                     let amount = sum.amount(resource);
-                    let Some(pool) = self.forest.pool(resource, &quotas.flavor) else { continue };
+                    let Some(pool) = self.forest.pool(resource, chosen.flavor) else { continue };
                     match amounts.iter_mut().find(|(other, _)| *other == pool) {
                         Some((_, total)) => *total = total.saturating_add(amount),
                         None if amount > 0 => amounts.push((pool, amount)),
@@ -215,10 +222,10 @@ impl Quotas {
         let names = |&(pool, _): &(Pool, Amount)| {
             (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
         };
-        let used = self.all_chosen(claim).into_iter().filter(|quotas| {
-            claim.amounts.iter().any(|(pool, _)| self.forest.flavors[pool.flavor] == quotas.flavor)
+        let used = self.all_chosen(claim).into_iter().filter(|name| {
+            claim.amounts.iter().any(|(pool, _)| self.forest.flavors[pool.flavor] == **name)
         });
-        let flavors = used.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
+        let flavors = used.filter_map(|name| self.config.flavors.get(name));
         Admission {
             queue: claim.assignment.queue.map(|id| self.queue_name(id).clone()),
             flavors: claim.amounts.iter().map(names).collect(),

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use muster_model::queues::{Flavor, FlavorName, FlavorQuotas, QueueWait, ResourceGroup};
@@ -10,13 +11,24 @@ use muster_model::{
     RoleView, Rule, TopologyRequest,
 };
 
+use super::tree::UNKNOWN_FLAVOR;
 use super::{Fit, QueueId, QuotaClaim, Quotas, RoleRequest};
 
 /// Limit for the combinations of flavors that a job tries.
 const MAX_CHOICES: usize = 64;
 
-/// For each resource group of a queue, the index of a flavor.
+/// For each resource group of a queue, the index of a flavor. Indexes beyond the group's flavors
+/// count on through all flavors, for running jobs whose flavor the queue does not list.
 type Choice = Vec<usize>;
+
+type Labels = BTreeMap<String, String>;
+
+/// The flavor from which a job takes the resources of a group.
+#[derive(Clone, Copy)]
+pub(super) struct Chosen<'a> {
+    pub(super) flavor: &'a FlavorName,
+    pub(super) group: &'a ResourceGroup,
+}
 
 /// The choice of each role with its first rank, or a single choice for all roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,25 +60,28 @@ impl Quotas {
         queue.map_or(&[], |id| &self.queue(id).member.groups)
     }
 
-    /// The quotas of the flavor that is chosen in each resource group.
+    /// The flavor that is chosen in each resource group.
     pub(super) fn chosen<'a>(
         &'a self,
         queue: Option<QueueId>,
         flavors: &'a [usize],
-    ) -> impl Iterator<Item = &'a FlavorQuotas> {
-        self.groups(queue)
-            .iter()
-            .zip(flavors)
-            .filter_map(|(group, &index)| group.flavors.get(index))
+    ) -> impl Iterator<Item = Chosen<'a>> {
+        self.groups(queue).iter().zip(flavors).filter_map(|(group, &index)| {
+            let flavor = match group.flavors.get(index) {
+                Some(quotas) => &quotas.flavor,
+                None => self.forest.flavors.get(index - group.flavors.len())?,
+            };
+            Some(Chosen { flavor, group })
+        })
     }
 
-    /// The quotas of each flavor that any role of a claim has.
-    pub(super) fn all_chosen<'a>(&'a self, claim: &'a QuotaClaim) -> Vec<&'a FlavorQuotas> {
-        let mut all: Vec<&FlavorQuotas> = Vec::new();
+    /// Each flavor that any role of a claim has.
+    pub(super) fn all_chosen<'a>(&'a self, claim: &'a QuotaClaim) -> Vec<&'a FlavorName> {
+        let mut all = Vec::new();
         for (_, choice) in claim.flavors.0.iter() {
-            for quotas in self.chosen(claim.assignment.queue, choice) {
-                if all.iter().all(|other| other.flavor != quotas.flavor) {
-                    all.push(quotas);
+            for Chosen { flavor, .. } in self.chosen(claim.assignment.queue, choice) {
+                if !all.contains(&flavor) {
+                    all.push(flavor);
                 }
             }
         }
@@ -79,8 +94,8 @@ impl Quotas {
             return Vec::new();
         }
         let of_role = |(first_rank, choice): &(Rank, Choice)| {
-            let flavors = self.chosen(claim.assignment.queue, choice).flat_map(|quotas| {
-                quotas.quotas.keys().map(|resource| (resource.clone(), quotas.flavor.clone()))
+            let flavors = self.chosen(claim.assignment.queue, choice).flat_map(|chosen| {
+                covered(chosen.group).map(move |resource| (resource.clone(), chosen.flavor.clone()))
             });
             RoleFlavors { first_rank: *first_rank, flavors: flavors.collect() }
         };
@@ -207,13 +222,21 @@ impl Quotas {
         }
 
         // Rules for labels that the flavor does not set are left to the nodes.
-        let could_hold = |term: &NodeTerm| {
-            term.labels.iter().all(|label| {
-                flavor.node_labels.get(&label.key).is_none_or(|value| label.rule.holds(Some(value)))
+        let excluded_label = |term: &NodeTerm| {
+            term.labels.iter().find_map(|label| {
+                let (key, value) = flavor.node_labels.get_key_value(&label.key)?;
+                (!label.rule.holds(Some(value))).then_some((key, value))
             })
         };
-        if rules.affinity.as_ref().is_some_and(|assignment| !assignment.iter().any(could_hold)) {
-            return Some(format!("{name} does not match the required node affinity"));
+        if let Some(terms) = &rules.affinity
+            && terms.iter().all(|term| excluded_label(term).is_some())
+        {
+            return Some(match terms.first().and_then(excluded_label) {
+                Some((key, value)) => {
+                    format!("{name} has the label {key}={value}, which the job does not accept")
+                }
+                None => format!("{name} does not match the required node affinity"),
+            });
         }
 
         let levels = self.levels_of(flavor)?;
@@ -230,45 +253,67 @@ impl Quotas {
     }
 
     /// The flavors of a job that holds resources: those of its admission if the queue still has
-    /// them, or else the first that match its node.
+    /// them, or else those of its nodes. `node_labels` are those of one node of each role.
     pub(super) fn held_flavors(
         &self,
         queue: Option<QueueId>,
         job: &JobView,
         admission: Option<&Admission>,
-        node_labels: Option<&BTreeMap<String, String>>,
+        node_labels: &[Option<&Labels>],
     ) -> Flavors {
-        let of_rank = |rank| {
+        let Some(id) = queue else { return Flavors::new(&[], Vec::new()) };
+        let of_roles = |rank, roles: Range<usize>| -> Choice {
             let admitted = admission.map(|admission| admission.flavors_of(rank));
-            self.held_choice(queue, admitted, node_labels)
+            let choose = |group: &ResourceGroup| {
+                let admitted = covered(group).find_map(|resource| admitted?.get(resource));
+                let listed =
+                    group.flavors.iter().position(|quotas| Some(&quotas.flavor) == admitted);
+                listed.unwrap_or_else(|| {
+                    let users = roles.clone().filter(|role| uses(&job.roles[*role], group));
+                    let labels = users.rev().find_map(|role| *node_labels.get(role)?);
+                    self.flavor_of_node(id, group, admitted, labels)
+                })
+            };
+            self.groups(queue).iter().map(choose).collect()
         };
+
         if admission.is_none_or(|admission| admission.role_flavors.is_empty()) {
-            return Flavors::new(&job.roles, vec![of_rank(Rank(0))]);
+            return Flavors::new(&job.roles, vec![of_roles(Rank(0), 0..job.roles.len())]);
         }
-        Flavors::new(&job.roles, first_ranks(&job.roles).map(of_rank).collect())
+        let ranks = first_ranks(&job.roles).enumerate();
+        Flavors::new(&job.roles, ranks.map(|(role, rank)| of_roles(rank, role..role + 1)).collect())
     }
 
-    fn held_choice(
+    /// The first flavor of a group that matches a node. If there is none, the job borrows a flavor
+    /// that its queue does not list, preferably one that others in the cohort can reclaim.
+    fn flavor_of_node(
         &self,
-        queue: Option<QueueId>,
-        admitted: Option<&BTreeMap<ResourceName, FlavorName>>,
-        node_labels: Option<&BTreeMap<String, String>>,
-    ) -> Choice {
-        let is_admitted = |quotas: &FlavorQuotas| {
-            let flavor_of = |resource| admitted?.get(resource);
-            quotas.quotas.keys().any(|resource| flavor_of(resource) == Some(&quotas.flavor))
-        };
-        let matches_node = |quotas: &FlavorQuotas| {
-            let flavor = self.config.flavors.get(&quotas.flavor);
-            flavor.zip(node_labels).is_some_and(|(flavor, labels)| {
+        queue: QueueId,
+        group: &ResourceGroup,
+        admitted: Option<&FlavorName>,
+        labels: Option<&Labels>,
+    ) -> usize {
+        if admitted.is_none() && labels.is_none() {
+            return 0;
+        }
+        let matches_node = |name: &FlavorName| {
+            self.config.flavors.get(name).zip(labels).is_some_and(|(flavor, labels)| {
                 flavor.node_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             })
         };
-        let choose = |group: &ResourceGroup| {
-            let admitted = group.flavors.iter().position(is_admitted);
-            admitted.or_else(|| group.flavors.iter().position(matches_node)).unwrap_or(0)
+        if let Some(index) = group.flavors.iter().position(|quotas| matches_node(&quotas.flavor)) {
+            return index;
+        }
+
+        let root = self.forest.root(queue);
+        let is_lent = |name: &FlavorName| {
+            let mut pools = covered(group).filter_map(|resource| self.forest.pool(resource, name));
+            matches_node(name) && pools.any(|pool| self.forest.account(root, pool).quota > 0)
         };
-        self.groups(queue).iter().map(choose).collect()
+        let all = &self.forest.flavors;
+        let own = all.iter().position(|name| Some(name) == admitted);
+        let lent = own.filter(|own| is_lent(&all[*own])).or_else(|| all.iter().position(is_lent));
+        group.flavors.len() + lent.or(own).unwrap_or(UNKNOWN_FLAVOR)
     }
 
     /// A job's roles with the node labels and tolerations of a claim's flavors. A flavor applies to
@@ -285,9 +330,9 @@ impl Quotas {
     ) -> Cow<'a, [RoleView]> {
         let mut roles = Cow::Borrowed(roles);
         for index in 0..roles.len() {
-            for quotas in self.chosen(queue, choice_of(RoleIndex(index))) {
-                let Some(flavor) = self.config.flavors.get(&quotas.flavor) else { continue };
-                if *flavor == Flavor::default() || !uses(&roles[index], quotas) {
+            for chosen in self.chosen(queue, choice_of(RoleIndex(index))) {
+                let Some(flavor) = self.config.flavors.get(chosen.flavor) else { continue };
+                if *flavor == Flavor::default() || !uses(&roles[index], chosen.group) {
                     continue;
                 }
                 let rules = &mut roles.to_mut()[index].rules;
@@ -304,7 +349,7 @@ impl Quotas {
     /// The levels of the Topology of a claim's flavors, from the widest to the narrowest, or none.
     pub fn topology_levels(&self, claim: &QuotaClaim) -> &[String] {
         let chosen = self.all_chosen(claim).into_iter();
-        let mut flavors = chosen.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
+        let mut flavors = chosen.filter_map(|name| self.config.flavors.get(name));
         flavors.find_map(|flavor| self.levels_of(flavor)).map_or(&[], Vec::as_slice)
     }
 
@@ -332,7 +377,7 @@ impl Quotas {
     }
 }
 
-fn covered(group: &ResourceGroup) -> impl DoubleEndedIterator<Item = &ResourceName> {
+pub(super) fn covered(group: &ResourceGroup) -> impl DoubleEndedIterator<Item = &ResourceName> {
     group.flavors.first().into_iter().flat_map(|flavor| flavor.quotas.keys())
 }
 
@@ -371,9 +416,9 @@ fn assignments(all: &[Alike<'_>], roles: usize, is_one_flavor: bool) -> Vec<Vec<
     found
 }
 
-fn uses(role: &RoleView, quotas: &FlavorQuotas) -> bool {
+fn uses(role: &RoleView, group: &ResourceGroup) -> bool {
     let request = RoleRequest::default().with(role, 1);
-    quotas.quotas.keys().any(|resource| request.amount(resource) > 0)
+    covered(group).any(|resource| request.amount(resource) > 0)
 }
 
 /// Restricts a role to the nodes that have all of these labels.

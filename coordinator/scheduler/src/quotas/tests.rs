@@ -2,9 +2,10 @@
 
 mod properties;
 
+use muster_model::queues::StopPolicy;
 use muster_model::queues::{
     CohortName, Flavor, FlavorName, FlavorQuotas, LocalQueue, Member, PreemptionPolicy,
-    PriorityClass, Quota, ResourceGroup, StopPolicy,
+    PriorityClass, Quota, ResourceGroup,
 };
 use muster_model::{
     Admission, Attempt, Demand, JobId, JobView, Namespace, NodeId, NodeRules, PlacedReplica,
@@ -340,6 +341,42 @@ fn running_jobs_count_without_an_admission_and_outlive_their_queue() {
     assert_eq!(quotas.admission(&quotas.held(&running, None)).flavors, admission.flavors);
     let assignment = Quotas::default().held(&running, None).assignment;
     assert_eq!((assignment.queue, assignment.priority, assignment.is_draining), (None, 3, false));
+}
+
+#[test]
+fn a_running_job_borrows_its_flavor_when_its_queue_drops_it() {
+    let mut config = SchedulerConfig::default();
+    for name in ["a", "b"] {
+        add_queue(&mut config, name, member("all", &[("a100", nominal(4)), ("h100", nominal(4))]));
+    }
+    let labels = |model: &str| BTreeMap::from([("model".to_owned(), model.to_owned())]);
+    for (name, flavor) in &mut config.flavors {
+        flavor.node_labels = labels(&name.0);
+    }
+    let before = Quotas::new(config.clone());
+    let admitted = placed(job("a", 4), Some(before.admission(&claim(&before, "a", 4, 0))));
+    queue(&mut config, "a").member.groups[0].flavors.remove(0);
+
+    for running in [&admitted, &placed(job("a", 4), None)] {
+        let mut quotas = Quotas::new(config.clone());
+        let held = quotas.held_claims(running, |_| Some(labels("a100"))).claims.remove(0);
+        quotas.charge(&held);
+        assert!(quotas.is_borrowing(&held));
+        assert_eq!(quotas.roles(&held, &running.roles)[0].rules.selector, labels("a100"));
+        assert_eq!(fit(&quotas, "a", 4), Fit::Nominal);
+
+        let owner = claim(&quotas, "b", 4, 0);
+        assert_eq!(quotas.fit(&owner), Fit::QuotaInUse);
+        assert_eq!(quotas.may_preempt(&owner, &held), Some(PreemptionCause::Reclaim));
+        quotas.release(&held);
+        assert_eq!((quotas.fit(&owner), quotas.fit(&held)), (Fit::Nominal, Fit::QuotaInUse));
+    }
+
+    // A node without any flavor takes nothing from the quotas either.
+    let mut quotas = Quotas::new(config);
+    let held = quotas.held(&placed(job("a", 4), None), Some(&labels("t4")));
+    quotas.charge(&held);
+    assert_eq!((fit(&quotas, "a", 4), fit(&quotas, "b", 4)), (Fit::Nominal, Fit::Nominal));
 }
 
 #[test]

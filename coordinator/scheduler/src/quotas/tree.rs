@@ -14,6 +14,9 @@ pub(super) type Amount = u128;
 /// The amount of one base unit, and the default weight.
 pub(super) const UNIT: Amount = 1000;
 
+/// The index of the flavor of running jobs whose nodes have none. Nobody has quota in it.
+pub(super) const UNKNOWN_FLAVOR: usize = 0;
+
 /// The share of a member that borrows all that its cohort has, at the default weight.
 const FULL_SHARE: Amount = 1_000_000;
 
@@ -99,7 +102,8 @@ pub(super) struct Forest {
 
 impl Forest {
     pub(super) fn new(config: &SchedulerConfig) -> Self {
-        let mut forest = Self::default();
+        // No object can have this name.
+        let mut forest = Self { flavors: vec![FlavorName("(unknown)".into())], ..Self::default() };
         let queues = || config.queues.values().map(|queue| &queue.member);
         let members = || queues().chain(config.cohorts.values());
         let parents = members().filter_map(|member| member.parent.as_ref());
@@ -110,6 +114,9 @@ impl Forest {
         for member in members() {
             let node = forest.node_of(member, config);
             forest.nodes.push(node);
+        }
+        for name in config.flavors.keys() {
+            intern(&mut forest.flavors, name);
         }
         forest.nodes.resize_with(config.queues.len() + forest.cohorts.len(), QuotaNode::default);
 
@@ -204,12 +211,17 @@ impl Forest {
         mut amount: Amount,
         apply: fn(Amount, Amount) -> Amount,
     ) {
+        // A job may still run in a flavor that its queue no longer lists, but it may not grow.
+        let node = &mut self.nodes[queue.0];
+        if node.position(pool).is_none() {
+            node.open_account(pool).borrowing_limit = Some(0);
+        }
+
         let own = self.account(queue, pool);
         let borrowed = apply(own.usage, amount).saturating_sub(own.quota).abs_diff(own.borrowed);
         let mut next = Some(queue);
         while let Some(node) = next.map(|id| &mut self.nodes[id.0]) {
-            let Some(index) = node.position(pool) else { return };
-            let (_, account) = &mut node.accounts[index];
+            let account = node.open_account(pool);
             let before = account.usage.saturating_sub(account.kept);
             account.usage = apply(account.usage, amount);
             account.borrowed = apply(account.borrowed, borrowed);
