@@ -1,8 +1,9 @@
 //! Extends the time limit of a job, within what its queue allows the caller.
 
-use muster_driver::DriverError;
+use muster_driver::{Clock, DriverError};
+use muster_kinds::rfc3339;
 use muster_model::queues::{QueueName, SchedulerConfig};
-use muster_model::{JobId, JobKey, Millis, Reason, RequestId};
+use muster_model::{JobId, JobKey, Millis, Reason, RequestId, Timestamp};
 use muster_state::{Body, ExtendTimeLimit, State};
 use thiserror::Error;
 
@@ -26,18 +27,25 @@ pub enum ExtensionError {
     )]
     EarlyStep(JobKey),
     #[error(
-        "that would let the job run for {total}, and {} allows {max}; extend it by at most {}, or \
-         ask an admin of the cluster to run this command",
+        "that would let the job run for {total}, and {} allows {max}; {} ask an admin of the \
+         cluster to run this command",
         .queue.as_ref().map_or("this cluster".to_owned(), |name| format!("queue {name}")),
-        Millis(.max.0.saturating_sub(.present.0)),
+        smaller_extension(*.present, *.max),
     )]
     AboveMaximum { queue: Option<QueueName>, present: Millis, total: Millis, max: Millis },
     #[error(transparent)]
     Driver(#[from] DriverError),
 }
 
+fn smaller_extension(present: Millis, max: Millis) -> String {
+    if present >= max {
+        return "its limit already reaches that maximum, so".to_owned();
+    }
+    format!("extend it by at most {}, or", Millis(max.0 - present.0))
+}
+
 impl Writer {
-    /// Adds `extra` to the time limit of a job, or of each index of an array.
+    /// Adds `extra` to the time limit of a job, or of each index of an array. Returns warnings.
     ///
     /// # Errors
     /// If the job has no limit, has ended, or would exceed a maximum that binds the caller.
@@ -47,16 +55,55 @@ impl Writer {
         job: JobId,
         extra: Millis,
         may_exceed_maximum: bool,
-    ) -> Result<(), ExtensionError> {
+    ) -> Result<Vec<String>, ExtensionError> {
         let state = self.driver.snapshot().await?;
         if request.is_some_and(|id| state.tables().requests.get(&id).is_some()) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let config = self.scheduler_config.lock().get(&state);
         let command = plan(&state, &config, job, extra, may_exceed_maximum)?;
+        let warnings = maintenance_warnings(&state, &config, job, command.total);
         self.driver.submit(request, Body::ExtendTimeLimit(command)).await?;
-        Ok(())
+        Ok(warnings)
     }
+}
+
+/// Names the maintenance windows that a job reaches if it may run for `total`.
+fn maintenance_warnings(
+    state: &State,
+    config: &SchedulerConfig,
+    id: JobId,
+    total: Millis,
+) -> Vec<String> {
+    let Some(job) = state.job_view(id) else { return Vec::new() };
+    let now = Timestamp(Clock.now().0);
+    let is_array = job.policy.array.is_some();
+    let used = if is_array { 0 } else { job.earlier_run_time.0 };
+    let remaining = Millis(total.0.saturating_sub(used));
+    let first_start = job.placed.iter().map(|replica| replica.since).min().unwrap_or(now);
+
+    let mut warnings = Vec::new();
+    for (name, window) in config.maintenance_windows.iter().filter(|(_, window)| window.end > now) {
+        let runs_into_window = job.placed.iter().any(|replica| {
+            let start = if is_array { replica.since } else { first_start };
+            let node = state.node(replica.slot.node);
+            start.plus(remaining) >= window.start
+                && node.is_some_and(|node| window.covers(node.name.as_str(), &node.all_labels()))
+        });
+        let consequence = if runs_into_window {
+            "the job may be stopped when its nodes are drained, so save a checkpoint before then"
+        } else if job.placed.is_empty() && now.plus(remaining) >= window.start {
+            "the job cannot start on the nodes of that window until it ends"
+        } else {
+            continue;
+        };
+        warnings.push(format!(
+            "the new limit reaches into the maintenance window {name} from {} to {}; {consequence}",
+            rfc3339(window.start),
+            rfc3339(window.end)
+        ));
+    }
+    warnings
 }
 
 fn plan(

@@ -59,7 +59,7 @@ pub(super) async fn extend_time_limit(
     let is_admin = caller.has_role(AccessRole::Admin, None);
     let id = request_id(&request.request_id)?;
     let extended = context.writer.extend_time_limit(id, job, extra, is_admin).await;
-    extended.map_err(|error| match &error {
+    let warnings = extended.map_err(|error| match &error {
         ExtensionError::Driver(error) => status_of(error),
         ExtensionError::Gone => Status::not_found(error.to_string()),
         ExtensionError::AboveMaximum { .. } => {
@@ -73,7 +73,7 @@ pub(super) async fn extend_time_limit(
     let leader = LeaderView { waits: &context.pending_reasons, details: &context.preparation };
     let reply = |state: &State| wire::ExtendTimeLimitReply {
         summary: job_summary(state, leader, job),
-        warnings: signal_warning(state, job).into_iter().collect(),
+        warnings: warnings.iter().cloned().chain(signal_warning(state, job)).collect(),
     };
     context.read(reply).await
 }
