@@ -128,6 +128,12 @@ const SECTIONS: [Section; 4] = [
                  one, as a JSON array of paths",
             ),
             ("MUSTER_ARRAY_INDEX", "With `muster run --array`: the replica's index"),
+            ("SLURM_ARRAY_TASK_ID", "The same as `MUSTER_ARRAY_INDEX`"),
+            ("SLURM_ARRAY_TASK_COUNT", "With `--array`: the number of indexes"),
+            ("SLURM_ARRAY_TASK_MIN", "With `--array`: the lowest index"),
+            ("SLURM_ARRAY_TASK_MAX", "With `--array`: the highest index"),
+            ("SLURM_ARRAY_TASK_STEP", "With `--array`: the first step above 1, or else 1"),
+            ("SLURM_ARRAY_JOB_ID", "With `--array`: a number that identifies the job"),
             (
                 "MUSTER_GPU_FRACTION",
                 "The fraction of a shared GPU that the replica has requested, such as `0.5`",

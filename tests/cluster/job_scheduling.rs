@@ -36,7 +36,10 @@ fn wait_for_detail(instance: &Instance, name: &str, text: &str) {
 #[ignore = "verify: starts daemons"]
 fn an_array_runs_each_index_once_and_only_the_failed_one_is_resumed() {
     let instance = instance_with_gpus(2);
-    let script = "echo index $MUSTER_ARRAY_INDEX; test $SLURM_ARRAY_TASK_ID != 15 -o -e fixed";
+    let script = "test $SLURM_ARRAY_TASK_COUNT,$SLURM_ARRAY_TASK_STEP = 4,5 || exit; \
+                  test $SLURM_ARRAY_TASK_MIN,$SLURM_ARRAY_TASK_MAX = 3,20 || exit; \
+                  test $SLURM_ARRAY_JOB_ID || exit; \
+                  echo index $MUSTER_ARRAY_INDEX; test $SLURM_ARRAY_TASK_ID != 15 -o -e fixed";
     let outcome = run(&instance, "--name sweep --array 3,10-20:5%3 --exit-code", script);
     let mut lines: Vec<&str> = outcome.stdout.lines().collect();
     lines.sort_unstable();

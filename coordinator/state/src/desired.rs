@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_model::ArrayIndexes;
+use muster_model::annotations::ARRAY;
 use muster_model::steps::RESTART_ATTEMPT;
 use muster_model::{
     AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, VolumeSource, Watcher,
@@ -342,6 +344,8 @@ impl State {
                     user_wins: false,
                 }
             }));
+            let list = role.pod.annotations.get(ARRAY).map_or("", String::as_str);
+            launch_role.env.extend(slurm_array_variables(id.job, list));
         }
 
         LaunchSpec {
@@ -399,6 +403,37 @@ fn recovery(gang: &Gang, replica: &Replica) -> Option<Recovery> {
     } else {
         (gang.paused > 0 && gang.phase == GangPhase::Running).then_some(Recovery::Wait)
     }
+}
+
+/// The variables with which Slurm describes a whole array. Those of the manifest win, so that a
+/// job that repeats a few shards can keep their number.
+fn slurm_array_variables(job: JobId, list: &str) -> [EnvTemplate; 5] {
+    let mut count = 0;
+    let mut min = u32::MAX;
+    let mut max = 0;
+    let mut step = 1;
+    for range in list.split(',').filter_map(|range| range.parse::<ArrayIndexes>().ok()) {
+        let Some((first, last)) = range.get(0).zip(range.get(range.count() - 1)) else { continue };
+        count += range.count();
+        min = min.min(first);
+        max = max.max(last);
+        if step == 1 {
+            step = range.get(1).map_or(1, |second| second - first);
+        }
+    }
+
+    let values: [(&str, u64); 5] = [
+        ("SLURM_ARRAY_JOB_ID", job.0),
+        ("SLURM_ARRAY_TASK_COUNT", count.into()),
+        ("SLURM_ARRAY_TASK_MIN", min.into()),
+        ("SLURM_ARRAY_TASK_MAX", max.into()),
+        ("SLURM_ARRAY_TASK_STEP", step.into()),
+    ];
+    values.map(|(name, value)| EnvTemplate {
+        name: name.into(),
+        value: Template::text(value.to_string()),
+        user_wins: true,
+    })
 }
 
 /// Returns the context of the gang's current generation, or `None` if it has not opened.
