@@ -21,6 +21,7 @@ use muster_model::{
 };
 
 pub use self::perturb::perturbed;
+pub use self::policies::namespace_of_team;
 use self::report::Outcome;
 pub use self::report::{Report, Unscheduled, Waits};
 pub use self::trace::{CellProblem, TraceError, TraceJob, read_trace};

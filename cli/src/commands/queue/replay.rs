@@ -10,7 +10,9 @@ use muster_kinds::queues::{CONFIG_RESOURCES, config_of};
 use muster_kinds::{AdmitContext, Resource, parse_documents};
 use muster_model::queues::SchedulerConfig;
 use muster_model::{ErrorCode, Millis, Namespace};
-use muster_scheduler::replay::{Report, Setup, TraceJob, Waits, perturbed, read_trace, replay};
+use muster_scheduler::replay::{
+    Report, Setup, TraceJob, Waits, namespace_of_team, perturbed, read_trace, replay,
+};
 use serde_json::{Value, json};
 
 use super::args::ReplayTrace;
@@ -69,9 +71,11 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
 fn print_warnings(report: &Report) {
     if !report.teams_without_queue.is_empty() {
         let teams = list(report.teams_without_queue.iter(), ", ");
+        let namespaces = report.teams_without_queue.iter().map(|team| namespace_of_team(team));
+        let namespaces = list(namespaces, ", ");
         print_message(format!(
-            "warning: these teams have no queue and ran outside all quotas: {teams}. Give each a \
-             LocalQueue in the namespace of its name"
+            "warning: these teams have no queue and ran outside all quotas: {teams}. Add a \
+             LocalQueue to each of these namespaces: {namespaces}"
         ));
     }
 

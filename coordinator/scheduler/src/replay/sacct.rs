@@ -15,6 +15,10 @@ pub(super) fn ignores(column: &str, is_sacct: bool) -> bool {
     if is_sacct { column == "priority" } else { OWN_COLUMNS.contains(&column) }
 }
 
+pub(super) fn is_billed(resources: &str) -> bool {
+    resources.split(',').any(|resource| resource.starts_with("billing="))
+}
+
 /// The GPUs in a list such as `cpu=8,gres/gpu=2,gres/gpu:a100=2`, or `None` if it is malformed.
 pub(super) fn gpus(resources: &str) -> Option<u32> {
     let mut of_models = 0u32;

@@ -1,5 +1,8 @@
 use std::collections::BTreeMap;
 
+use muster_model::queues::{
+    ClusterQueue, FlavorName, FlavorQuotas, LocalQueue, QueueName, Quota, ResourceGroup, StopPolicy,
+};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -93,6 +96,14 @@ fn the_output_of_sacct_is_read_without_steps_and_jobs_that_never_started() {
     let first = job(1, 26 * 60, 2, "al", "vision");
     assert_eq!(jobs, [first, job(2, 30, 3, "bo", "speech"), job(3, 1, 0, "bo", "speech")]);
 
+    for text in [
+        "Submit|Elapsed|AllocTRES|Account\n0|00:01:00|gres/gpu=1|vision\n",
+        "JobID|Submit|Elapsed|AllocTRES|Account\n7|0|00:01:00|billing=1,gres/gpu=1|vision\n\
+         7.batch|0|00:01:00|gres/gpu=1|vision\n",
+    ] {
+        assert_eq!(read(text), [job(0, 1, 1, "vision", "vision")], "{text}");
+    }
+
     // Other files may use the names of Slurm's columns for anything.
     let other = read("submit,start,end,elapsed,gpus,user,account\n0,0,60,5,1,al,vision\n");
     assert_eq!(other, [job(0, 1, 1, "al", "al")]);
@@ -126,7 +137,11 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
             "line 2: end is \"4\", which is before the start",
         ),
         ("submit,duration,gpus,team\n0,1,NaN,a\n", "line 2: gpus is \"NaN\""),
-        ("Submit|Elapsed|AllocTRES|Account\n", "the header lacks user"),
+        ("Submit|Elapsed|AllocTRES\n", "the header lacks account"),
+        (
+            "Submit|Elapsed|AllocTRES|Account\n0|1|billing=1,gres/gpu=1|a\n0|1|gres/gpu=1|a\n",
+            "line 3 may be a step",
+        ),
         ("Submit|Elapsed|AllocTRES|User\n0|1|gres/gpu=x|a\n", "line 2: alloctres is"),
         ("Submit|Elapsed|AllocTRES|User\n0|1|cpu=8,node=1|a\n", "no job has gres/gpu"),
         (
@@ -153,6 +168,24 @@ fn a_replay_backfills_by_limits_and_reports_waits() {
     assert_eq!(report.utilization, Some(7800.0 / 14400.0));
     assert_eq!(report.unscheduled.len(), 1);
     assert_eq!(report.unscheduled[0].cause.name(), "ClusterTooSmall");
+}
+
+#[test]
+fn an_account_waits_in_the_queue_of_its_namespace_even_without_the_flavor() {
+    let quotas = [(ResourceName::nvidia_gpu(), Quota { nominal: 8, ..Quota::default() })].into();
+    let flavors = vec![FlavorQuotas { flavor: FlavorName("h100".into()), quotas }];
+    let mut queue = ClusterQueue { namespace_selector: Some(Vec::new()), ..Default::default() };
+    queue.member.groups.push(ResourceGroup { flavors });
+    let mut config = SchedulerConfig::default();
+    config.queues.insert(QueueName("lab".into()), queue);
+    let local = LocalQueue { queue: QueueName("lab".into()), stop: StopPolicy::None };
+    config.local_queues.entry("ml-lab".into()).or_default().insert("default".into(), local);
+
+    let trace = read("submit,duration,gpus,team\n0,3600,8,ML_lab\n0,3600,8,ML_lab\n");
+    let setup = Setup { gpus: 16, gpus_per_node: 8, config, is_preemptible: false };
+    let report = replay(&trace, setup, &mut |_| ());
+    assert_eq!(longest_waits(&report), BTreeMap::from([("ML_lab", HOUR)]));
+    assert!(report.teams_without_queue.is_empty() && report.unscheduled.is_empty(), "{report:?}");
 }
 
 #[test]

@@ -55,6 +55,10 @@ pub enum TraceError {
         text: String,
         problem: CellProblem,
     },
+    /// The output of `sacct` seems to have steps, and no column tells them from jobs.
+    UnmarkedStep {
+        line: usize,
+    },
     NoJobs,
     /// Slurm records the GPUs of jobs only if it is configured to.
     NoRecordedGpus,
@@ -82,12 +86,13 @@ const START: &[&str] = &["start"];
 const END: &[&str] = &["end"];
 const GPUS: &[&str] = &["gpus", sacct::RESOURCES];
 const TEAM: &[&str] = &["team", "namespace", "account", "user"];
-const USER: &[&str] = &["user", "team", "namespace"];
+const USER: &[&str] = &["user", "team", "namespace", "account"];
 const QUEUE: &[&str] = &["queue"];
 const PRIORITY: &[&str] = &["priority"];
 /// The columns by which the steps of a job differ from the job in the output of `sacct`.
 const SACCT_ID: &[&str] = &["jobid"];
 const SACCT_USER: &[&str] = &["user"];
+const SACCT_TEAM: &[&str] = &["account", "user", "team", "namespace"];
 
 /// Reads CSV with the columns `submit`, `duration`, `gpus` and `team`, or with `start` and `end` in
 /// place of `duration`.
@@ -118,6 +123,7 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     // Exports that were joined repeat their header.
     let rows: Vec<Row> =
         rows.filter(|row| !header.is_repeated_by(row) && header.is_job(row)).collect();
+    errors.extend(header.unmarked_step(&rows).map(|line| TraceError::UnmarkedStep { line }));
     let decimal_mark = header.decimal_mark(&rows);
     let mut jobs = Vec::with_capacity(rows.len());
     for row in &rows {
@@ -159,7 +165,7 @@ impl Header {
 
     fn missing(&self) -> Vec<&'static str> {
         let has_span = self.find(START).is_some() && self.find(END).is_some();
-        let owner = if self.is_sacct { SACCT_USER } else { TEAM };
+        let owner = if self.is_sacct { SACCT_TEAM } else { TEAM };
         let required = [Some(SUBMIT), (!has_span).then_some(DURATION), Some(GPUS), Some(owner)];
         let missing = required.into_iter().flatten().filter(|column| self.find(column).is_none());
         missing.map(|column| column[0]).collect()
@@ -194,6 +200,19 @@ impl Header {
         let never_started = cell(GPUS).is_some_and(String::is_empty)
             || cell(START).is_some_and(|start| sacct::MISSING_TIMES.contains(&start.as_str()));
         !is_step && !never_started
+    }
+
+    /// The line of a row that looks like a step, if no column can confirm it. Slurm bills jobs,
+    /// but not their steps.
+    fn unmarked_step(&self, rows: &[Row]) -> Option<usize> {
+        if !self.is_sacct || self.find(SACCT_ID).or(self.find(SACCT_USER)).is_some() {
+            return None;
+        }
+        let (column, _) = self.find(GPUS)?;
+        let cells = rows.iter().filter_map(|row| Some((row.line, row.cells.get(column)?)));
+        let mut later = cells.skip_while(|(_, cell)| !sacct::is_billed(cell));
+        let (line, _) = later.find(|(_, cell)| !cell.is_empty() && !sacct::is_billed(cell))?;
+        Some(line)
     }
 
     /// The mark that the first unambiguous number proves. Files with commas between cells use
@@ -362,6 +381,11 @@ impl fmt::Display for TraceError {
                 let text: String = text.chars().take(40).collect();
                 write!(f, "line {line}: {column} is {text:?}, {problem}")
             }
+            Self::UnmarkedStep { line } => write!(
+                f,
+                "line {line} may be a step of a job, whose GPUs would count twice: add JobID or \
+                 User to the fields of sacct"
+            ),
             Self::NoJobs => f.write_str("there are no jobs"),
             Self::NoRecordedGpus => f.write_str(
                 "no job has gres/gpu in AllocTRES: Slurm records GPUs only if \
