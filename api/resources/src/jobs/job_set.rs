@@ -92,6 +92,7 @@ impl Kind for JobSet {
         let workflow = Workflow { steps, gangs, main: 0, run_policy: job.policies.run.clone() };
         let gang = step_chain::chain(&workflow, Origin::JobSet, list.path(), findings)?;
         warn_about_order(job, &workflow.steps, &gang, findings);
+        warn_about_shared_steps(&list, &workflow.steps, &gang, findings);
         Some(gang)
     }
 
@@ -152,6 +153,17 @@ impl Set<'_, '_> {
         if !written.field("template").is_set() {
             findings.required(written.field("template").path(), "describe the pod");
             return None;
+        }
+
+        let containers = written.field("template").field("spec").field("containers");
+        if containers.items().count() > 1 {
+            let advice = format!(
+                "{} has several containers, but a pod ends with its first one, which would cut \
+                 off the others; move work to initContainers or to a job of its own, and helpers \
+                 such as proxies to initContainers with restartPolicy: Always",
+                step.name
+            );
+            findings.forbidden(containers.path(), advice);
         }
 
         let policies = job.spec.field("volumeClaimPolicies");
@@ -317,6 +329,52 @@ fn warn_about_order(job: &Job<'_>, steps: &Steps, gang: &GangSpec, findings: &mu
     if !is_met_last && gang.gangs().count() > 1 {
         let warning = "all steps run, even if an earlier one meets the policy";
         findings.note(job.spec.field("successPolicy").path(), warning);
+    }
+}
+
+/// Warns where jobs wait or restart only because of the steps that they were put in.
+fn warn_about_shared_steps(
+    list: &JsonCursor<'_>,
+    steps: &Steps,
+    gang: &GangSpec,
+    findings: &mut Findings,
+) {
+    let written: Vec<JsonCursor<'_>> = list.items().collect();
+    let mut previous: Vec<usize> = Vec::new();
+    for step in gang.gangs() {
+        let first_roles = step.roles.iter().filter_map(|role| role.name.0.strip_suffix("-0"));
+        let members: Vec<usize> = first_roles.filter_map(|name| steps.index_of(name)).collect();
+        for member in members.iter().copied() {
+            let is_predecessor = steps.predecessors(member);
+            let Some(other) = previous.iter().find(|other| !is_predecessor[**other]) else {
+                continue;
+            };
+            let name = &steps.steps[member].name;
+            let other = &steps.steps[*other].name;
+            let warning = format!(
+                "{name} starts only after {other} has ended, because one step runs at a time; if \
+                 {other} needs it, let {other} depend on {name} with the status Ready"
+            );
+            findings.note(written[member].path(), warning);
+        }
+
+        // Upstream repeats only the failed pod until its Job's limit is reached.
+        let limit =
+            |member: usize| written[member].field("template").field("spec").field("backoffLimit");
+        let retried = members.iter().copied().find(|member| limit(*member).int() != Some(0));
+        if let Some(member) = retried
+            && step.roles.len() > 1
+            && step.run_policy.backoff_limit != Some(0)
+        {
+            let warning = format!(
+                "when a pod of {} fails, all {} Jobs of its step run again, also those that have \
+                 completed; if they must not, order them with dependsOn or set backoffLimit to 0",
+                steps.steps[member].name,
+                step.roles.len()
+            );
+            findings.note(limit(member).path(), warning);
+        }
+        previous = members;
     }
 }
 

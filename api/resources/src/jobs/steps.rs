@@ -117,6 +117,11 @@ impl Steps {
 
     /// Whether the step `later` waits for the step `earlier`, directly or through others.
     pub fn comes_after(&self, later: usize, earlier: usize) -> bool {
+        self.predecessors(later)[earlier]
+    }
+
+    /// Says of each step whether the step `later` waits for it, directly or through others.
+    pub(crate) fn predecessors(&self, later: usize) -> Vec<bool> {
         let mut is_visited = vec![false; self.steps.len()];
         let mut pending = vec![later];
         while let Some(step) = pending.pop() {
@@ -126,7 +131,7 @@ impl Steps {
                 }
             }
         }
-        is_visited[earlier]
+        is_visited
     }
 
     /// Returns how the job has ended, given the state of each step. Success comes first, because

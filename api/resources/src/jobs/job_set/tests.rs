@@ -2,7 +2,7 @@ use muster_model::Rank;
 
 use super::*;
 use crate::replica_labels;
-use crate::testing::{admit, admitted, context};
+use crate::testing::{admit, admitted, context, warnings};
 
 /// A replicated job of `jobs` Jobs with two pods each. Each dependency is `name:status`.
 fn replicated(name: &str, jobs: u32, after: &[&str]) -> Value {
@@ -130,4 +130,49 @@ fn what_cannot_run_is_refused_by_name() {
         let message = refusal(&job_set(jobs));
         assert!(message.contains(expected), "{message}");
     }
+}
+
+#[test]
+fn a_second_container_is_refused_unless_it_is_a_native_sidecar() {
+    let mut job = replicated("prepare", 1, &[]);
+    let mut second = json!({"name": "b", "image": "busybox", "command": ["b"]});
+    let mut with_two = job.clone();
+    let containers = &mut with_two["template"]["spec"]["template"]["spec"]["containers"];
+    containers.as_array_mut().unwrap().push(second.clone());
+    let message = refusal(&job_set(&[with_two]));
+    assert!(message.contains("prepare has several containers"), "{message}");
+
+    second["restartPolicy"] = json!("Always");
+    job["template"]["spec"]["template"]["spec"]["initContainers"] = json!([second]);
+    assert_eq!(steps(&job_set(&[job])), ["prepare-0!"]);
+}
+
+#[test]
+fn a_job_that_starts_later_than_its_dependencies_require_causes_a_warning() {
+    let delays = |dependencies: &[&str]| {
+        let mut found = warnings(&job_set(&[
+            replicated("server", 1, &[]),
+            replicated("prepare", 1, dependencies),
+            replicated("train", 1, &["prepare:Complete"]),
+        ]));
+        found.retain(|warning| warning.contains("starts only after"));
+        found
+    };
+    let found = delays(&[]);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].contains("server starts only after prepare has ended"), "{found:?}");
+    assert_eq!(delays(&["server:Ready"]), [""; 0]);
+}
+
+#[test]
+fn retries_that_repeat_completed_jobs_cause_a_warning() {
+    let mut manifest = job_set(&[replicated("a", 1, &[]), replicated("b", 1, &[])]);
+    manifest["spec"]["replicatedJobs"][0]["template"]["spec"]["backoffLimit"] = json!(0);
+    let found = warnings(&manifest);
+    assert!(found[0].contains("a pod of b fails, all 2 Jobs of its step run again"), "{found:?}");
+
+    // A restart of the JobSet repeats all Jobs upstream too.
+    manifest["spec"]["replicatedJobs"][1]["template"]["spec"]["backoffLimit"] = json!(0);
+    manifest["spec"]["failurePolicy"] = json!({"maxRestarts": 3});
+    assert_eq!(warnings(&manifest), [""; 0]);
 }
