@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::steps::{Step, StepRules};
 use muster_model::{
-    FieldPath, GangSpec, PodSpec, RestartPolicy, RoleIndex, RoleName, RoleSpec, SchedulingPolicy,
+    FieldPath, GangSpec, PodSpec, RestartPolicy, RoleIndex, RoleSpec, SchedulingPolicy,
     SuccessRule, VolumeSource,
 };
 
@@ -47,36 +47,18 @@ pub(crate) fn of_train_job(
         return Some(flat);
     }
 
-    let several = with_several_containers(workflow);
-    let others = gang.gangs().skip(gang.step()).flat_map(|step| &step.roles);
-    for role in others.filter(|role| several.contains(&&role.name)) {
-        let warning = format!(
-            "the pods of {} end with their container {}; the others are then stopped, and their \
-             results are ignored, so move work that must finish into that container",
-            role.name,
-            role.pod.main_container().name
-        );
-        findings.note(&path, warning);
-    }
+    order_containers(&mut gang, workflow, &path, findings);
 
-    let warning = gang.gangs().take(gang.step()).flat_map(|step| &step.roles).find_map(|role| {
-        // A step ends with its main container, whereas all init containers have to succeed.
-        if several.contains(&&role.name) {
-            return Some(format!(
-                "{} has several containers, so those of the initializers run one after the other \
-                 in every node at each start; to run them once, give each a job of its own",
-                role.name
-            ));
-        }
+    let obstacle = gang.gangs().take(gang.step()).flat_map(|step| &step.roles).find_map(|role| {
         let place = local_place(&role.pod, &gang)?;
-        Some(format!(
-            "{} may pass files in {place}, so the initializers run in every node at each start; to \
-             run them once, use only a claim, such as one of volumeClaimPolicies",
-            role.name
-        ))
+        Some(format!("{} may pass files in {place}", role.name))
     });
-    let Some(warning) = warning else { return Some(gang) };
+    let Some(obstacle) = obstacle else { return Some(gang) };
 
+    let warning = format!(
+        "{obstacle}, so the initializers run in every node at each start; to run them once, use \
+         only a claim, such as one of volumeClaimPolicies"
+    );
     findings.note(&path, warning);
     if !gang.has_next_step() {
         return Some(flat);
@@ -85,18 +67,41 @@ pub(crate) fn of_train_job(
     Some(gang)
 }
 
-/// Returns the roles of a runtime that have several containers. Only the template tells those from
-/// native sidecars, which need not finish.
-fn with_several_containers(workflow: &Workflow) -> Vec<&RoleName> {
-    let mut names = Vec::new();
-    for step in &workflow.gangs {
-        for (role, template) in step.gang.roles.iter().zip(&step.templates) {
-            if items(&template["spec"]["containers"]).len() > 1 {
-                names.push(&role.name);
+/// A pod ends with its main container. So in a job whose end others wait for, all containers but
+/// the last become init containers, which have to succeed. Other jobs get a warning.
+fn order_containers(
+    gang: &mut GangSpec,
+    workflow: &Workflow,
+    path: &FieldPath,
+    findings: &mut Findings,
+) {
+    let edges = edges(workflow);
+    for (index, member) in workflow.gangs.iter().enumerate() {
+        let is_awaited = index != workflow.main
+            && edges.iter().any(|edge| edge.earlier == index && edge.until == Until::Complete);
+        for (RoleSpec { name, .. }, template) in member.gang.roles.iter().zip(&member.templates) {
+            // Only the template tells containers from native sidecars, which need not finish.
+            let count = items(&template["spec"]["containers"]).len();
+            let Some(role) = gang.all_roles_mut().find(|role| role.name == *name) else { continue };
+            let pod = &mut role.pod;
+            if count < 2 || count > pod.containers.len() {
+                continue;
             }
+
+            let warning = if is_awaited {
+                pod.init_containers.extend(pod.containers.drain(..count - 1));
+                pod.main = 0;
+                format!("the containers of {name} run one after the other, and each must end")
+            } else {
+                format!(
+                    "the pods of {name} end with their container {}; the others are then stopped, \
+                     and their results are ignored, so move work that must finish into it",
+                    pod.main_container().name
+                )
+            };
+            findings.note(path, warning);
         }
     }
-    names
 }
 
 /// Describes a place in which an initializer may leave files for the training, and which only its

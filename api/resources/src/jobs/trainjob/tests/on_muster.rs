@@ -69,16 +69,19 @@ fn all_containers_of_an_initializer_run_before_the_nodes() {
 
     let mut second = json!({"name": "second", "image": "python:3", "command": ["fetch"]});
     let (gang, warnings) = admit_with_second(0, "containers", &second);
-    let init: Vec<&str> = gang.roles[0].pod.init_containers.iter().map(|it| &*it.name).collect();
-    assert_eq!(init, ["dataset-initializer", "second", "model-initializer"]);
-    assert!(warnings.contains("dataset-initializer has several containers"), "{warnings}");
+    let first = gang.at_step(0);
+    let pod = &first.roles[0].pod;
+    assert_eq!(pod.init_containers[0].name, "dataset-initializer");
+    assert_eq!((pod.containers.len(), &*pod.main_container().name), (1, "second"));
+    assert!(warnings.contains("dataset-initializer run one after the other"), "{warnings}");
 
     let (gang, warnings) = admit_with_second(2, "containers", &second);
     assert_eq!(gang.step(), 2);
     assert!(warnings.contains("the pods of node end with their container node"), "{warnings}");
 
     second["restartPolicy"] = json!("Always");
-    assert_eq!(admit_with_second(0, "initContainers", &second).0.step(), 2);
+    let first = admit_with_second(0, "initContainers", &second).0.at_step(0);
+    assert_eq!(first.roles[0].pod.main_container().name, "dataset-initializer");
 }
 
 #[test]
