@@ -89,7 +89,7 @@ impl Inquiry<'_> {
                 && !pod.has_exited_with_zero(main)
         };
         let exit = exits()
-            .find(|exit| self.plan.is_program(role, &exit.container))
+            .find(|exit| !exit.is_init && self.plan.is_program(role, &exit.container))
             .or_else(|| exits().find(is_retried_init))
             .or_else(|| exits().find(is_abandoned))
             .or_else(|| {

@@ -285,6 +285,12 @@ impl<'a> Round<'a> {
     }
 
     fn go_on(mut self, states: &[StepState]) -> Outcome {
+        for gang in self.steps.indexes() {
+            if matches!(states[gang], StepState::Active | StepState::Ready) {
+                self.warn_about_running_container(gang);
+            }
+        }
+
         let mut actions = Vec::new();
         if self.seen.job.ledger.as_ref() != Some(&self.ledger) {
             actions.push(Action::Record(Box::new(self.ledger.clone())));
@@ -318,6 +324,38 @@ impl<'a> Round<'a> {
             }
         }
         self.outcome
+    }
+
+    /// Names a container that keeps a step from ending. A proxy cannot be told from slow work, so
+    /// it is reported when it has outlived another container by the grace period.
+    fn warn_about_running_container(&mut self, gang: usize) {
+        let Some(plan) = self.steps.plan(gang).filter(|plan| plan.needs_all_containers) else {
+            return;
+        };
+        for pod in self.pods[gang].iter().filter(|pod| !pod.is_over && !pod.is_terminating()) {
+            let Some(rank) = plan.rank_of(pod) else { continue };
+            let containers = items(&plan.templates[plan.role_of(rank).0]["spec"]["containers"]);
+            let mut names = containers.filter_map(|container| container["name"].as_str());
+            let Some(running) = names.find(|name| !pod.has_exited_with_zero(name)) else {
+                continue;
+            };
+
+            let mut exits = pod.exits.iter();
+            let finished = exits.find(|it| !it.is_init && pod.has_exited_with_zero(&it.container));
+            if let Some(exit) = finished
+                && self.outcome.is_due(pod.time_of(exit).plus(pod.grace), self.seen.now)
+            {
+                let message = format!(
+                    "Step {} waits for container {running} of pod {}, whose container {} has \
+                     succeeded. If it never ends, as a proxy, move it to initContainers, with \
+                     restartPolicy: Always.",
+                    self.steps.name(gang),
+                    pod.name,
+                    exit.container
+                );
+                return self.outcome.warn("WaitingForContainer", message);
+            }
+        }
     }
 
     /// The action that stores the status, unless it is unchanged.

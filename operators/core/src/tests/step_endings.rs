@@ -49,9 +49,11 @@ fn an_initializer_has_succeeded_only_when_all_of_its_containers_have() {
     let (mut cluster, mut operator) = started(with_second_container(0));
     finish_first_container(&mut cluster, DATA, None);
     operator.run(&mut cluster);
+    assert_eq!(operator.warnings("WaitingForContainer"), [""; 0]);
     cluster.pass(3600);
     operator.run(&mut cluster);
     assert_eq!(running(&cluster), [DATA]);
+    assert!(operator.warnings("WaitingForContainer")[0].contains("waits for container second"));
 
     for _ in 0..2 {
         cluster.pass(60);
@@ -60,6 +62,24 @@ fn an_initializer_has_succeeded_only_when_all_of_its_containers_have() {
     }
     assert_eq!(cluster.state("j")["type"], "Failed");
     assert_eq!(cluster.pod_names(), [DATA]);
+}
+
+#[test]
+fn the_end_of_a_native_sidecar_is_no_failure_of_an_initializer() {
+    let mut runtime = three_steps();
+    let job = &mut runtime["spec"]["template"]["spec"]["replicatedJobs"][0]["template"];
+    job["spec"]["backoffLimit"] = json!(0);
+    job["spec"]["template"]["spec"]["initContainers"] =
+        json!([{"name": "proxy", "image": "image", "restartPolicy": "Always"}]);
+    let (mut cluster, mut operator) = started(runtime);
+
+    let ended = json!({"terminated": {"exitCode": 143, "finishedAt": rfc3339(cluster.now)}});
+    cluster.edit_pod(DATA, |pod| {
+        pod["status"]["initContainerStatuses"] = json!([{"name": "proxy", "state": ended}]);
+    });
+    operator.run(&mut cluster);
+    exit(&mut cluster, &mut operator, &[DATA], 0);
+    assert_eq!(running(&cluster), NODES);
 }
 
 #[test]
@@ -89,6 +109,18 @@ fn a_later_step_that_does_not_run_is_reported() {
 
     let (_, operator) = started_as_one_gang(three_steps());
     assert!(operator.warnings("StepSkipped")[0].contains("step upload does not run"));
+}
+
+#[test]
+fn a_step_that_awaits_only_the_end_of_an_initializer_runs_beside_the_training() {
+    let (mut cluster, mut operator) = started(runtime(&[
+        step("data", &[]),
+        step("node", &["data:Complete"]),
+        step("board", &["data:Complete", "node:Ready"]),
+    ]));
+    exit(&mut cluster, &mut operator, &[DATA], 0);
+    exit(&mut cluster, &mut operator, &NODES, 0);
+    assert!(operator.warnings("WaitingForStep")[0].contains("waits for step board"));
 }
 
 #[test]
