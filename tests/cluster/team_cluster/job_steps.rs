@@ -239,6 +239,8 @@ fn a_job_set_goes_on_at_its_step_after_a_suspension_and_a_new_leader() {
     let status = &run(&cluster, "get jobset set -o json").json()["status"];
     assert_eq!(status["replicatedJobsStatus"][1]["succeeded"], 2, "{status}");
 
+    let refused = cluster.muster(&["delete", "pod", "set-prepare-0-0"]);
+    assert!(refused.stderr.contains("delete or suspend the job instead"), "{refused:#?}");
     run(&cluster, "delete jobset set");
     muster_tests::until("the pods are gone", || pods(&cluster, "set").is_empty().then_some(()));
 }

@@ -74,15 +74,38 @@ pub(super) async fn delete(
         dry_run: false,
     };
 
-    let uid = context
-        .writer
-        .delete(id, &deletion)
-        .await
-        .map_err(|error| error_status(&deletion, error))?;
+    let uid = match context.writer.delete(id, &deletion).await {
+        Ok(uid) => uid,
+        Err(error) if is_replica(context, &deletion, &error).await => {
+            let message = format!(
+                "pod {} is a replica of a job, whose pods start and stop together: delete or \
+                 suspend the job instead",
+                deletion.name
+            );
+            return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
+        }
+        Err(error) => return Err(error_status(&deletion, error)),
+    };
 
     let Deletion { namespace, name, .. } = deletion;
     let reference = wire::Ref { kind: info.kind.to_owned(), namespace, name, uid: uid.to_string() };
     Ok(wire::DeleteReply { r#ref: Some(reference) })
+}
+
+/// Whether a deletion has found nothing because the pod is only shown for a replica of a job.
+async fn is_replica(context: &ApiContext, deletion: &Deletion, error: &WriteError) -> bool {
+    let WriteError::Refused(refusals) = error else { return false };
+    let is_missing = refusals.values().all(|refusal| matches!(refusal, Refusal::NotFound));
+    if !is_missing || deletion.resource.source() != Source::Pods {
+        return false;
+    }
+
+    let request = wire::GetRequest {
+        kind: deletion.resource.info().kind.to_owned(),
+        namespace: deletion.namespace.clone(),
+        name: deletion.name.clone(),
+    };
+    context.get(request).await.is_ok()
 }
 
 fn error_status(deletion: &Deletion, error: WriteError) -> Status {
