@@ -502,8 +502,12 @@ fn pod_reason(replica: &Replica, is_stopping: bool) -> Option<&'static str> {
 fn sidecar_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
     match phase {
         ReplicaPhase::Exited { at, .. } => {
-            let finished = rfc3339(*at);
-            json!({"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": finished}})
+            json!({"terminated": {
+                "exitCode": 0,
+                "reason": "Completed",
+                "message": "the real exit code is not recorded: only the main container's counts",
+                "finishedAt": rfc3339(*at),
+            }})
         }
         other => container_state(other, opened),
     }
