@@ -45,6 +45,8 @@ impl Receiver {
         let text = |body: &Value| format!("{} {}", body["name"], body["phase"]).replace('"', "");
         let mut endings: Vec<String> = bodies.iter().map(text).collect();
         endings.sort();
+        // A call that timed out, or was on its way at a kill, is repeated.
+        endings.dedup();
         endings
     }
 }
@@ -142,9 +144,5 @@ fn a_notification_outlives_its_job_and_a_killed_coordinator() {
     *chat.status.lock().unwrap() = 200;
     instance.start(Role::Up);
     wait_for_deliveries(&instance);
-
-    // A call that was on its way at the kill is repeated.
-    let mut endings = chat.endings();
-    endings.dedup();
-    assert_eq!(endings, ["train Succeeded"]);
+    assert_eq!(chat.endings(), ["train Succeeded"]);
 }

@@ -13,7 +13,6 @@ mod gpu_test;
 mod job_steps;
 mod launchers;
 mod long_jobs;
-mod long_jobs;
 mod maintenance;
 mod model_pins;
 mod model_versions;

@@ -168,7 +168,7 @@ impl Egress {
     }
 }
 
-/// Calls URLs that an admin has named. They may be private, but not the metadata service of a cloud.
+/// Calls URLs that an admin has named. They may be private, but not a cloud's metadata service.
 pub struct AdminClient(Egress);
 
 impl Default for AdminClient {

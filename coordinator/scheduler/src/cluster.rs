@@ -160,7 +160,7 @@ impl Cluster {
         outlook
     }
 
-    /// Resolves a job, and keeps it from the nodes of the maintenance windows that it would run into.
+    /// Resolves a job, and keeps it from the nodes of the windows that it would run into.
     fn new_job(&mut self, view: JobView) -> Job {
         let job = Job::new(view, &mut self.records.users, &mut self.nodes, &self.quotas);
         match self.records.reviews.restricted_view(&job, &self.quotas) {

@@ -471,7 +471,7 @@ fn container_status(
         "imageID": container.image,
         "ready": ready,
         "started": matches!(replica.phase, ReplicaPhase::Running { .. }),
-        "restartCount": replica.fence.generation.0.saturating_sub(1),
+        "restartCount": 0,
         "state": state,
     })
 }

@@ -63,11 +63,14 @@ pub(super) async fn logs(
     Ok(ReceiverStream::new(stream))
 }
 
-/// Checks the names of replicas, and turns the indexes of an array into names. The result is sorted.
+/// Checks the names of replicas, turns the indexes of an array into names, and sorts the result.
 fn replica_names(job: Option<&Job>, wanted: Vec<String>) -> Result<Vec<String>, Status> {
     let job = job.ok_or_else(|| Status::not_found("the job is gone"))?;
     let unknown = |message| with_code(tonic::Code::InvalidArgument, ErrorCode::NOT_FOUND, message);
-    let known: Vec<String> = job.gang.ranks().map(|(rank, ..)| job.gang.rank_name(rank)).collect();
+    let mut known = Vec::new();
+    for gang in job.gang.gangs() {
+        known.extend(gang.ranks().map(|(rank, ..)| gang.rank_name(rank)));
+    }
     let numbers = IndexNumbers::of_listed(job);
 
     let mut names = Vec::new();
@@ -352,6 +355,7 @@ fn finished_logs(state: &State, job: &Job, wanted: u32) -> Vec<AvailableLog> {
             let node = state.node_with_files(job, finished.replica.node);
             logs.push(AvailableLog {
                 key: (finished.gang.rank_name(finished.rank), generation),
+                index: None,
                 node: (generation == last).then_some(node),
                 job_uid: job.uid.to_string(),
                 // The loss of an initializer's node must not hide the output of the training.

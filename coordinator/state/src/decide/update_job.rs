@@ -242,6 +242,10 @@ fn replacement_gang(
     for feature in draft.restrict(&mut gang) {
         draft.warn_unsupported(id, feature);
     }
+    // Initializers stay in every replica while their files might not reach a node.
+    if old.steps.is_none() && !needs_steps(&gang) && draft.base.copy_obstacle(&gang).is_some() {
+        gang.flatten_steps();
+    }
     if !draft.replica_ids(id).is_empty() {
         if old.parallelism.is_none() || old.size() != new.size() {
             return None;

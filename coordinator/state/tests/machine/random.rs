@@ -171,9 +171,7 @@ fn take(world: &mut World, step: Operation) {
         Operation::Submit { name, shape } => {
             let _ = world.try_submit(&format!("job-{name}"), &shape);
         }
-        Operation::Delete { name } => {
-            let _ = world.delete(&format!("job-{name}"));
-        }
+        Operation::Delete { name } => _ = world.delete(&format!("job-{name}")),
         Operation::Suspend { name, suspend } => {
             let _ = world.suspend(&format!("job-{name}"), suspend);
         }
@@ -193,9 +191,7 @@ fn take(world: &mut World, step: Operation) {
             let jobs = world.state.tables().jobs.iter().map(|(id, _)| *id).collect();
             world.command(Body::ArchiveJobs(jobs));
         }
-        Operation::Plan => {
-            world.plan();
-        }
+        Operation::Plan => _ = world.plan(),
         Operation::Obey { node, end } => {
             if let Some(node) = pick(world, node) {
                 world.obey(node, |id: ReplicaId| {

@@ -222,8 +222,17 @@ fn a_claim_of_the_job_follows_a_training_that_does_not_fit_on_the_node_of_its_in
 fn initializers_run_in_every_replica_while_an_agent_is_too_old_to_copy_their_files() {
     let (mut world, nodes) = listed_world(&[8, 8]);
     register(&mut world, nodes[1], "0.3.0");
-    let job = start(&mut world, vec![with_claim(step(0, 1)), with_claim(step(1, 8))]);
+    let steps = vec![with_claim(step(0, 1)), with_claim(step(1, 8))];
+    let job = start(&mut world, steps.clone());
     assert_eq!(world.phase(job), Some(JobPhase::Running));
+    assert_eq!(world.state.job(job).unwrap().gang.steps, None);
+
+    world.suspend("job", true).unwrap();
+    world.settle();
+    let admit_again = |gang: &mut GangSpec| {
+        *gang = GangSpec::from_steps(steps, 1, gang.run_policy.clone(), Default::default());
+    };
+    world.change("job", admit_again).unwrap();
     assert_eq!(world.state.job(job).unwrap().gang.steps, None);
 }
 

@@ -93,9 +93,13 @@ impl StepPlans {
     }
 
     pub(super) fn awaits_end_of_training(&self, gang: usize) -> bool {
-        let step = &self.workflow.steps.steps[self.workflow.gangs[gang].steps[0]];
-        self.follows_training(gang)
-            && step.depends_on.iter().any(|known| known.until == Until::Complete)
+        let Workflow { steps, gangs, main, .. } = &self.workflow;
+        let training = &gangs[*main].steps;
+        let is_late =
+            |step: usize| training.iter().any(|own| step == *own || steps.comes_after(step, *own));
+        let mut dependencies = steps.steps[gangs[gang].steps[0]].depends_on.iter();
+        gang != *main
+            && dependencies.any(|known| known.until == Until::Complete && is_late(known.step))
     }
 
     pub(super) fn jobs_status(&self, states: &[StepState], activity: Activity) -> Value {

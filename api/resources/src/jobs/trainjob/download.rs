@@ -30,6 +30,9 @@ if [ -f "$2/.source" ] && read -r old < "$2/.source" && [ "$old" != "$3" ]; then
 fi
 printf '%s\n' "$3" > "$2/.source"
 cp -RLf "$1"/. "$2"
+# The source may have such a file too.
+rm -f "$2/.source"
+printf '%s\n' "$3" > "$2/.source"
 echo "Downloaded $3 to $2"
 "#;
 

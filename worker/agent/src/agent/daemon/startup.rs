@@ -90,7 +90,6 @@ impl Agent {
         let provider = Arc::<MappedImages>::clone(&images);
         let opened = ProcessRuntime::open(runtime_config, provider, tasks.clone()).await?;
         let OpenedRuntime { runtime, adopted, events } = opened;
-        let replicas = adopt(adopted);
 
         let promise = config.promise();
         let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
@@ -125,9 +124,7 @@ impl Agent {
         let gpus = checks.start(&config, machine, sysfs.clone(), &tasks).await;
         let all_reduces = all_reduces(&config, &hello.address, variables, &gpus, &runtime);
 
-        let node = config.node_name.to_string();
-        let credentials = link.credentials().clone();
-        let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
+        let tunnels = tunnels(&config, &link, &runtime, &tasks);
         let kept = KeptFolders::new(folders.clone());
         let calls = Calls::new(
             Arc::clone(&runtime),
@@ -154,7 +151,7 @@ impl Agent {
             topology,
             all_reduces,
             identity,
-            replicas,
+            replicas: adopt(adopted),
             runtime,
             events,
             link,
@@ -299,6 +296,11 @@ fn node_caches(config: &Config) -> NodeCaches {
         environments: config.environments.root.clone(),
         budget: config.disk_budget,
     }
+}
+
+fn tunnels(config: &Config, link: &Link, runtime: &Arc<dyn Runtime>, tasks: &Tasks) -> Tunnels {
+    let node = config.node_name.to_string();
+    Tunnels::new(node, link.credentials().clone(), Arc::clone(runtime), tasks.clone())
 }
 
 fn node_data(
