@@ -144,6 +144,11 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training-protocol.md)"),
             ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
             ("MUSTER_MODEL_VERSION", "In a server: the number of its model's stored version"),
+            (
+                "MUSTER_HUB_CONTENT",
+                "In the download of a [built-in initializer](job-steps.md): whether its `hf://` \
+                 address is a `dataset` or the `weights` of a model",
+            ),
             ("MUSTER_MODEL_RESULTS", "In the stock model server: the default of `--results`"),
             (
                 "MUSTER_GATEWAY",

@@ -91,7 +91,10 @@ fn order_containers(
             let warning = if is_awaited {
                 pod.init_containers.extend(pod.containers.drain(..count - 1));
                 pod.main = 0;
-                format!("the containers of {name} run one after the other, and each must end")
+                format!(
+                    "the containers of {name} run one after the other, and each must end; move \
+                     helpers such as proxies to initContainers with restartPolicy: Always"
+                )
             } else {
                 format!(
                     "the pods of {name} end with their container {}; the others are then stopped, \
