@@ -166,6 +166,7 @@ fn jobs_that_the_released_operator_has_started_end_correctly_after_an_upgrade() 
             case.assert_running(view);
             case.disturb(view);
         }
+        case.wait_for_corrected_status(view);
         case.conclude(view);
     });
     assert_nothing_was_refused(&proxy);

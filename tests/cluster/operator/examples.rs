@@ -131,7 +131,7 @@ fn both_versions_of_the_mpi_example_run() {
     run(&cluster, "mpijob/mpijob.yaml", mpi_image(&ssh, &kubectl), result);
 
     // Kubernetes cannot collect the dependents of an owner whose definition is gone.
-    cluster.kubectl(&["delete", "mpijobs", "--all", "--cascade=foreground"]).ok();
+    cluster.kubectl(&["wait", "--for=delete", "--timeout=200s", "configmap/pi-config"]).ok();
     cluster.kubectl(&["delete", "customresourcedefinition", "mpijobs.kubeflow.org"]).ok();
     cluster.apply_generated(&["crds", "--mpi-version=v1"]);
     cluster.install_chart(&["mpiV1.enabled=true", "mpiV1.kubectlImage=python:3"]);

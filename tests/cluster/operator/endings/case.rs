@@ -124,6 +124,16 @@ impl Case {
         });
     }
 
+    /// Waits until the status of an interrupted TrainJob is no longer that of release 0.3, which
+    /// shows a job as succeeded as soon as one of its pods has.
+    pub(super) fn wait_for_corrected_status(&self, view: &View<'_>) {
+        if self.shape.is_train_job() && matches!(self.ending, Ending::Eviction | Ending::LostNode) {
+            self.wait(view, Kubelet::Pauses, "its status is corrected", |seen| {
+                count(&seen.job, self.shape.deciding, "succeeded") == 0
+            });
+        }
+    }
+
     /// Follows the job to its end, and checks its status on the way.
     pub(super) fn conclude(&self, view: &View<'_>) {
         match self.ending {
