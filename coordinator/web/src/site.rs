@@ -41,11 +41,14 @@ const FILES: &[(&str, &str)] = embedded![
     "markdown.js",
     "nodes.js",
     "notebook.js",
+    "notebook-link.js",
     "pipelines.js",
     "plot.js",
     "route.js",
     "run.js",
     "service.js",
+    "sign-in.css",
+    "sign-in.js",
     "submit.js",
     "training.js",
     "usage.js",
@@ -140,7 +143,7 @@ mod tests {
     #[test]
     fn the_files_are_small_and_use_nothing_that_the_policy_forbids() {
         let size: usize = FILES.iter().map(|(_, text)| text.len()).sum();
-        assert!(size <= 170_000, "{size} bytes");
+        assert!(size <= 180_000, "{size} bytes");
         for (name, text) in FILES.iter().filter(|(name, _)| !name.starts_with("vendor/")) {
             for forbidden in ["innerHTML", " style=", "<style", "eval("] {
                 assert!(!text.contains(forbidden), "{name} has {forbidden}");

@@ -9,10 +9,12 @@ import { job } from './job.js';
 import { experiments, jobs, runs } from './lists.js';
 import { node, nodes } from './nodes.js';
 import { notebook, notebooks } from './notebook.js';
+import { returnToNotebook } from './notebook-link.js';
 import { pipeline, pipelines, schedule, schedules } from './pipelines.js';
 import { route } from './route.js';
 import { run } from './run.js';
 import { service, services } from './service.js';
+import { account, continueSignIn, signInPage } from './sign-in.js';
 import { submit } from './submit.js';
 import { usage } from './usage.js';
 
@@ -91,6 +93,8 @@ function navigation() {
 }
 
 function draw() {
+  const signIn = signInPage();
+  if (signIn) return render(signIn, document.body);
   const { state, message, view } = connection;
   user = view?.user ?? user;
   const banner = html`<p class="banner">
@@ -103,6 +107,7 @@ function draw() {
       <small class="status ${state}" role="status"
         >${STATUS[state]}${user.name && ` · ${user.name}`}</small
       >
+      ${account(user)}
     </header>
     <main tabindex="-1">${state === 'lost' ? banner : null}${content()}${dialog()}</main>`;
   render(frame, document.body);
@@ -111,6 +116,8 @@ function draw() {
 
 async function navigate() {
   await logIn();
+  await continueSignIn();
+  if (await returnToNotebook()) return;
   const next = route();
   if (next.path !== current.path) {
     connection.view = undefined;

@@ -6,6 +6,9 @@ const SILENCE_MS = 15000;
 /** Control characters, and marks that change the direction of the text after them. */
 const INVISIBLE = /[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
 
+/** Whether a member serves the page over HTTPS, where people sign in. */
+export const isRemote = location.protocol === 'https:';
+
 export const connection = {
   /** connecting, live, lost or refused. */
   state: 'connecting',
@@ -33,10 +36,15 @@ export function redraw() {
   });
 }
 
+/**
+ * @param {string} name
+ * @param {Record<string, any>} query
+ * @param {RequestInit & {bearer?: string}} options
+ */
 export async function call(name, query, { bearer = localStorage.session, ...options } = {}) {
   const url = `/web/${name}?${new URLSearchParams(query)}`;
   const headers = { authorization: `Bearer ${bearer}` };
-  const answer = await fetch(url, { ...options, headers }).catch(() => {
+  const answer = await fetch(url, { ...options, headers, credentials: 'omit' }).catch(() => {
     throw new Error('Muster does not answer');
   });
   if (answer.ok) return answer;
@@ -56,7 +64,7 @@ export async function* pieces(answer) {
 /** Exchanges the code in a login link for a session. */
 export async function logIn() {
   const [, code, page] = location.hash.match(/^#\/login\/([\w.-]*)(.*)$/) ?? [];
-  if (code === undefined) return;
+  if (code === undefined || isRemote) return;
   history.replaceState(null, '', `#${page}`);
   try {
     const answer = await call('login', {}, { method: 'POST', bearer: code });
@@ -77,6 +85,7 @@ export async function follow(query) {
   following = new AbortController();
   const { signal } = following;
   if (!localStorage.session) {
+    if (isRemote) return set('refused');
     // Login links use 127.0.0.1, and each host name has its own storage.
     if (location.hostname === 'localhost' && !connection.message) location.hostname = '127.0.0.1';
     return set('refused', connection.message || 'Run `muster web` to log in.');

@@ -1,24 +1,29 @@
 // Notebooks: their list, the page of one, and the form that creates one.
 import { html } from './vendor/lit-html.js';
 import { button, deleteButton, showError } from './actions.js';
-import { call, now } from './connection.js';
+import { call, isRemote, now } from './connection.js';
 import { age, facts, heading, link, phase, section, sentence } from './format.js';
 import { form } from './forms.js';
 import { NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, eventList, objectList } from './lists.js';
 import { logView } from './log.js';
+import { notebookUrl } from './notebook-link.js';
 
 const ANSWERS = { Waiting: 'waits', Failing: 'keeps failing' };
 
-async function open({ kind, namespace, name }) {
+async function loopbackUrl({ kind, namespace, name }) {
+  const answer = await call('open', { kind, namespace, name }, { method: 'POST' });
+  const { host, target } = await answer.json();
+  const port = answer.headers.get('muster-notebook-port');
+  const advice = `Run \`muster notebook open ${name} -n ${namespace}\` instead.`;
+  if (!port) throw new Error(`The gateway does not listen on this machine's loopback. ${advice}`);
+  return `http://${host}:${port}${target}`;
+}
+
+async function open(notebook) {
+  const { namespace, name } = notebook;
   try {
-    const answer = await call('open', { kind, namespace, name }, { method: 'POST' });
-    const [{ host, target }, port] = [
-      await answer.json(),
-      answer.headers.get('muster-notebook-port'),
-    ];
-    const advice = `Run \`muster notebook open ${name} -n ${namespace}\` instead.`;
-    if (!port) throw new Error(`The gateway does not listen on this machine's loopback. ${advice}`);
-    window.open(`http://${host}:${port}${target}`, '_blank', 'noopener');
+    const url = isRemote ? notebookUrl(`/notebook/${namespace}/${name}/`) : loopbackUrl(notebook);
+    window.open(await url, '_blank', 'noopener');
   } catch (error) {
     showError(`${name} cannot be opened`, error);
   }
