@@ -37,6 +37,8 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "sha2",
     "shlex",
     "thiserror",
+    "unicode-normalization",
+    "unicode-security",
     "xxhash-rust",
     "slog",
     "sobol_burley",

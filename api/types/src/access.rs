@@ -11,6 +11,18 @@ use crate::names::Namespace;
 #[serde(transparent)]
 pub struct TokenId(pub String);
 
+impl TokenId {
+    /// Returns the id of the user token that carries this name.
+    pub fn of_user_token(name: &str) -> Self {
+        Self(format!("user-{name}"))
+    }
+
+    /// Returns the name that a user token carries, or `None` for a join token.
+    pub fn user_token_name(&self) -> Option<&str> {
+        self.0.strip_prefix("user-")
+    }
+}
+
 impl fmt::Display for TokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

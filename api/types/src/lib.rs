@@ -25,6 +25,7 @@ mod event;
 mod exit;
 mod field_error;
 mod gang;
+mod gpu_model;
 mod ids;
 mod labels;
 mod launch;
@@ -39,6 +40,7 @@ mod node_rules;
 pub mod notification;
 mod origin;
 mod outputs;
+mod person;
 mod phase;
 pub mod pins;
 mod plan;
@@ -96,12 +98,15 @@ pub use field_error::{FieldError, FieldPath, Problem};
 pub use gang::{
     GangSpec, Naming, Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
 };
+pub use gpu_model::{has_gpu_model, names_gpu_model};
 pub use ids::{
     Attempt, EventId, Fence, Generation, JobId, MemberId, NodeId, ObjectKey, ProcessRank, QuorumId,
     Rank, ReplicaId, RequestId, SaveId, TrainingStep, Uid,
 };
 pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, is_label_value};
-pub use launch::{GenerationContext, LaunchSpec, SILENCE_TIMEOUT, WatchAddress, Watcher};
+pub use launch::{
+    GenerationContext, LaunchSpec, SILENCE_TIMEOUT, StoreAccess, WatchAddress, Watcher,
+};
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use model_pin::ModelPin;
@@ -119,6 +124,10 @@ pub use node_rules::{
 };
 pub use origin::{COMMIT_VARIABLE, DIRTY_VARIABLE, JobOrigin};
 pub use outputs::StepOutputs;
+pub use person::{
+    CredentialKind, OPERATOR_USER, PersonFault, PersonId, PersonName, PersonNameError,
+    ProviderIdentity, check_group_name,
+};
 pub use phase::{AfterStop, GangPhase, GangStage, JobPhase, ReplicaPhase};
 pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, RoleFlavors, Slot, Victim};
 pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, Verdict};

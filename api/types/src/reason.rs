@@ -11,6 +11,7 @@ use crate::error_code::ErrorCode;
 use crate::field_error::FieldError;
 use crate::ids::{MemberId, ObjectKey};
 use crate::names::{JobKey, NodeName};
+use crate::person::PersonFault;
 
 /// Why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +113,12 @@ pub enum Reason {
     ObjectExists { object: ObjectKey },
     /// There is no such object.
     ObjectNotFound { object: ObjectKey },
+    /// The leader lacks the key that a Secret is encrypted with.
+    SecretUnreadable { object: ObjectKey, key: String },
+    /// A manifest was derived from a Secret whose key was missing, and so lacks its values.
+    CopyOfUnreadableSecret { object: ObjectKey },
+    /// The leader lacks the key with which Secrets are written.
+    EncryptionKeyMissing { key: String },
     /// The namespace is being deleted, so nothing can be created in it.
     #[serde(rename = "NamespaceEnding")]
     NamespaceTerminating { namespace: String },
@@ -122,6 +129,8 @@ pub enum Reason {
         /// Each limit that would be exceeded, with the requested and the used amount.
         over: Vec<String>,
     },
+    /// A command about a person or their credentials is not possible.
+    Person { fault: PersonFault },
     /// There are too many tokens.
     TooManyTokens { limit: usize },
     /// Some members of the coordinator run a version that cannot read what the command would write.
@@ -139,6 +148,12 @@ pub enum Reason {
         /// The address of that agent.
         address: String,
     },
+}
+
+impl From<PersonFault> for Reason {
+    fn from(fault: PersonFault) -> Self {
+        Self::Person { fault }
+    }
 }
 
 impl Reason {
@@ -160,6 +175,9 @@ impl Reason {
             | Self::CannotPin { .. }
             | Self::CheckpointInUse { .. } => ErrorCode::CHECKPOINT_REFUSED,
             Self::DataRefused { .. } => ErrorCode::DATA_REFUSED,
+            Self::SecretUnreadable { .. }
+            | Self::CopyOfUnreadableSecret { .. }
+            | Self::EncryptionKeyMissing { .. } => ErrorCode::ENCRYPTION_KEY_MISSING,
             Self::NodeValueConflict { .. } => ErrorCode::NEEDS_OVERWRITE,
             Self::TaintNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::NodeNameTaken { .. } => ErrorCode::NODE_NAME_TAKEN,
@@ -172,6 +190,7 @@ impl Reason {
             Self::TokenRefused { .. } => ErrorCode::JOIN_TOKEN_REFUSED,
             Self::TokenExists { .. } | Self::ObjectExists { .. } => ErrorCode::ALREADY_EXISTS,
             Self::TokenNotFound { .. } | Self::ObjectNotFound { .. } => ErrorCode::NOT_FOUND,
+            Self::Person { fault } => fault.code(),
             Self::TooManyTokens { .. } => ErrorCode::TOO_MANY_TOKENS,
             Self::QuotaExceeded { .. } => ErrorCode::QUOTA_EXCEEDED,
         }
@@ -301,6 +320,21 @@ impl fmt::Display for Reason {
                 write!(f, "{object} already exists; change it, or choose another name")
             }
             Self::ObjectNotFound { object } => write!(f, "{object} not found"),
+            Self::SecretUnreadable { object, key } => write!(
+                f,
+                "{object} cannot be read, because its encryption key {key} is missing; put the \
+                 key back, or delete the Secret and create it again"
+            ),
+            Self::CopyOfUnreadableSecret { object } => write!(
+                f,
+                "the manifest of {object} is a copy of a Secret whose encryption key is missing, \
+                 and lacks its values; delete the Secret and create it again"
+            ),
+            Self::EncryptionKeyMissing { key } => write!(
+                f,
+                "Secrets cannot be written, because the encryption key {key} is missing and has \
+                 not been replaced yet; try again, or see `muster encryption`"
+            ),
             Self::NamespaceTerminating { namespace } => write!(
                 f,
                 "namespace {namespace} is being deleted; wait until it is gone, or use another one"
@@ -311,6 +345,7 @@ impl fmt::Display for Reason {
                  ask for a higher quota",
                 over.join("; ")
             ),
+            Self::Person { fault } => write!(f, "{fault}"),
             Self::TooManyTokens { limit } => {
                 write!(
                     f,

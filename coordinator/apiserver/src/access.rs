@@ -8,21 +8,32 @@
 mod activity;
 mod auth;
 mod caller;
+mod credentials;
 mod guard;
 mod layer;
 mod local_client;
 mod notebook_user;
+mod own_namespaces;
+mod provider;
 mod rbac;
 mod request;
+mod revocable;
 mod stream_caller;
 
 pub use activity::Activity;
 pub use auth::{AuthCache, AuthSnapshot, RevocationPoint};
-pub use caller::{Caller, caller, require_own_account};
-pub use guard::{Guard, OPERATOR_USER};
+pub use caller::{Caller, SignedIn, caller, require_own_account};
+pub use credentials::{
+    CredentialRequest, IssuedCredential, end_credential, invitation_basis, issue_credential,
+};
+pub use guard::Guard;
 pub use layer::AccessLayer;
 pub use local_client::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
+pub use muster_model::OPERATOR_USER;
+pub(crate) use notebook_user::is_notebook_user;
 pub use notebook_user::{NOTEBOOK_USER_HEADER, notebook_peer, notebook_user};
+pub use provider::{provider_basis, provider_status};
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
 pub use request::AccessRequest;
+pub(crate) use revocable::{RevocableBody, until_ended};
 pub use stream_caller::StreamCaller;

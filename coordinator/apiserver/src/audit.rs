@@ -11,9 +11,12 @@ mod file;
 mod line;
 mod methods;
 
-pub use entry::{Entry, caller, conclude_grpc, conclude_http, denied, detail, object, refused};
+pub use entry::{
+    ANONYMOUS_USER, Entry, caller, conclude_grpc, conclude_http, denied, detail, dry_run, object,
+    refused, signed_in,
+};
 pub(crate) use entry::{
-    applied, attempted, dry_run, forwarded, impersonated, is_change, namespace, origin, set_change,
+    applied, attempted, forwarded, impersonated, is_change, namespace, origin, set_change,
 };
 pub use file::AuditLog;
 pub(crate) use line::Effect;

@@ -1,6 +1,6 @@
 //! Converts driver errors to gRPC statuses, and reads the metadata of such statuses.
 
-use muster_model::{ErrorCode, Reason};
+use muster_model::{ErrorCode, PersonFault, Reason};
 use tonic::{Code, Status};
 
 use muster_driver::DriverError;
@@ -55,6 +55,19 @@ pub fn with_code(grpc: Code, code: ErrorCode, message: impl Into<String>) -> Sta
 fn grpc_code(reason: &Reason) -> Code {
     match reason {
         Reason::Invalid { .. } => Code::InvalidArgument,
+        // The leader is about to fetch or replace the key, so clients try again.
+        Reason::EncryptionKeyMissing { .. } => Code::Unavailable,
+        Reason::Person { fault } => match fault {
+            PersonFault::NotFound { .. } => Code::NotFound,
+            PersonFault::Exists { .. } | PersonFault::Resembles { .. } => Code::AlreadyExists,
+            PersonFault::InvitationInvalid | PersonFault::CredentialEnded => Code::Unauthenticated,
+            PersonFault::Removed { .. }
+            | PersonFault::NotLinked { .. }
+            | PersonFault::WrongKind { .. } => Code::PermissionDenied,
+            PersonFault::TooManyTokens { .. }
+            | PersonFault::TooManyGroups { .. }
+            | PersonFault::TooManyPeople { .. } => Code::FailedPrecondition,
+        },
         Reason::TokenRefused { .. } => Code::PermissionDenied,
         Reason::AlreadyExists { .. }
         | Reason::TokenExists { .. }
@@ -77,6 +90,8 @@ fn grpc_code(reason: &Reason) -> Code {
         | Reason::NodeInUse { .. }
         | Reason::NodeNotCordoned { .. }
         | Reason::DataRefused { .. }
+        | Reason::SecretUnreadable { .. }
+        | Reason::CopyOfUnreadableSecret { .. }
         | Reason::RestartForbidden { .. }
         | Reason::CannotCheckpoint { .. }
         | Reason::CannotPin { .. }

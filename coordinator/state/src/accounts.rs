@@ -10,7 +10,7 @@ use crate::draft::Draft;
 use crate::record::{Job, Object};
 use crate::state::State;
 
-const MAPPINGS: &str = "unixaccounts.muster.dev";
+pub(crate) const MAPPINGS: &str = "unixaccounts.muster.dev";
 /// The stored name of the resource that decides which namespaces need nodes that isolate users.
 pub const ISOLATION_POLICIES: &str = "isolationpolicies.muster.dev";
 
@@ -39,8 +39,9 @@ fn cluster_key(resource: &str, name: &str) -> ObjectKey {
     ObjectKey { resource: resource.into(), namespace: String::new(), name: name.into() }
 }
 
-fn mapping_key(user: &UserName) -> ObjectKey {
-    cluster_key(MAPPINGS, &user.0)
+/// Returns the key of a user's mapping. A removed user has none, even if a namesake has.
+fn mapping_key(state: &State, user: &UserName) -> Option<ObjectKey> {
+    (!state.people().is_removed(user)).then(|| cluster_key(MAPPINGS, user.login_name()))
 }
 
 fn isolation_policy_key() -> ObjectKey {
@@ -54,13 +55,18 @@ pub(crate) fn is_setting(key: &ObjectKey) -> bool {
 
 /// Whether a job that this user submits now runs as the user's own account.
 pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
-    user.is_some_and(|user| draft.object(&mapping_key(user)).is_some())
+    let key = user.and_then(|user| mapping_key(draft.base, user));
+    key.is_some_and(|key| draft.object(&key).is_some())
 }
 
 impl State {
     /// Whether the jobs that a user submits now run as an account of the user's own.
     pub fn has_account(&self, user: &UserName) -> bool {
-        self.tables().objects.get(&mapping_key(user)).is_some()
+        self.mapping(user).is_some()
+    }
+
+    fn mapping(&self, user: &UserName) -> Option<&Object> {
+        self.tables().objects.get(&mapping_key(self, user)?)
     }
 
     /// Returns the account of a job's next replicas, or `None` if its namespace has no id yet.
@@ -81,7 +87,7 @@ impl State {
         if !job.runs_as_owner {
             return Identity::Namespace;
         }
-        match self.tables().objects.get(&mapping_key(&user)).and_then(Object::spec) {
+        match self.mapping(&user).and_then(Object::spec) {
             Some(Mapping { account, uid }) => Identity::User { user, account, uid },
             None => Identity::Unmapped { user },
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use muster_model::routes::Routing;
 use muster_model::{
-    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, RecentUsage, ReplicaId, RequestId,
-    StepOutputs, TokenId, Uid, UserName,
+    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, PersonId, RecentUsage, ReplicaId,
+    RequestId, StepOutputs, TokenId, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,8 @@ use crate::accounts::NamespaceAccount;
 use crate::archive::ArchivedJob;
 use crate::codec::{self, CodecError, KeyCodec};
 use crate::data::{DataKey, DataRecord, NodeStorage};
+use crate::encryption::Encryption;
+use crate::people::Person;
 use crate::quorum::Quorum;
 use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
@@ -154,6 +156,10 @@ tables! {
     32 data: Data(DataKey => DataRecord);
     /// The nodes that have listed their data.
     33 storages: Storage(NodeId => NodeStorage);
+    /// People, including those who have been removed.
+    34 people: Person(PersonId => Person);
+    /// Present if Secrets are encrypted.
+    40 encryption: Encryption(() => Encryption);
 }
 
 /// The id of the table that stores the outcomes of requests.

@@ -5,7 +5,8 @@
 //! are ordered. Keys are big-endian, so that encoded keys sort as keys do.
 
 use muster_model::{
-    EventId, JobId, MemberId, NodeId, ObjectKey, Rank, ReplicaId, RequestId, TokenId, Uid, UserName,
+    EventId, JobId, MemberId, NodeId, ObjectKey, PersonId, Rank, ReplicaId, RequestId, TokenId,
+    Uid, UserName,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -77,6 +78,16 @@ impl KeyCodec for JobId {
 }
 
 impl KeyCodec for UsageId {
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_be_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        Ok(Self(u64::from_be_bytes(array(bytes)?)))
+    }
+}
+
+impl KeyCodec for PersonId {
     fn encode(&self) -> Vec<u8> {
         self.0.to_be_bytes().to_vec()
     }

@@ -15,7 +15,9 @@ use muster_model::{
 
 use crate::change::Changes;
 use crate::data::DataCommand;
+use crate::encryption::EncryptionCommand;
 use crate::owners::Owned;
+use crate::people::PersonCommand;
 use crate::quorum::Quorum;
 use crate::quota::Quota;
 use crate::record::TokenPurpose;
@@ -81,6 +83,8 @@ pub enum Body {
     RemoveToken(RemoveToken),
     /// A machine uses a token to join.
     UseToken(UseToken),
+    /// Adds, changes or removes a person, or issues a credential.
+    Person(Box<PersonCommand>),
     /// Revokes a subject's certificates.
     Revoke(Revoke),
     /// Creates or updates an API object.
@@ -128,6 +132,8 @@ pub enum Body {
     SetTime(Timestamp),
     /// Records, moves or deletes data on nodes.
     Data(Box<DataCommand>),
+    /// Changes how Secrets are encrypted.
+    Encryption(EncryptionCommand),
     /// Fires the timers that are due.
     Tick,
 }

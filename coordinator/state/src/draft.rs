@@ -6,6 +6,7 @@
 
 mod accounting;
 mod archive;
+mod people;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use muster_model::routes::Routing;
 use muster_model::{
     Dependency, Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric,
-    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity,
-    StepOutputs, Timestamp, TokenId, Uid, UserName,
+    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, PersonId, Rank, Reason, ReplicaId, RequestId,
+    Severity, StepOutputs, Timestamp, TokenId, Uid, UserName,
 };
 
 use crate::accounts::NamespaceAccount;
@@ -22,7 +23,9 @@ use crate::archive::ArchivedJob;
 use crate::change::{Change, Changes};
 use crate::command::Notice;
 use crate::data::{self, DataKey, DataRecord, NodeStorage};
+use crate::encryption::Encryption;
 use crate::level::{Feature, Level};
+use crate::people::Person;
 use crate::policy::Policy;
 use crate::quorum::Quorum;
 use crate::quota::Usage;
@@ -102,8 +105,10 @@ pub(crate) struct Draft<'a> {
     events: Overlay<'a, (JobId, EventId), Event>,
     members: Overlay<'a, MemberId, Member>,
     tokens: Overlay<'a, TokenId, Token>,
+    people: Overlay<'a, PersonId, Person>,
     objects: Overlay<'a, ObjectKey, Object>,
     contents: Overlay<'a, JobId, Contents>,
+    encryption: Overlay<'a, (), Encryption>,
     revocations: Overlay<'a, String, Revocation>,
     object_events: Overlay<'a, (ObjectKey, EventId), ObjectEvent>,
     metrics: Overlay<'a, Uid, Vec<Metric>>,
@@ -140,8 +145,10 @@ impl<'a> Draft<'a> {
             events: Overlay::new(&tables.events),
             members: Overlay::new(&tables.members),
             tokens: Overlay::new(&tables.tokens),
+            people: Overlay::new(&tables.people),
             objects: Overlay::new(&tables.objects),
             contents: Overlay::new(&tables.contents),
+            encryption: Overlay::new(&tables.encryption),
             revocations: Overlay::new(&tables.revocations),
             object_events: Overlay::new(&tables.object_events),
             metrics: Overlay::new(&tables.metrics),
@@ -193,7 +200,7 @@ impl<'a> Draft<'a> {
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
             timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
             namespace_accounts => NamespaceAccount, outputs => Outputs, data => Data,
-            storages => Storage
+            people => Person, storages => Storage, encryption => Encryption
         );
 
         deletes.reverse();
@@ -271,14 +278,6 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_member(&mut self, id: MemberId, member: Option<Member>) {
         self.members.set(id, member);
-    }
-
-    pub(crate) fn token(&self, id: &TokenId) -> Option<&Token> {
-        self.tokens.get(id.clone())
-    }
-
-    pub(crate) fn set_token(&mut self, id: TokenId, token: Option<Token>) {
-        self.tokens.set(id, token);
     }
 
     pub(crate) fn object(&self, key: &ObjectKey) -> Option<&Object> {
@@ -450,11 +449,20 @@ impl<'a> Draft<'a> {
     pub(crate) fn raise_level(&mut self) {
         let levels = self.members.values().map(|member| Level::of_version(&member.version));
         self.meta.level = self.meta.level.max(levels.min().unwrap_or_default());
+        self.adopt_tokens();
     }
 
     /// Refuses a member whose version cannot read the stored data.
     pub(crate) fn check_member_version(&self, version: &str) -> Result<(), Reason> {
         self.meta.level.admit_member(version)
+    }
+
+    pub(crate) fn encryption(&self) -> Option<&Encryption> {
+        self.encryption.get(())
+    }
+
+    pub(crate) fn set_encryption(&mut self, encryption: Encryption) {
+        self.encryption.set((), Some(encryption));
     }
 
     pub(crate) fn set_contents(&mut self, job: JobId, contents: Option<Contents>) {

@@ -13,7 +13,9 @@ use muster_model::{
 
 use crate::archive::ArchivedJob;
 use crate::array::IndexGroup;
+use crate::digest::Digest;
 use crate::owners::Owners;
+use crate::people::PeopleIndexes;
 use crate::quota::Usage;
 use crate::record::{
     Job, JobStatus, Node, Object, Replica, RequestRecord, RequestTime, Timer, TimerKey,
@@ -39,6 +41,9 @@ pub(crate) struct Indexes {
     pub(crate) request_times: OrdSet<RequestTime>,
     pub(crate) object_by_uid: OrdMap<Uid, Arc<ObjectKey>>,
     pub(crate) owners: Owners,
+    pub(crate) people: PeopleIndexes,
+    /// See [`crate::State::access_digest`].
+    pub(crate) access_digest: Digest,
     /// The quota usage of each namespace.
     pub(crate) usage: OrdMap<Namespace, Usage>,
 }
@@ -227,7 +232,7 @@ fn dependency_names(job: &Job) -> impl Iterator<Item = (Namespace, JobName)> {
 }
 
 /// Removes a value from the set of a key, and the key with its last value.
-fn remove_from<K: Ord + Clone, V: Ord + Clone>(
+pub(crate) fn remove_from<K: Ord + Clone, V: Ord + Clone>(
     sets: &mut OrdMap<K, OrdSet<V>>,
     key: &K,
     value: &V,

@@ -140,12 +140,16 @@ pub enum Feature {
     EfaPorts,
     /// Gangs whose size changes.
     ElasticScaling,
+    /// Encrypted Secrets.
+    Encryption,
     /// The exit status of a replica that has exceeded its ephemeral storage.
     Evictions,
     /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
     ExtendedCheckpoints,
     /// The list of a job's failed generations.
     FailureHistory,
+    /// The annotation that selects GPU models. Older members store it, but ignore it.
+    GpuModels,
     /// Indexes of an array that are cancelled.
     IndexCancellation,
     /// Finalizers that delay the deletion of a job.
@@ -174,6 +178,8 @@ pub enum Feature {
     Notifications,
     /// Dependencies of jobs on experiments and runs.
     ObjectDependencies,
+    /// People, with their groups and credentials.
+    People,
     /// The check of a gang's nodes before it starts.
     Preflight,
     /// Events of resources other than jobs.
@@ -253,11 +259,14 @@ impl Feature {
             | Self::Notifications
             | Self::ObjectDependencies
             | Self::JobSteps
+            | Self::People
             | Self::ModelPins
             | Self::ModelVersions
             | Self::NodeFaults
             | Self::EfaPorts
+            | Self::Encryption
             | Self::Evictions
+            | Self::GpuModels
             | Self::IndexCancellation
             | Self::RestartHistory
             | Self::SeparateAdmissions
@@ -267,7 +276,7 @@ impl Feature {
     }
 
     /// The reason to refuse a command that needs this feature too early.
-    pub(crate) fn refusal(self) -> Reason {
+    pub fn refusal(self) -> Reason {
         Reason::MembersTooOld { needed: self.level().to_string(), feature: self.to_string() }
     }
 
@@ -301,9 +310,11 @@ impl fmt::Display for Feature {
             Self::DataRecords => "the records of data on nodes",
             Self::EfaPorts => "the EFA ports of nodes",
             Self::ElasticScaling => "elastic scaling",
+            Self::Encryption => "encrypted Secrets",
             Self::Evictions => "the reason of an eviction",
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
+            Self::GpuModels => "the selection of GPU models",
             Self::IndexCancellation => "cancelled indexes",
             Self::JobFinalizers => "finalizers of jobs",
             Self::JobSteps => "JobSets, downloads by initializers, and steps after a training",
@@ -318,6 +329,7 @@ impl fmt::Display for Feature {
             Self::NodeHistory => "a history of its nodes",
             Self::Notifications => "webhooks",
             Self::ObjectDependencies => "dependencies on experiments and runs",
+            Self::People => "users with groups, other names or several tokens",
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",

@@ -27,6 +27,7 @@ mod desired;
 mod digest;
 mod draft;
 mod effect;
+mod encryption;
 mod health;
 mod index;
 pub mod invariants;
@@ -37,6 +38,7 @@ mod model_pins;
 mod notifications;
 mod own_checkpoints;
 mod owners;
+mod people;
 mod policy;
 mod quorum;
 mod quota;
@@ -75,9 +77,17 @@ pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
 pub use effect::{Effect, effects};
+pub use encryption::{
+    Cipher, Ciphertext, Encryption, EncryptionCommand, EncryptionPhase, KeyId, Keys,
+    MISSING_KEY_ANNOTATION, UNREADABLE_TYPE,
+};
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use owners::{Owned, OwnedIndex};
+pub use people::{
+    Basis, Holder, IssueCredential, Mention, People, Person, PersonChange, PersonCommand,
+    ProviderClaims, ProviderLink, is_access_object,
+};
 pub use policy::{Policy, UsageLimits};
 pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};

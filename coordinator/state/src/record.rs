@@ -7,17 +7,19 @@ use std::fmt;
 pub use muster_model::Failure;
 use muster_model::all_reduce::Measurement;
 use muster_model::{
-    Admission, AfterStop, Attempt, Conditions, Content, DependencyState, EventId, EventReason,
-    Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId,
-    Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer, PreemptionCause,
-    Progress, Rank, RankSet, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec,
-    Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
+    Admission, AfterStop, Attempt, Conditions, Content, CredentialKind, DependencyState, EventId,
+    EventReason, Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
+    MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
+    PreemptionCause, Progress, Rank, RankSet, ReplicaId, ReplicaPhase, RequestId, Resources,
+    RoleIndex, RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::array::IndexRun;
+use crate::encryption::Ciphertext;
 use crate::health::{ActiveFault, GangHealth};
 use crate::level::Level;
+use crate::people::Holder;
 use crate::quota::Quota;
 use crate::restore::RestorePoint;
 use crate::run_time::{RunTime, TimeExtension};
@@ -403,6 +405,33 @@ pub struct Token {
     pub created: Timestamp,
     /// When the token expires; `None` if it never does.
     pub expires: Option<Timestamp>,
+    /// Absent from join tokens, from those of service accounts, and while a member is older than
+    /// version 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<Holder>,
+}
+
+impl Token {
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.expires.is_some_and(|end| end <= now)
+    }
+
+    /// Returns what a user's token may be used for, or `None` for a join token.
+    pub fn kind(&self) -> Option<CredentialKind> {
+        match (&self.purpose, &self.holder) {
+            (TokenPurpose::Join { .. }, _) => None,
+            (TokenPurpose::User { .. }, Some(holder)) => Some(holder.kind),
+            (TokenPurpose::User { .. }, None) => Some(CredentialKind::Api),
+        }
+    }
+
+    /// Returns the roles that the token gives besides those of its user's role bindings.
+    pub fn grants(&self) -> &[Grant] {
+        match &self.purpose {
+            TokenPurpose::Join { .. } => &[],
+            TokenPurpose::User { grants } => grants,
+        }
+    }
 }
 
 /// An event of an [`Object`]. Consecutive identical events are merged and counted. Jobs use
@@ -426,6 +455,7 @@ pub struct ObjectEvent {
 
 /// An API object that is stored as it was submitted, such as a ConfigMap, a Secret or a runtime.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Object {
     pub uid: Uid,
     /// When it was created.
@@ -453,6 +483,9 @@ pub struct Object {
     /// Like [`Job::owner`]. Everything that the object's controller creates inherits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<UserName>,
+    /// The stored form of a Secret's `json`, which is then only in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<Box<Ciphertext>>,
 }
 
 impl Object {
@@ -468,10 +501,14 @@ impl Object {
 
 /// The ConfigMap and Secret data of a gang. It is stored only while the gang is preparing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Contents {
     /// One element per referenced object.
     #[serde(rename = "of")]
     pub objects: Vec<Content>,
+    /// The stored form of `objects` if one is a Secret. They are then only in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<Box<Ciphertext>>,
 }
 
 /// What a token is for.

@@ -11,8 +11,10 @@ use crate::archive::UnpackedJobs;
 use crate::change::{Change, Changes, Write};
 use crate::codec::CodecError;
 use crate::digest::{self, Digest};
+use crate::encryption::{Keys, decrypt_contents, decrypt_object};
 use crate::index::Indexes;
 use crate::owners::{Owned, OwnedIndex};
+use crate::people::is_access_object;
 use crate::quota::{Quota, Usage};
 use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Object, Replica, TimerKey};
 use crate::shared_gpus::SharedGpus;
@@ -32,6 +34,7 @@ pub struct State {
     applied: Index,
     digest: Digest,
     unpacked: UnpackedJobs,
+    keys: Keys,
 }
 
 /// The index that wrote a record, and the record's hash.
@@ -122,7 +125,13 @@ impl State {
                 replace!(events, key, new);
             }
             Change::Object(key, new) => {
-                let old = replace!(objects, key, new);
+                let new = new.as_ref().map(|new| decrypt_object(&self.keys, key, new));
+                let old = replace!(objects, key, &new);
+                if is_access_object(key) {
+                    let digest = &mut self.indexes.access_digest;
+                    digest.subtract(old.as_ref().map_or(0, |old| old.hash));
+                    digest.add(if new.is_some() { hash } else { 0 });
+                }
                 let old = old.as_ref().map(|old| (&*old.value, old.version));
                 self.indexes.object(key, old, new.as_deref().map(|new| (new, version)));
             }
@@ -175,10 +184,19 @@ impl State {
                 replace!(quorums, key, new);
             }
             Change::Contents(key, new) => {
-                replace!(contents, key, new);
+                let new = new.as_ref().map(|new| decrypt_contents(&self.keys, *key, new));
+                replace!(contents, key, &new);
+            }
+            Change::Encryption(key, new) => {
+                replace!(encryption, key, new);
             }
             Change::Token(key, new) => {
-                replace!(tokens, key, new);
+                let old = replace!(tokens, key, new).map(|old| old.value);
+                self.indexes.people.token(key, old.as_deref(), new.as_deref());
+            }
+            Change::Person(key, new) => {
+                let old = replace!(people, key, new).map(|old| old.value);
+                self.indexes.people.person(*key, old.as_deref(), new.as_deref());
             }
             Change::Revocation(key, new) => {
                 replace!(revocations, key, new);
@@ -187,6 +205,27 @@ impl State {
                 replace!(members, key, new);
             }
         }
+    }
+
+    /// Replaces a record that concerns encryption, and keeps its version.
+    pub(crate) fn rewrite_in_place(&mut self, change: &Change) {
+        let version = match change {
+            Change::Object(key, _) => self.tables.objects.version(key),
+            Change::Contents(key, _) => self.tables.contents.version(key),
+            Change::Encryption(key, _) => self.tables.encryption.version(key),
+            _ => None,
+        };
+        let version = version.unwrap_or(self.applied);
+        self.write(change, (version, digest::hash(version, &change.write())));
+    }
+
+    /// The keys with which this member decrypts records.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    pub(crate) fn replace_keys(&mut self, keys: Keys) {
+        self.keys = keys;
     }
 
     /// The tables, for reading.

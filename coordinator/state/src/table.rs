@@ -11,7 +11,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use muster_model::{
-    EventId, JobId, MemberId, NodeId, ObjectKey, ReplicaId, RequestId, TokenId, Uid, UserName,
+    EventId, JobId, MemberId, NodeId, ObjectKey, PersonId, ReplicaId, RequestId, TokenId, Uid,
+    UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,7 @@ macro_rules! shared_keys {
 }
 
 plain_keys!((), NodeId, JobId, ReplicaId, TimerKey, RequestId, (JobId, EventId), MemberId, UsageId);
+plain_keys!(PersonId);
 shared_keys!(DataKey, String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName, SummaryKey);
 
 /// Records of one type by key, in the order of keys. A copy shares the records with its original.

@@ -145,7 +145,9 @@ async fn keep_rendered(
     let watcher = context.hub.watch();
     let mut states = context.driver.states();
     let permissions = || match &key.caller {
-        Caller::User { name, groups, .. } => Some(context.guard.forwarded_caller(name, groups)),
+        Caller::User { groups, .. } => {
+            Some(context.guard.forwarded_caller(&key.caller.forwarded_name()?, groups))
+        }
         _ => None,
     };
     let mut permission_changes = context.guard.changes();

@@ -42,7 +42,7 @@ pub enum Subject {
     },
     /// A person or a service.
     User {
-        /// The user's name.
+        /// The [name of the token](crate::UserToken::name) for which the certificate was issued.
         name: String,
     },
 }

@@ -138,7 +138,7 @@ pub struct JoinToken {
 /// A token that authenticates a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserToken {
-    /// The user's name.
+    /// The token's name. That of a user's first token can be the user's own.
     pub name: String,
     /// The token's secret.
     pub secret: Secret,
@@ -222,6 +222,17 @@ impl UserToken {
     /// Derives a token from a seed. The name must not contain dots.
     pub fn new(name: &str, seed: &Seed, ca: Fingerprint) -> Self {
         Self { name: name.into(), secret: Secret::new(seed), ca }
+    }
+
+    /// Derives a token with a unique name, such as `login_x7k2m9ab`, from a seed. The names of
+    /// users had no underscore when they were the names of their tokens.
+    pub fn with_unique_name(kind: &str, seed: &Seed, ca: Fingerprint) -> Self {
+        Self::new(&format!("{kind}_{}", seed.letters("id", ID_LETTERS)), seed, ca)
+    }
+
+    /// Returns whether the token is an invitation, which has to be exchanged for a login.
+    pub fn is_invitation(&self) -> bool {
+        self.name.starts_with("invitation_")
     }
 
     /// Returns whether `text` has the prefix of a user token.

@@ -1,7 +1,7 @@
 //! Profile (`kubeflow.org/v1` and `v1beta1`): a team's namespace with its roles, quota and queue.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
-use muster_model::{Namespace, is_dns1035_label};
+use muster_model::{Namespace, OPERATOR_USER, PersonName};
 use serde::{Deserialize, Serialize};
 
 use crate::parse::cursor::JsonCursor;
@@ -121,11 +121,12 @@ fn check_owner(owner: &JsonCursor<'_>, findings: &mut Findings) {
     }
     match name.nonempty() {
         None => findings.required(name.path(), "name the user who owns the team"),
-        Some(user) if given == "User" && !is_dns1035_label(user) => findings.note(
-            name.path(),
-            "nobody can log in with this name; use the name of a token (`muster token create \
-             --user`), which consists of a-z, 0-9 and -",
-        ),
+        // The operator takes the place of an owner who is removed.
+        Some(user) if given == "User" && user != OPERATOR_USER => {
+            if let Err(rule) = PersonName::new(user) {
+                findings.note(name.path(), format!("nobody can log in with this name: {rule}"));
+            }
+        }
         Some(_) if given == "Group" => crate::access::role_binding::check_group(&name, findings),
         Some(_) => {}
     }

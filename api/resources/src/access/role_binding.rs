@@ -125,12 +125,9 @@ pub(crate) fn check(binding: &JsonCursor<'_>, roles: &[&str], findings: &mut Fin
 
 /// Warns about groups other than Kubernetes' `system:` groups, because users belong to no others.
 pub(crate) fn check_group(name: &JsonCursor<'_>, findings: &mut Findings) {
-    if name.text().is_some_and(|group| !group.starts_with("system:")) {
-        findings.note(
-            name.path(),
-            "this group has no members, because Muster users have no groups; bind each user, or a \
-             service account",
-        );
+    let Some(group) = name.text().filter(|group| !group.starts_with("system:")) else { return };
+    if let Err(rule) = muster_model::check_group_name(group) {
+        findings.note(name.path(), format!("this group can have no members: {rule}"));
     }
 }
 

@@ -53,7 +53,7 @@ impl SchedulerConfig {
         let allows = |class: &PriorityClass| {
             class.is_global_default
                 || (class.users.is_empty() && class.namespaces.is_empty())
-                || class.users.contains(&user.0)
+                || class.users.iter().any(|name| name == user.login_name())
                 || class.namespaces.iter().any(|name| name == namespace.as_str())
         };
 
@@ -103,7 +103,7 @@ impl SchedulerConfig {
         }
         let queues = self.local_queues.get(namespace.as_str());
         let all = || queues.into_iter().flatten();
-        let name = policy.queue.as_deref().unwrap_or(DEFAULT_QUEUE);
+        let name = policy.queue_name();
         let found = queues.and_then(|queues| queues.get_key_value(name));
         if let Some(found) = found.or_else(|| all().find(|(_, local)| local.queue.0 == name)) {
             return Ok(Some(found));

@@ -1,15 +1,16 @@
-//! Snapshots of the tokens, revocations and role bindings against which requests are checked.
+//! Snapshots of the people, tokens, revocations and role bindings against which requests are checked.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_model::{ObjectKey, Timestamp, TokenId};
-use muster_state::{Change, Changes, Index, State, Token};
+use muster_model::Timestamp;
+use muster_state::{
+    Change, Changes, Digest, Index, People, Revocation, State, Table, is_access_object,
+};
 use muster_trust::Issuance;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::rbac::{RBAC_GROUP, Rbac};
+use super::rbac::Rbac;
 
 /// The point before which the certificates of a subject are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +22,10 @@ pub struct RevocationPoint {
 impl RevocationPoint {
     /// Returns the latest revocation of `subject`.
     pub fn of(state: &State, subject: &String) -> Option<Self> {
-        let revocations = &state.tables().revocations;
+        Self::in_table(&state.tables().revocations, subject)
+    }
+
+    fn in_table(revocations: &Table<String, Revocation>, subject: &String) -> Option<Self> {
         let time = revocations.get(subject)?.before;
         Some(Self { time, log_index: revocations.version(subject)? })
     }
@@ -34,49 +38,44 @@ impl RevocationPoint {
     }
 }
 
-/// Tokens, revocations and role bindings at one point in time.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// People, tokens, revocations and role bindings at one point in time.
+#[derive(Debug, Clone)]
 pub struct AuthSnapshot {
-    tokens: BTreeMap<TokenId, Token>,
+    pub(super) people: People,
     /// The revocations, by subject.
-    revoked: BTreeMap<String, RevocationPoint>,
+    revocations: Table<String, Revocation>,
     /// The permissions granted by role bindings.
-    pub(super) rbac: Rbac,
+    pub(super) rbac: Arc<Rbac>,
+    /// The [`State::access_digest`] that `rbac` was built for.
+    access_digest: Digest,
 }
 
 impl AuthSnapshot {
-    fn from_state(state: &State) -> Self {
-        let tables = state.tables();
-        let tokens = tables.tokens.iter().map(|(id, token)| (id.clone(), token.clone())).collect();
-        let revoked = tables
-            .revocations
-            .iter()
-            .filter_map(|(subject, _)| {
-                Some((subject.clone(), RevocationPoint::of(state, subject)?))
-            })
-            .collect();
-        Self { tokens, revoked, rbac: Rbac::from_state(state) }
+    /// Takes constant time unless roles or bindings have changed since `previous`, so a sign-in
+    /// costs the same for any number of people.
+    fn new(state: &State, previous: Option<&Self>) -> Self {
+        let access_digest = state.access_digest();
+        let rbac = match previous {
+            Some(previous) if previous.access_digest == access_digest => Arc::clone(&previous.rbac),
+            _ => Arc::new(Rbac::from_state(state)),
+        };
+        let revocations = state.tables().revocations.clone();
+        Self { people: state.people(), revocations, rbac, access_digest }
     }
 
     /// Returns whether any of `changes` can affect a snapshot.
     pub fn depends_on(changes: &Changes) -> bool {
-        let is_rbac_object = |key: &ObjectKey| {
-            key.resource == "serviceaccounts" || key.resource.ends_with(RBAC_GROUP)
-        };
         changes.iter().any(|change| match change {
-            Change::Token(..) | Change::Revocation(..) => true,
-            Change::Object(key, _) => is_rbac_object(key),
+            Change::Token(..) | Change::Person(..) | Change::Revocation(..) => true,
+            Change::Object(key, _) => is_access_object(key),
             _ => false,
         })
     }
 
-    pub(crate) fn token(&self, id: &TokenId) -> Option<&Token> {
-        self.tokens.get(id)
-    }
-
     /// Returns whether a certificate of `subject` is revoked.
     pub fn is_revoked(&self, subject: &str, issued: Issuance) -> bool {
-        self.revoked.get(subject).is_some_and(|point| point.covers(issued))
+        let point = RevocationPoint::in_table(&self.revocations, &subject.to_owned());
+        point.is_some_and(|point| point.covers(issued))
     }
 }
 
@@ -104,6 +103,11 @@ impl AuthCache {
         Self { states, changes, cached: Arc::default() }
     }
 
+    /// Returns the latest state.
+    pub(super) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.states.borrow())
+    }
+
     /// Returns the latest snapshot.
     pub fn snapshot(&self) -> Arc<AuthSnapshot> {
         let count = *self.changes.borrow();
@@ -112,7 +116,8 @@ impl AuthCache {
             Some(cached) if cached.changes == count => Arc::clone(&cached.snapshot),
             _ => {
                 let state = Arc::clone(&self.states.borrow());
-                let snapshot = Arc::new(AuthSnapshot::from_state(&state));
+                let previous = cached.as_ref().map(|cached| &*cached.snapshot);
+                let snapshot = Arc::new(AuthSnapshot::new(&state, previous));
                 *cached = Some(CachedSnapshot { changes: count, snapshot: Arc::clone(&snapshot) });
                 snapshot
             }

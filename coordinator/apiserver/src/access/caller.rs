@@ -3,14 +3,31 @@
 use std::fmt;
 use std::sync::Arc;
 
-use muster_model::{AccessRole, ErrorCode, Grant, Namespace, TokenId, UserName};
+use muster_model::{
+    AccessRole, ErrorCode, Grant, Namespace, OPERATOR_USER, PersonId, TokenId, UserName,
+};
 use muster_state::Job;
 use tonic::{Code, Request, Status};
 
-use super::guard::OPERATOR_USER;
+use super::notebook_user::NotebookCaller;
 use super::rbac::{Action, GrantedRule};
 use crate::audit;
 use crate::grpc_status::with_code;
+
+/// Precedes the id of a credential in the name under which a caller is forwarded to the leader.
+pub(super) const FORWARDED_CREDENTIAL_PREFIX: &str = "system:credential:";
+
+/// The person behind a caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SignedIn {
+    pub id: PersonId,
+    /// See [`muster_state::Person::owner`].
+    pub owner: UserName,
+    pub groups: Vec<String>,
+    /// The token that was presented, or for which the presented certificate was issued. `None` if
+    /// somebody else acts for the person.
+    pub credential: Option<TokenId>,
+}
 
 /// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,12 +46,16 @@ pub enum Caller {
     /// A user or a service account.
     User {
         name: String,
-        /// The groups named by an admin who impersonates this user. Users have no groups otherwise.
+        /// The groups named by an admin who impersonates this user. They replace the person's.
         groups: Arc<[String]>,
         /// The user's roles.
         grants: Arc<[Grant]>,
         /// Additional RBAC rules, which apply over HTTP only.
         rules: Arc<[GrantedRule]>,
+        /// `None` for a service account, and while a member is older than version 0.4.
+        person: Option<Arc<SignedIn>>,
+        /// Set for the programs in a notebook, which are no person themselves.
+        notebook: Option<Arc<NotebookCaller>>,
     },
     /// A machine that presents a join token.
     Joiner {
@@ -59,7 +80,8 @@ pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 /// # Errors
 /// When the job runs as the account of another user, and the caller is not an admin of the cluster.
 pub fn require_own_account(caller: &Caller, job: &Job) -> Result<(), Status> {
-    let is_foreign = job.runs_as_owner && job.owner != caller.user_name();
+    let is_shared = caller.notebook().is_some_and(|notebook| !notebook.is_personal);
+    let is_foreign = job.runs_as_owner && (is_shared || job.owner != caller.user_name());
     if !is_foreign || caller.has_role(AccessRole::Admin, None) {
         return Ok(());
     }
@@ -91,10 +113,58 @@ pub(super) fn forbidden(message: String) -> Status {
 impl Caller {
     /// Returns the name under which the caller owns jobs, or `None` if it is not a user.
     pub fn user_name(&self) -> Option<UserName> {
+        if let Some(owner) = self.notebook().and_then(|notebook| notebook.acts_for.as_ref()) {
+            return Some(owner.clone());
+        }
         match self {
             Self::Owner => Some(UserName(OPERATOR_USER.into())),
+            Self::User { person: Some(person), .. } => Some(person.owner.clone()),
             Self::User { name, .. } => Some(UserName(name.clone())),
             Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => None,
+        }
+    }
+
+    /// Returns the person who the caller is.
+    pub fn person(&self) -> Option<&SignedIn> {
+        match self {
+            Self::User { person, .. } => person.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Returns the notebook from which the caller's programs call.
+    pub(crate) fn notebook(&self) -> Option<&NotebookCaller> {
+        match self {
+            Self::User { notebook, .. } => notebook.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Returns the credential that a person has presented.
+    pub fn credential(&self) -> Option<&TokenId> {
+        self.person()?.credential.as_ref()
+    }
+
+    /// Returns the name from which [`super::Guard::forwarded_caller`] builds this caller again, or
+    /// `None` if it is not a user. A person's own name would not do, because their tokens can have
+    /// different roles.
+    pub fn forwarded_name(&self) -> Option<String> {
+        if let Some(credential) = self.credential() {
+            return Some(format!("{FORWARDED_CREDENTIAL_PREFIX}{credential}"));
+        }
+        match self {
+            Self::Owner => Some(String::new()),
+            Self::User { notebook: Some(notebook), .. } => Some(notebook.forwarded_name.clone()),
+            Self::User { name, .. } => Some(name.clone()),
+            Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => None,
+        }
+    }
+
+    /// Returns the impersonated groups, or else those of the person.
+    pub fn groups(&self) -> &[String] {
+        match self.person() {
+            Some(person) if self.impersonated_groups().is_empty() => &person.groups,
+            _ => self.impersonated_groups(),
         }
     }
 
@@ -141,10 +211,13 @@ impl Caller {
             None => "in the whole cluster".into(),
         };
         let held = held.map_or("none".into(), |held| held.to_string());
+        if let Some(hint) = self.namespace_hint(namespace) {
+            return Err(forbidden(format!("{self} cannot {operation} {scope}; {hint}")));
+        }
         Err(forbidden(format!(
             "{self} cannot {operation} {scope}: that needs the role {role} there, and the one held \
-             is {held}; an admin of the cluster grants roles with `muster token create --user` or \
-             `muster team add`"
+             is {held}; an admin of the cluster grants roles with `muster team add` or `muster role \
+             add`"
         )))
     }
 
@@ -200,6 +273,8 @@ mod tests {
             groups: [].into(),
             grants: grants.into(),
             rules: [].into(),
+            person: None,
+            notebook: None,
         };
         assert!(ada.require(AccessRole::Viewer, Some(&team), "list jobs").is_ok());
         let refused = ada.require(AccessRole::Editor, Some(&team), "delete jobs").unwrap_err();

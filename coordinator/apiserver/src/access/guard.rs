@@ -1,28 +1,28 @@
 //! Identifies the caller of a request and checks that it may use the service.
 
-use muster_model::{AccessRole, ErrorCode, Grant, TokenId};
-use muster_state::{Token, TokenPurpose};
+use std::sync::Arc;
+
+use muster_model::{
+    AccessRole, CredentialKind, ErrorCode, Grant, OPERATOR_USER, PersonId, TokenId, UserName,
+};
+use muster_state::{Person, Token};
 use muster_trust::{Issuance, JoinToken, Peer, Subject, UserToken};
 use tonic::{Code, Status};
 
 use super::activity::Activity;
-use super::auth::AuthCache;
-use super::caller::{Caller, forbidden};
-use super::notebook_user::grant_of as notebook_grant;
+use super::auth::{AuthCache, AuthSnapshot};
+use super::caller::{Caller, FORWARDED_CREDENTIAL_PREFIX, SignedIn, forbidden};
 use super::rbac::AccountToken;
 use crate::audit::{self, AuditLog};
 use crate::grpc_status::with_code;
 use muster_driver::Clock;
-
-/// The user name in the certificate that a member issues to the owner of its data directory.
-pub const OPERATOR_USER: &str = "operator";
 
 /// Authenticates requests and restricts each service to the callers it is meant for.
 #[derive(Debug)]
 pub struct Guard {
     /// The token in the data directory. Set only for a plaintext listener on loopback.
     owner_token: Option<String>,
-    auth_cache: AuthCache,
+    pub(super) auth_cache: AuthCache,
     activity: Activity,
     audit_log: AuditLog,
 }
@@ -81,6 +81,52 @@ impl Guard {
         Ok(caller)
     }
 
+    /// Identifies the person behind the session of a browser. [`Self::admit`] refuses sessions.
+    ///
+    /// # Errors
+    /// When `bearer` is not a valid session.
+    pub fn admit_session(&self, bearer: &str) -> Result<Caller, Status> {
+        let auth = self.auth_cache.snapshot();
+        let session = UserToken::parse_bearer(bearer).and_then(|(name, hash)| {
+            let id = TokenId::of_user_token(&name);
+            let token = auth.people.token(&id)?;
+            let is_session = token.kind() == Some(CredentialKind::Session);
+            (is_session && equal_in_constant_time(&token.hash, &hash.0)).then_some((id, token))
+        });
+        let (id, token) =
+            session.ok_or_else(|| unauthenticated("the session has ended; sign in again"))?;
+        let caller = token_caller(&auth, &id, token)?;
+        audit::caller(&caller);
+        self.activity.touch();
+        Ok(caller)
+    }
+
+    /// Returns the current permissions of a credential whose secret has been checked earlier.
+    ///
+    /// # Errors
+    /// When it has been removed or has expired.
+    pub fn credential_caller(&self, id: &TokenId) -> Result<Caller, Status> {
+        let auth = self.auth_cache.snapshot();
+        let token = auth.people.token(id);
+        let token = token.ok_or_else(|| unauthenticated("the session has ended; sign in again"))?;
+        token_caller(&auth, id, token)
+    }
+
+    /// Returns the current permissions of the owner of a job or an object.
+    ///
+    /// # Errors
+    /// When the owner has been removed.
+    pub fn owner_caller(&self, owner: &UserName) -> Result<Caller, Status> {
+        if owner.0 == OPERATOR_USER {
+            return Ok(Caller::Owner);
+        }
+        if self.auth_cache.snapshot().people.is_removed(owner) {
+            let message = format!("the user {owner} was removed from this cluster");
+            return Err(with_code(Code::Unauthenticated, ErrorCode::UNAUTHENTICATED, message));
+        }
+        Ok(self.user_by_name(owner.login_name(), &[]))
+    }
+
     /// Identifies the caller from the subject of a certificate.
     fn authenticate_certificate(
         &self,
@@ -107,26 +153,52 @@ impl Guard {
                 Caller::Agent { node: node.clone(), agent: agent.clone() }
             }
             Subject::User { name } if name == OPERATOR_USER => Caller::Owner,
-            // A certificate has the permissions of the token for which it was issued.
-            Subject::User { name } => {
-                let grants = self.grants_of(name).ok_or_else(|| {
-                    unauthenticated(
-                        "the user of this certificate is no longer known: the token was removed or \
-                         has expired; ask an admin of the cluster for a new one",
-                    )
-                })?;
-                self.user_with_bindings(name.clone(), grants, &[])
-            }
+            Subject::User { name } => self.certified_user(name, issued)?,
         })
     }
 
-    /// Returns the caller of a request that another member authenticated and forwarded. An empty
-    /// `user` is the owner.
+    /// A certificate has the permissions of the token for which it was issued, and names it.
+    fn certified_user(&self, token_name: &str, issued: Issuance) -> Result<Caller, Status> {
+        if let Some(admitted) = self.admit_notebook(token_name) {
+            return admitted;
+        }
+
+        let auth = self.auth_cache.snapshot();
+        let id = TokenId::of_user_token(token_name);
+        let token = auth.people.token(&id).filter(|token| !token.has_expired(Clock.now()));
+        let token = token.ok_or_else(|| {
+            unauthenticated(
+                "the user of this certificate is no longer known: the token was removed or has \
+                 expired; ask an admin of the cluster for a new one",
+            )
+        })?;
+        let caller = token_caller(&auth, &id, token)?;
+        if let Caller::User { name, .. } = &caller
+            && auth.is_revoked(&format!("user/{name}"), issued)
+        {
+            return Err(unauthenticated("the certificate was revoked; log in again with a token"));
+        }
+        Ok(caller)
+    }
+
+    /// Returns the caller of a request that another member authenticated and forwarded. `user` is
+    /// its [`Caller::forwarded_name`].
     pub fn forwarded_caller(&self, user: &str, groups: &[String]) -> Caller {
         if user.is_empty() {
             return Caller::Owner;
         }
-        self.user_by_name(user, groups)
+        let Some(id) = user.strip_prefix(FORWARDED_CREDENTIAL_PREFIX) else {
+            return self.user_by_name(user, groups);
+        };
+        // A credential that has ended since the other member checked it allows nothing.
+        self.credential_caller(&TokenId(id.to_owned())).unwrap_or_else(|_| Caller::User {
+            name: "system:anonymous".into(),
+            groups: [].into(),
+            grants: [].into(),
+            rules: [].into(),
+            person: None,
+            notebook: None,
+        })
     }
 
     /// Returns a receiver that is notified when permissions may have changed, shortly after the
@@ -135,37 +207,31 @@ impl Guard {
         self.auth_cache.changes.clone()
     }
 
-    /// Returns the named user with their current permissions.
-    pub(crate) fn user_by_name(&self, name: &str, groups: &[String]) -> Caller {
-        let grants = self.grants_of(name).unwrap_or_default();
-        self.user_with_bindings(name.to_owned(), grants, groups)
-    }
-
-    /// Builds a user from `grants` plus the permissions given by role bindings.
-    fn user_with_bindings(
-        &self,
-        name: String,
-        mut grants: Vec<Grant>,
-        groups: &[String],
-    ) -> Caller {
-        let auth = self.auth_cache.snapshot();
-        grants.extend(auth.rbac.grants(&name, groups));
-        let rules = auth.rbac.rules(&name, groups).into();
-        Caller::User { name, groups: groups.into(), grants: grants.into(), rules }
-    }
-
-    /// Returns the permissions of a user, or `None` if their token is unknown, has expired or is a
-    /// join token.
-    fn grants_of(&self, user: &str) -> Option<Vec<Grant>> {
-        if let Some(grant) = notebook_grant(user) {
-            return Some(vec![grant]);
+    /// Returns the named user with their current permissions, which include the roles of all their
+    /// API tokens.
+    pub fn user_by_name(&self, name: &str, groups: &[String]) -> Caller {
+        if let Some(notebook) = self.notebook_caller(name) {
+            return notebook;
         }
+
         let auth = self.auth_cache.snapshot();
-        let token = auth.token(&TokenId(format!("user-{user}")))?;
-        match &token.purpose {
-            TokenPurpose::User { grants } if !has_expired(token) => Some(grants.clone()),
-            _ => None,
+        let person = auth.people.named(name);
+        let tokens: Vec<&Token> = match person {
+            Some((id, _)) => auth.people.credentials(id).map(|(_, token)| token).collect(),
+            None => {
+                let token = auth.people.token(&TokenId::of_user_token(name));
+                token.filter(|token| token.holder.is_none()).into_iter().collect()
+            }
+        };
+
+        let mut grants = Vec::new();
+        for token in tokens {
+            if token.kind() == Some(CredentialKind::Api) && !token.has_expired(Clock.now()) {
+                grants.extend_from_slice(token.grants());
+            }
         }
+        let person = person.map(|(id, person)| signed_in(id, person, None));
+        user_with_bindings(&auth, name.to_owned(), grants, groups, person)
     }
 
     fn authenticate_bearer(&self, bearer: &str) -> Result<Caller, Status> {
@@ -174,7 +240,7 @@ impl Guard {
             return Ok(Caller::Joiner { token: TokenId(format!("join-{id}")), hash: hash.0 });
         }
         if let Some((name, hash)) = UserToken::parse_bearer(bearer) {
-            return self.authenticate_user_token(name, &hash.0);
+            return self.authenticate_user_token(&name, &hash.0);
         }
         let owner = self.owner_token.as_ref();
         if owner.is_some_and(|owner| equal_in_constant_time(owner.as_bytes(), bearer.as_bytes())) {
@@ -186,43 +252,98 @@ impl Guard {
         ))
     }
 
-    /// Maps the name of a service account's token to the account's user name. Other names are
-    /// returned unchanged.
-    fn resolve_account(&self, name: String) -> Result<String, Status> {
-        let Some(account) = AccountToken::from_name(&name) else { return Ok(name) };
+    fn authenticate_user_token(&self, name: &str, hash: &[u8; 32]) -> Result<Caller, Status> {
         let auth = self.auth_cache.snapshot();
-        if auth.rbac.account(&account.user) == Some(&account.uid) {
-            return Ok(account.user);
-        }
-        Err(unauthenticated(
-            "the service account of this token was deleted; create a new account and a token for \
-             it",
-        ))
-    }
-
-    fn authenticate_user_token(&self, name: String, hash: &[u8; 32]) -> Result<Caller, Status> {
-        let auth = self.auth_cache.snapshot();
-        let token = auth.token(&TokenId(format!("user-{name}")));
+        let id = TokenId::of_user_token(name);
+        let token = auth.people.token(&id);
         let Some(token) = token.filter(|token| equal_in_constant_time(&token.hash, hash)) else {
             return Err(unauthenticated(
-                "the user token is not known here: it was removed, replaced, or is another \
-                 cluster's; ask an admin of the cluster for a new one",
+                "the user token is not known here: it was removed, replaced, has expired, or is \
+                 another cluster's; log in again with `muster login`, or ask an admin of the \
+                 cluster for a new one",
             ));
         };
-        if has_expired(token) {
+        if token.kind() == Some(CredentialKind::Session) {
             return Err(unauthenticated(
-                "the user token has expired; ask an admin of the cluster for a new one",
+                "this is the session of a browser, which works only for the web page; `muster \
+                 token create` makes a token for the APIs",
             ));
         }
-        let TokenPurpose::User { grants } = &token.purpose else {
-            return Err(unauthenticated("this is a join token, not a user token"));
-        };
-        Ok(self.user_with_bindings(self.resolve_account(name)?, grants.clone(), &[]))
+        token_caller(&auth, &id, token)
     }
 }
 
-fn has_expired(token: &Token) -> bool {
-    token.expires.is_some_and(|end| end <= Clock.now())
+/// Returns the caller that a token stands for. Its secret must have been checked.
+fn token_caller(auth: &AuthSnapshot, id: &TokenId, token: &Token) -> Result<Caller, Status> {
+    let expiry_message = match token.kind() {
+        Some(CredentialKind::Api) => {
+            "the user token has expired; ask an admin of the cluster for a new one"
+        }
+        Some(CredentialKind::Login) => "the login has expired; log in again with `muster login`",
+        Some(CredentialKind::Session) => "the session has expired; sign in again",
+        Some(CredentialKind::Invitation) => {
+            return Err(unauthenticated(
+                "this is an invitation, which works only for signing in: `muster --token-file \
+                 FILE login URL`",
+            ));
+        }
+        None => return Err(unauthenticated("this is a join token, not a user token")),
+    };
+    if token.has_expired(Clock.now()) {
+        return Err(unauthenticated(expiry_message));
+    }
+
+    let grants = token.grants().to_vec();
+    let Some(holder) = &token.holder else {
+        let name = resolve_account(auth, id.user_token_name().unwrap_or_default())?;
+        return Ok(user_with_bindings(auth, name, grants, &[], None));
+    };
+    let person = auth.people.get(holder.person).filter(|person| person.removed.is_none());
+    let person = person.ok_or_else(|| unauthenticated("the user was removed from this cluster"))?;
+    let signed_in = signed_in(holder.person, person, Some(id.clone()));
+    Ok(user_with_bindings(auth, person.name.to_string(), grants, &[], Some(signed_in)))
+}
+
+fn signed_in(id: PersonId, person: &Person, credential: Option<TokenId>) -> SignedIn {
+    let groups = person.all_groups().cloned().collect();
+    SignedIn { id, owner: person.owner.clone(), groups, credential }
+}
+
+/// Builds a user from `grants` plus the permissions given by role bindings.
+fn user_with_bindings(
+    auth: &AuthSnapshot,
+    name: String,
+    mut grants: Vec<Grant>,
+    impersonated_groups: &[String],
+    person: Option<SignedIn>,
+) -> Caller {
+    let groups = match &person {
+        Some(person) if impersonated_groups.is_empty() => &person.groups,
+        _ => impersonated_groups,
+    };
+    grants.extend(auth.rbac.grants(&name, groups));
+    let rules = auth.rbac.rules(&name, groups).into();
+    let person = person.map(Arc::new);
+    Caller::User {
+        name,
+        groups: impersonated_groups.into(),
+        grants: grants.into(),
+        rules,
+        person,
+        notebook: None,
+    }
+}
+
+/// Maps the name of a service account's token to the account's user name. Other names are returned
+/// unchanged.
+fn resolve_account(auth: &AuthSnapshot, name: &str) -> Result<String, Status> {
+    let Some(account) = AccountToken::from_name(name) else { return Ok(name.to_owned()) };
+    if auth.rbac.account(&account.user) == Some(&account.uid) {
+        return Ok(account.user);
+    }
+    Err(unauthenticated(
+        "the service account of this token was deleted; create a new account and a token for it",
+    ))
 }
 
 /// Checks that the caller may use the service at `path`. Handlers check permissions that depend on
@@ -242,6 +363,11 @@ fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
         ("Trust", "Enrol") => matches!(caller, Caller::Joiner { .. }),
         ("Trust", "Renew") => matches!(caller, Caller::Agent { .. } | Caller::User { .. }),
         ("Trust", "WhoAmI") => !matches!(caller, Caller::Joiner { .. }),
+        // People manage their own tokens, and the handlers check which those are.
+        ("Trust", "CreateToken" | "ListTokens" | "RemoveToken") if caller.person().is_some() => {
+            true
+        }
+        ("People", _) => return caller.require(AccessRole::Admin, None, "administer users"),
         ("Members", "ListMembers") => {
             return caller.require(AccessRole::Viewer, None, "list members");
         }
@@ -258,8 +384,6 @@ fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use muster_state::State;
     use tokio::sync::watch;
 
@@ -297,6 +421,8 @@ mod tests {
             groups: [].into(),
             grants: Arc::new([viewer]),
             rules: [].into(),
+            person: None,
+            notebook: None,
         };
 
         let cases = [
@@ -310,6 +436,7 @@ mod tests {
             ("/muster.v1.Trust/Enrol", [false, false, true, false]),
             ("/muster.v1.Trust/Renew", [false, true, false, true]),
             ("/muster.v1.Trust/CreateToken", [false, false, false, false]),
+            ("/muster.v1.People/RemovePerson", [false, false, false, false]),
             ("/muster.v1.Members/ListMembers", [false, false, false, true]),
             ("/muster.v1.Members/Backup", [false, false, false, false]),
             ("/muster.v1.Muster/Apply", [false, false, false, true]),

@@ -13,15 +13,22 @@ use tower_layer::Layer;
 use tower_service::Service;
 use tracing::{Instrument as _, Span, debug_span};
 
+use super::caller::Caller;
 use super::guard::Guard;
-use super::notebook_user::{NOTEBOOK_USER_HEADER, grant_of, notebook_peer};
+use super::notebook_user::{NOTEBOOK_USER_HEADER, is_notebook_user, notebook_peer};
+use super::revocable::RevocableBody;
 use super::stream_caller::{CHANGE_STREAM_PATH, StreamCaller};
 use crate::audit::{self, Entry};
 
 /// Whoever may call this method may speak for a notebook.
 const MEMBERS_PATH: &str = "/muster.v1.Peers/Forward";
-/// The only method without a caller: its handler verifies the signature in the request.
-const RENEW_EXPIRED_PATH: &str = "/muster.v1.Trust/RenewExpired";
+/// The methods without a caller: their handlers verify the proof in the request.
+const SELF_AUTHENTICATING_PATHS: &[&str] = &[
+    "/muster.v1.Trust/RenewExpired",
+    "/muster.v1.People/RedeemInvitation",
+    "/muster.v1.SignIn/BeginLogin",
+    "/muster.v1.SignIn/FinishLogin",
+];
 
 /// Wraps services so that every request passes the [`Guard`] first.
 #[derive(Debug, Clone)]
@@ -75,6 +82,11 @@ where
             Entry::grpc(log, path, source)
         };
         let (entry, admitted) = entry.extend(|| admit(&self.guard, &mut request));
+        let caller = request
+            .extensions()
+            .get::<Caller>()
+            .filter(|caller| caller.person().is_some() || caller.notebook().is_some());
+        let ended = caller.map(|caller| self.guard.ended(caller));
         let response = admitted.map(|span| self.inner.call(request).instrument(span));
         Box::pin(entry.record(async move {
             let response = match response {
@@ -86,7 +98,10 @@ where
                 None if is_http => audit::conclude_http(response.status().as_u16()),
                 status => audit::conclude_grpc(status.as_ref()),
             }
-            Ok(response)
+            Ok(match ended {
+                Some(ended) => response.map(|body| Body::new(RevocableBody::grpc(body, ended))),
+                None => response,
+            })
         }))
     }
 }
@@ -94,7 +109,7 @@ where
 /// Attaches the caller to a request, and returns the span of its handler.
 fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, Status> {
     let method = request.uri().path().trim_start_matches('/').to_owned();
-    if request.uri().path() == RENEW_EXPIRED_PATH {
+    if SELF_AUTHENTICATING_PATHS.contains(&request.uri().path()) {
         return Ok(debug_span!("request", otel.name = method, otel.kind = "server"));
     }
 
@@ -104,7 +119,7 @@ fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, 
     let notebook;
     if let Some(user) = request.headers().get(NOTEBOOK_USER_HEADER) {
         guard.admit(peer, bearer, MEMBERS_PATH)?;
-        let user = user.to_str().ok().filter(|user| grant_of(user).is_some());
+        let user = user.to_str().ok().filter(|user| is_notebook_user(user));
         notebook = notebook_peer(user.ok_or_else(|| Status::invalid_argument("no such notebook"))?);
         peer = Some(&notebook);
     }

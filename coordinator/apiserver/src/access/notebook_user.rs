@@ -1,20 +1,73 @@
-//! The user as which the programs in a notebook call the APIs: an editor of its namespace.
+//! The user as which the programs in a notebook call the APIs.
 //!
-//! The role follows from the name, which no token or certificate can have. Only members claim it,
-//! for connections that an agent has attributed to the notebook's replica.
+//! A notebook is an editor of its namespace for as long as its owner is, and what it submits
+//! belongs to its owner. No token or certificate can have its name. Only members claim it, for
+//! connections that an agent has attributed to the notebook's replica.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
-use muster_model::{AccessRole, Grant, Namespace};
+use muster_kinds::notebooks::NOTEBOOKS;
+use muster_model::{
+    AccessRole, Grant, ISOLATION_LABEL, JobId, Namespace, OPERATOR_USER, ObjectKey, Rank,
+    ReplicaId, UserName,
+};
+use muster_state::{Job, Node, State};
 use muster_trust::{Issuance, Peer, Subject};
+use tonic::Status;
+
+use super::caller::{Caller, SignedIn, forbidden};
+use super::guard::Guard;
+use crate::audit;
 
 const PREFIX: &str = "system:notebook:";
 /// The metadata with which a member makes a gRPC call in the name of a notebook.
 pub const NOTEBOOK_USER_HEADER: &str = "muster-notebook-user";
+/// How many notebooks that own each other are followed to a person.
+const MAX_OWNER_DEPTH: usize = 8;
 
-/// Returns the user name of a notebook.
-pub fn notebook_user(namespace: &str, name: &str) -> String {
-    format!("{PREFIX}{namespace}:{name}")
+/// The notebook behind a caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NotebookCaller {
+    /// `NAMESPACE/NAME`.
+    pub(crate) notebook: String,
+    /// The result of [`notebook_user`].
+    pub(super) forwarded_name: String,
+    /// Who owns what the notebook submits. With `None`, the notebook itself does.
+    pub(crate) acts_for: Option<UserName>,
+    /// Whether only its owner and the cluster's admins can run programs in it.
+    pub(super) is_personal: bool,
+    /// The person whose removal ends the notebook's open streams.
+    pub(super) person: Option<Arc<SignedIn>>,
+}
+
+/// A parsed name: `system:notebook:NAMESPACE:NAME[:JOB]`.
+struct NotebookName {
+    namespace: Namespace,
+    name: String,
+    /// The job of the calling replica. Members before 0.4 and role bindings leave it out.
+    job: Option<JobId>,
+}
+
+impl NotebookName {
+    fn parse(user: &str) -> Option<Self> {
+        let mut parts = user.strip_prefix(PREFIX)?.splitn(3, ':');
+        let namespace = Namespace::new(parts.next()?).ok()?;
+        let name = parts.next()?.to_owned();
+        let job = parts.next().map(str::parse).transpose().ok()?.map(JobId);
+        Some(Self { namespace, name, job })
+    }
+
+    fn key(&self) -> ObjectKey {
+        let namespace = self.namespace.to_string();
+        ObjectKey { resource: NOTEBOOKS.into(), namespace, name: self.name.clone() }
+    }
+}
+
+/// Returns the name under which the replica of a notebook calls. It includes the replica's job,
+/// because the notebook may get another owner while programs of the previous one still run.
+pub fn notebook_user(notebook: &ObjectKey, job: JobId) -> String {
+    format!("{PREFIX}{}:{}:{}", notebook.namespace, notebook.name, job.0)
 }
 
 /// Returns the peer that stands for a notebook's connection, as if it had a certificate for `user`.
@@ -24,8 +77,160 @@ pub fn notebook_peer(user: &str) -> Peer {
     Peer { address, at: address, subject, issued: Issuance::default(), is_tls: true }
 }
 
-/// Returns the role of a notebook's user, or `None` for any other user.
-pub(super) fn grant_of(user: &str) -> Option<Grant> {
-    let (namespace, _) = user.strip_prefix(PREFIX)?.split_once(':')?;
-    Some(Grant { namespace: Some(Namespace::new(namespace).ok()?), role: AccessRole::Editor })
+pub(crate) fn is_notebook_user(user: &str) -> bool {
+    NotebookName::parse(user).is_some()
+}
+
+impl Guard {
+    /// Identifies a notebook's connection, or returns `None` if `user` is not a notebook.
+    pub(super) fn admit_notebook(&self, user: &str) -> Option<Result<Caller, Status>> {
+        let caller = self.notebook_caller(user)?;
+        if caller.has_any_role() {
+            return Some(Ok(caller));
+        }
+        audit::caller(&caller);
+        Some(Err(forbidden(format!(
+            "{caller} has no rights, because its owner was removed or has left the team; create \
+             a notebook of your own, or change this one to take it over"
+        ))))
+    }
+
+    /// Returns a notebook with its current permissions, or `None` if `user` is not a notebook.
+    pub(super) fn notebook_caller(&self, user: &str) -> Option<Caller> {
+        let parsed = NotebookName::parse(user)?;
+        let state = self.auth_cache.state();
+        let job = parsed.job.and_then(|id| state.job(id));
+        let owner = match job {
+            Some(job) => self.bounding_caller(&state, job.owner.as_ref()),
+            None if parsed.job.is_some() => None,
+            None => self.owner_of_notebook(&state, &parsed),
+        };
+
+        let name = format!("{PREFIX}{}:{}", parsed.namespace, parsed.name);
+        let auth = self.auth_cache.snapshot();
+        let mut grants = auth.rbac.grants(&name, &[]);
+        grants.push(Grant { namespace: Some(parsed.namespace.clone()), role: AccessRole::Editor });
+        let grants = grants.iter().filter_map(|grant| limited(grant, owner.as_ref()?)).collect();
+        let is_editor =
+            |owner: &Caller| owner.has_role(AccessRole::Editor, Some(&parsed.namespace));
+        let mut rules = auth.rbac.rules(&name, &[]);
+        if !owner.as_ref().is_some_and(is_editor) {
+            rules.clear();
+        }
+
+        let notebook = NotebookCaller {
+            notebook: format!("{}/{}", parsed.namespace, parsed.name),
+            forwarded_name: user.to_owned(),
+            acts_for: job.and_then(|job| acting_owner(&state, job)),
+            is_personal: job.is_some_and(|job| is_personal(&state, job)),
+            person: owner.as_ref().and_then(Caller::person).cloned().map(Arc::new),
+        };
+        Some(Caller::User {
+            name,
+            groups: [].into(),
+            grants,
+            rules: rules.into(),
+            person: None,
+            notebook: Some(Arc::new(notebook)),
+        })
+    }
+
+    fn owner_of_notebook(&self, state: &State, notebook: &NotebookName) -> Option<Caller> {
+        let object = state.tables().objects.get(&notebook.key())?;
+        self.bounding_caller(state, object.owner.as_ref())
+    }
+
+    /// Returns the caller whose roles limit those of a notebook with this owner, or `None` if the
+    /// owner is gone.
+    fn bounding_caller<'s>(
+        &self,
+        state: &'s State,
+        mut owner: Option<&'s UserName>,
+    ) -> Option<Caller> {
+        for _ in 0..MAX_OWNER_DEPTH {
+            // Owners are not recorded while a member is older than 0.3.
+            let Some(user) = owner else { return Some(Caller::Owner) };
+            let Some(parent) = NotebookName::parse(&user.0) else {
+                return self.owner_caller(user).ok();
+            };
+            owner = state.tables().objects.get(&parent.key())?.owner.as_ref();
+        }
+        None
+    }
+}
+
+/// Lowers a role to the one that the owner has there.
+fn limited(grant: &Grant, owner: &Caller) -> Option<Grant> {
+    let roles = [AccessRole::Admin, AccessRole::Editor, AccessRole::Viewer];
+    let is_held = |role: &AccessRole| owner.has_role(*role, grant.namespace.as_ref());
+    let role = roles.into_iter().filter(|role| *role <= grant.role).find(is_held)?;
+    Some(Grant { namespace: grant.namespace.clone(), role })
+}
+
+fn isolates_users(node: &Node) -> bool {
+    node.label(ISOLATION_LABEL).is_some()
+}
+
+/// Whether a notebook's replica runs as its owner's own account.
+fn is_personal(state: &State, job: &Job) -> bool {
+    let replica = state.replica(ReplicaId { job: job.id, rank: Rank(0) });
+    let node = replica.and_then(|replica| state.node(replica.node));
+    job.runs_as_owner && node.is_some_and(isolates_users)
+}
+
+/// Returns the owner of a notebook's replica, unless other people could use the replica to get what
+/// only that owner has: a Unix account, or the operator's access to private addresses.
+fn acting_owner(state: &State, job: &Job) -> Option<UserName> {
+    let owner = job.owner.as_ref().filter(|owner| !is_notebook_user(&owner.0))?;
+    if is_personal(state, job) {
+        return Some(owner.clone());
+    }
+
+    let tables = state.tables();
+    let has_account =
+        state.has_account(owner) && tables.nodes.iter().any(|(_, node)| isolates_users(node));
+    let has_users = || {
+        tables.people.iter().next().is_some()
+            || tables.tokens.iter().any(|(_, token)| token.kind().is_some())
+    };
+    let is_privileged = has_account || (owner.0 == OPERATOR_USER && has_users());
+    (!is_privileged).then(|| owner.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_read_with_and_without_its_job() {
+        let parsed = NotebookName::parse("system:notebook:vision:lab").unwrap();
+        assert_eq!(parsed.job, None);
+        let with_job = NotebookName::parse(&notebook_user(&parsed.key(), JobId(7))).unwrap();
+        assert_eq!((with_job.key(), with_job.job), (parsed.key(), Some(JobId(7))));
+
+        for other in ["ada", "system:notebook:vision", "system:notebook:vision:lab:x"] {
+            assert!(!is_notebook_user(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_role_is_limited_to_that_of_the_owner() {
+        let grant = |namespace, role| Grant { namespace: Namespace::new(namespace).ok(), role };
+        let editor = grant("vision", AccessRole::Editor);
+        let role_with = |held: Grant| {
+            let owner = Caller::User {
+                name: "ada".into(),
+                groups: [].into(),
+                grants: [held].into(),
+                rules: [].into(),
+                person: None,
+                notebook: None,
+            };
+            limited(&editor, &owner).map(|grant| grant.role)
+        };
+
+        assert_eq!(role_with(grant("vision", AccessRole::Admin)), Some(AccessRole::Editor));
+        assert_eq!(role_with(grant("vision", AccessRole::Viewer)), Some(AccessRole::Viewer));
+        assert_eq!(role_with(grant("speech", AccessRole::Admin)), None);
+    }
 }

@@ -5,15 +5,13 @@
 //! and verbs. No rule can grant the right to change roles, bindings or tokens, since that right
 //! leads to all others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_apimachinery::selects;
 use muster_model::{AccessRole, Grant, Namespace, ObjectKey};
-use muster_state::State;
+use muster_state::{State, is_access_object};
 use serde_json::Value;
 
-/// The API group of roles and bindings.
-pub(super) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 /// The prefix of a service account's user name. Its namespace and name follow.
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
@@ -58,8 +56,6 @@ enum Permissions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Binding {
     namespace: Option<Namespace>,
-    /// User names, and group names prefixed with `@`.
-    subjects: Vec<String>,
     permissions: Permissions,
 }
 
@@ -67,6 +63,10 @@ struct Binding {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rbac {
     bindings: Vec<Binding>,
+    /// The positions in `bindings` that name each user or service account.
+    by_user: BTreeMap<String, Vec<usize>>,
+    /// The positions in `bindings` that name each group.
+    by_group: BTreeMap<String, Vec<usize>>,
     /// The uid of each service account, by user name.
     accounts: BTreeMap<String, String>,
 }
@@ -126,11 +126,11 @@ impl AccountToken {
     }
 }
 
-/// Returns the groups of a user. As in Kubernetes, `impersonated` groups replace those of a
-/// service account.
-pub(crate) fn groups_of(user: &str, impersonated: &[String]) -> Vec<String> {
-    let mut groups = impersonated.to_vec();
-    if impersonated.is_empty()
+/// Adds the groups of the system to those that a person has or an admin impersonates. As in
+/// Kubernetes, impersonated groups replace those of a service account.
+pub(crate) fn groups_of(user: &str, given: &[String]) -> Vec<String> {
+    let mut groups = given.to_vec();
+    if given.is_empty()
         && let Some((namespace, _)) =
             user.strip_prefix(ACCOUNT_PREFIX).and_then(|rest| rest.split_once(':'))
     {
@@ -151,12 +151,14 @@ impl Rbac {
     pub(crate) fn from_state(state: &State) -> Self {
         let mut roles: BTreeMap<(&str, &str), Vec<Rule>> = BTreeMap::new();
         let mut bindings = Vec::new();
+        let mut by_user: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        let mut by_group: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         let mut accounts = BTreeMap::new();
         let mut objects = Vec::new();
         for (key, object) in state.tables().objects.iter() {
             if key.resource == "serviceaccounts" {
                 accounts.insert(account_user(&key.namespace, &key.name), object.uid.0.clone());
-            } else if key.resource.ends_with(RBAC_GROUP)
+            } else if is_access_object(key)
                 && let Ok(value) = serde_json::from_str::<Value>(&object.json)
             {
                 objects.push((key, value));
@@ -216,31 +218,32 @@ impl Rbac {
                 (None, None) => continue,
             };
 
-            let subject = |subject: &Value| {
-                let name = subject["name"].as_str()?;
-                Some(match subject["kind"].as_str()? {
-                    "Group" => format!("@{name}"),
-                    "ServiceAccount" => {
-                        account_user(subject["namespace"].as_str().unwrap_or(&key.namespace), name)
+            for subject in binding["subjects"].as_array().into_iter().flatten() {
+                let Some(name) = subject["name"].as_str() else { continue };
+                let positions = match subject["kind"].as_str() {
+                    None => continue,
+                    Some("Group") => by_group.entry(name.to_owned()),
+                    Some("ServiceAccount") => {
+                        let namespace = subject["namespace"].as_str().unwrap_or(&key.namespace);
+                        by_user.entry(account_user(namespace, name))
                     }
-                    _ => name.to_owned(),
-                })
-            };
-
-            let subjects = binding["subjects"].as_array().into_iter().flatten();
-            let subjects = subjects.filter_map(subject).collect();
-            bindings.push(Binding { namespace, subjects, permissions });
+                    Some(_) => by_user.entry(name.to_owned()),
+                };
+                positions.or_default().push(bindings.len());
+            }
+            bindings.push(Binding { namespace, permissions });
         }
 
-        Self { bindings, accounts }
+        Self { bindings, by_user, by_group, accounts }
     }
 
     fn bindings_of(&self, user: &str, groups: &[String]) -> impl Iterator<Item = &Binding> {
-        let mut names = vec![user.to_owned()];
-        names.extend(groups_of(user, groups).iter().map(|group| format!("@{group}")));
-        self.bindings
-            .iter()
-            .filter(move |binding| binding.subjects.iter().any(|subject| names.contains(subject)))
+        let mut positions: BTreeSet<usize> = BTreeSet::new();
+        positions.extend(self.by_user.get(user).into_iter().flatten());
+        for group in groups_of(user, groups) {
+            positions.extend(self.by_group.get(&group).into_iter().flatten());
+        }
+        positions.into_iter().map(|position| &self.bindings[position])
     }
 
     /// Returns the roles that bindings grant to a user.
@@ -314,7 +317,7 @@ mod tests {
         let mut state = State::default();
         for (index, (kind, namespace, name, value)) in objects.iter().enumerate() {
             let key = ObjectKey {
-                resource: format!("{kind}.{RBAC_GROUP}"),
+                resource: format!("{kind}.rbac.authorization.k8s.io"),
                 namespace: (*namespace).into(),
                 name: (*name).into(),
             };

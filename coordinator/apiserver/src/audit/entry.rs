@@ -16,6 +16,8 @@ use super::methods::is_always_recorded;
 use crate::access::{Caller, OPERATOR_USER};
 use crate::grpc_status::stable_code;
 
+/// The user as whom a member forwards a request whose sender is not known yet, such as a sign-in.
+pub const ANONYMOUS_USER: &str = "system:anonymous";
 /// The most lines that one refused request gets.
 const MAX_REFUSED_OBJECTS: usize = 100;
 
@@ -58,7 +60,7 @@ impl Entry {
     /// Starts the record of an HTTP request. `path` has no query.
     pub fn http(log: &AuditLog, method: &Method, path: &str, source: Option<IpAddr>) -> Self {
         let api = match path.split('/').nth(1) {
-            Some("" | "assets" | "web") => Api::Web,
+            Some("" | "assets" | "sign-in" | "web") => Api::Web,
             _ if path.starts_with("/apis/v2beta1/") => Api::Pipelines,
             _ => Api::Kubernetes,
         };
@@ -76,6 +78,7 @@ impl Entry {
             time: String::new(),
             user: String::new(),
             impersonator: String::new(),
+            notebook: String::new(),
             source,
             api,
             action: bounded(action),
@@ -172,7 +175,11 @@ fn update(change: impl FnOnce(&mut Entry)) {
 pub fn caller(caller: &Caller) {
     update(|entry| {
         // The guard admits any well-formed join token; the state machine verifies it.
-        entry.is_authenticated = !matches!(caller, Caller::Joiner { .. });
+        entry.is_authenticated = match caller {
+            Caller::Joiner { .. } => false,
+            Caller::User { name, .. } => name != ANONYMOUS_USER,
+            _ => true,
+        };
         entry.line.user = bounded(&match caller {
             Caller::Owner => OPERATOR_USER.to_owned(),
             Caller::User { name, .. } => name.clone(),
@@ -180,6 +187,22 @@ pub fn caller(caller: &Caller) {
             Caller::Agent { node, .. } => format!("agent/{node}"),
             Caller::Joiner { token, .. } => token.to_string(),
         });
+        if let Some(notebook) = caller.notebook() {
+            entry.line.notebook = bounded(&notebook.notebook);
+            if let Some(owner) = &notebook.acts_for {
+                entry.line.user = bounded(owner.login_name());
+            }
+        }
+    });
+}
+
+/// Records the person whom a sign-in has identified.
+pub fn signed_in(name: &str) {
+    update(|entry| {
+        entry.is_authenticated = true;
+        // A provider's redirect is a GET request.
+        entry.is_change = true;
+        entry.line.user = bounded(name);
     });
 }
 
@@ -231,7 +254,7 @@ fn written(resource: Resource, namespace: &str, name: &str) -> Object {
     Object::new(&info.qualified(), if info.namespaced { namespace } else { "" }, name)
 }
 
-pub(crate) fn dry_run() {
+pub fn dry_run() {
     update(|entry| entry.line.dry_run = true);
 }
 

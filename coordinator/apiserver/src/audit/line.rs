@@ -17,6 +17,9 @@ pub(super) struct Line {
     /// The admin who acted as `user`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) impersonator: String,
+    /// The notebook from which the request came, as `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) notebook: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<IpAddr>,
     pub(super) api: Api,

@@ -9,6 +9,7 @@ const RECORDED: &[&str] = &[
     "Members/Backup",
     "Members/RemoveMember",
     "Members/ResetTime",
+    "Members/RotateKey",
     "Members/TransferLeader",
     "Models/ChangeModel",
     "Muster/Apply",
@@ -29,7 +30,14 @@ const RECORDED: &[&str] = &[
     "Muster/RequestCheckpoint",
     "Muster/TaintNode",
     "Notebooks/CreateLink",
+    "Peers/ExchangeKeys",
     "Peers/Join",
+    "SignIn/FinishLogin",
+    "People/AddPerson",
+    "People/InvitePerson",
+    "People/RedeemInvitation",
+    "People/RemovePerson",
+    "People/UpdatePerson",
     "Trust/CreateToken",
     "Trust/Enrol",
     "Trust/RemoveToken",
@@ -40,6 +48,7 @@ const RECORDED: &[&str] = &[
 
 const READ_ONLY: &[&str] = &[
     "Folders/FindFile",
+    "Members/GetEncryption",
     "Members/ListMembers",
     "Muster/Explain",
     "Muster/FollowPipelineRun",
@@ -58,6 +67,9 @@ const READ_ONLY: &[&str] = &[
     "Muster/Logs",
     "Muster/Status",
     "Muster/Watch",
+    "SignIn/BeginLogin",
+    "People/GetPerson",
+    "People/ListPeople",
     "Trust/ListTokens",
     "Trust/WhoAmI",
 ];
@@ -82,6 +94,7 @@ const TRANSPORT: &[&str] = &[
     "Peers/Deliver",
     "Peers/Exec",
     "Peers/Forward",
+    "Peers/ReportKeys",
     "Peers/SendSnapshot",
     "Witness/Ask",
 ];

@@ -27,7 +27,7 @@ pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiSta
     } else {
         format!("/{}", request.subresource)
     };
-    let message = format!(
+    let mut message = format!(
         "{}{quoted_name} is forbidden: User {:?} cannot {} resource \"{}{subresource}\" in API \
          group {:?} {scope}",
         resource.qualified(),
@@ -36,6 +36,9 @@ pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiSta
         resource.plural,
         resource.group,
     );
+    if let Some(hint) = caller.namespace_hint(request.namespace) {
+        message = format!("{message}; {hint}");
+    }
     Err(ApiStatus::new(StatusReason::Forbidden, message).about(resource, name))
 }
 
@@ -52,6 +55,6 @@ pub fn user(caller: &Caller) -> String {
 pub(super) fn groups(caller: &Caller) -> Vec<String> {
     match caller {
         Caller::Owner => vec!["system:masters".into(), "system:authenticated".into()],
-        other => groups_of(&user(other), other.impersonated_groups()),
+        other => groups_of(&user(other), other.groups()),
     }
 }

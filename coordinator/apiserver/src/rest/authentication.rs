@@ -63,7 +63,7 @@ fn impersonate(
         return Err(ApiStatus::bad_request(message));
     }
 
-    let user = user.to_str().ok().filter(|user| !user.is_empty());
+    let user = std::str::from_utf8(user.as_bytes()).ok().filter(|user| !user.is_empty());
     let user = user.ok_or_else(|| ApiStatus::bad_request("Impersonate-User must name a user"))?;
     if caller.require(AccessRole::Admin, None, "act as another").is_err() {
         let message = format!(

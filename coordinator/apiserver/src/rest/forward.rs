@@ -17,7 +17,6 @@ use tonic::Status;
 use super::compression;
 use super::context::{ReceivedRequest, RestContext};
 use super::response::{self, HttpResponse};
-use crate::access::Caller;
 use crate::audit::{self, Entry};
 
 /// Number of response chunks that can be buffered.
@@ -63,13 +62,9 @@ pub async fn to_leader(
     let unreachable = |reason: &dyn std::fmt::Display| {
         ApiStatus::unavailable(format!("the leader at {address} cannot be reached: {reason}"), 1)
     };
-    let user = match &received.caller {
-        Caller::Owner => String::new(),
-        Caller::User { name, .. } => name.clone(),
-        other => {
-            return Err(ApiStatus::bad_request(format!("{other} is not allowed to use this API")));
-        }
-    };
+    let user = received.caller.forwarded_name().ok_or_else(|| {
+        ApiStatus::bad_request(format!("{} is not allowed to use this API", received.caller))
+    })?;
 
     let header_pair = |name: &HeaderName| {
         let value = received.headers.get(name)?.to_str().ok()?;

@@ -12,6 +12,7 @@ use super::dispatch::respond;
 use super::middleware::with_middleware;
 use super::response::{self, HttpResponse};
 use super::{body, remote};
+use crate::access::RevocableBody;
 
 /// Authenticates and handles a client's request.
 pub async fn serve(context: &RestContext, peer: &Peer, request: Request) -> HttpResponse {
@@ -39,7 +40,10 @@ async fn handle(
         return Err(ApiStatus::no_such_resource());
     }
     let caller = authenticate(context, peer, &request)?;
-    respond(context, ReceivedRequest::read(caller, request, body::MAX_BODY_BYTES).await?).await
+    let ended = context.guard.ended(&caller);
+    let received = ReceivedRequest::read(caller, request, body::MAX_BODY_BYTES).await?;
+    let response = respond(context, received).await?;
+    Ok(response.map(|body| axum::body::Body::new(RevocableBody::http(body, ended))))
 }
 
 fn version() -> serde_json::Value {

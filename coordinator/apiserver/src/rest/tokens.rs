@@ -61,7 +61,7 @@ pub(super) async fn create(
     let token = UserToken::new(&name, &Seed::random(), Fingerprint::of(&[]));
     if !is_dry_run(request)? {
         let create = CreateToken {
-            id: TokenId(format!("user-{name}")),
+            id: TokenId::of_user_token(&name),
             hash: token.hash().0,
             purpose: TokenPurpose::User { grants: Vec::new() },
             ttl: Some(Millis(lifetime * 1000)),

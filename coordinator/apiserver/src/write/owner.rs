@@ -5,17 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{GangSpec, PodSpec, Resources, RoleSpec};
+use muster_kinds::notebooks::NotebookPod;
+use muster_kinds::pipelines::RECURRING;
+use muster_kinds::{PRIORITY_CLASS_LABEL, QUEUE_LABEL};
+use muster_model::{GangSpec, PodSpec, Resources, RoleSpec, UserName};
+use muster_state::{PutObject, State};
 use serde_json::Value;
 
+use crate::access::is_notebook_user;
+
 /// The fields of experiments, pipeline runs and recurring runs that control only when and how often
-/// they start jobs.
-const CONTROL_FIELDS: [&str; 15] = [
+/// they start jobs. `displayName` is not among them, because commands can contain it.
+const CONTROL_FIELDS: [&str; 14] = [
     "archived",
     "cron",
     "description",
     "disabled",
-    "displayName",
     "endTime",
     "intervalSeconds",
     "maxConcurrency",
@@ -48,7 +53,40 @@ fn program(role: &RoleSpec) -> RoleSpec {
 
 /// Whether two versions of an object may make its controller run different programs.
 pub(super) fn changes_work(old: &Value, new: &Value) -> bool {
-    work(old) != work(new)
+    work(old) != work(new) || (new["kind"] == "Notebook" && pod_metadata(old) != pod_metadata(new))
+}
+
+/// The labels and annotations that a notebook passes to its pod, where they select PodDefaults and
+/// can be read into variables.
+fn pod_metadata(notebook: &Value) -> Value {
+    let mut metadata = NotebookPod::of(notebook).template["metadata"].take();
+    if let Some(labels) = metadata["labels"].as_object_mut() {
+        labels.remove(QUEUE_LABEL);
+        labels.remove(PRIORITY_CLASS_LABEL);
+    }
+    metadata
+}
+
+/// Returns a warning if a notebook submits something in its own name instead of its owner's.
+pub(super) fn notebook_warning(user: &UserName) -> Option<String> {
+    is_notebook_user(&user.0).then(|| {
+        format!(
+            "this belongs to {user} and not to the notebook's owner, because other users can run \
+             programs in the notebook; a notebook that is started as its owner's own account \
+             (`muster account map`) on a node that isolates users acts for its owner"
+        )
+    })
+}
+
+/// Whether a write resumes a recurring run that was suspended when its owner was removed. Its new
+/// runs have to count against somebody's limits.
+pub(super) fn resumes_for_removed_owner(state: &State, put: &PutObject) -> bool {
+    if put.key.resource != RECURRING {
+        return false;
+    }
+    let owner = state.tables().objects.get(&put.key).and_then(|old| old.owner.as_ref());
+    let new: Value = serde_json::from_str(&put.json).unwrap_or_default();
+    owner.is_some_and(|owner| state.people().is_removed(owner)) && new["spec"]["disabled"] != true
 }
 
 /// The fields of an object's spec and Muster's annotations, from which its controller derives jobs.

@@ -17,7 +17,7 @@ use super::managers::{Managers, take_managers};
 use super::refusal::Refusal;
 use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
 use super::virtual_environment;
-use crate::objects::{index_of_version, job_selector};
+use crate::objects::{index_of_version, job_selector, unreadable_reason};
 use crate::pending::assigns_amd_gpus;
 use crate::random::new_uid;
 
@@ -65,6 +65,11 @@ impl Planner<'_> {
             (Change::Apply { config, allow_create: true, .. }, None) => {
                 self.create(write, config, context)
             }
+            (Change::Replace(object) | Change::Apply { config: object, .. }, Some(old))
+                if unreadable_reason(&old.rendered).is_some() && has_values(object) =>
+            {
+                self.replace_unreadable(write, object, &old, context)
+            }
             (_, None) => Err(Refusal::NotFound),
             (change, Some(old)) => self.update(resource, change, &old, context),
         }
@@ -106,8 +111,26 @@ impl Planner<'_> {
         }
 
         let user = self.options.user.clone();
+        warnings.extend(user.as_ref().and_then(super::owner::notebook_warning));
         let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings, user };
         planned(accepted, Outcome::Created, None)
+    }
+
+    /// Gives a Secret whose key is missing new values. Nothing of the old one can be compared.
+    fn replace_unreadable(
+        &self,
+        write: &Write,
+        object: &Value,
+        old: &Existing,
+        context: &AdmitContext,
+    ) -> Result<Planned, Refusal> {
+        check_preconditions(object, old)?;
+        let mut planned = self.create(write, object, context)?;
+        planned.written.outcome = Outcome::Configured;
+        if let Some(Apply::PutObject(put)) = &mut planned.command {
+            put.based_on = old.version;
+        }
+        Ok(planned)
     }
 
     fn update(
@@ -195,7 +218,14 @@ impl Planner<'_> {
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
         let user = self.options.user.clone();
-        planned(Accepted { resource, admission, managed, uid, warnings, user }, outcome, Some(old))
+        let accepted = Accepted { resource, admission, managed, uid, warnings, user };
+        let mut planned = planned(accepted, outcome, Some(old))?;
+        if let Some(Apply::PutObject(put)) = &mut planned.command
+            && super::owner::resumes_for_removed_owner(self.state, put)
+        {
+            put.owner.clone_from(&self.options.user);
+        }
+        Ok(planned)
     }
 
     /// Refuses an owner in another namespace, whose controller would count the object as its own.
@@ -334,6 +364,11 @@ impl Planner<'_> {
             }
         }
     }
+}
+
+fn has_values(secret: &Value) -> bool {
+    let is_filled = |field: &&str| secret[*field].as_object().is_some_and(|map| !map.is_empty());
+    ["data", "stringData"].iter().any(is_filled)
 }
 
 fn has_annotation(manifest: &Value, annotation: &str) -> bool {

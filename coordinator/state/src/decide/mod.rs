@@ -38,6 +38,8 @@ use crate::change::Changes;
 use crate::command::{Accepted, Apply, Body, Command, Decision, Reply};
 use crate::data;
 use crate::draft::Draft;
+use crate::encryption;
+use crate::people;
 use crate::policy::Policy;
 use crate::quorum;
 use crate::record::{Node, RequestRecord};
@@ -95,6 +97,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::CreateToken(create) => token::create(draft, create),
         Body::RemoveToken(remove) => token::remove(draft, remove),
         Body::UseToken(used) => token::use_once(draft, used),
+        Body::Person(command) => people::commands::decide(draft, command),
         Body::Revoke(revoke) => Ok(revoke::decide(draft, revoke)),
         Body::PutObject(put) => object::put(draft, put),
         Body::DeleteObject(delete) => object::delete(draft, delete),
@@ -126,6 +129,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             Ok(Accepted::Done)
         }
         Body::Data(command) => data::decide(draft, command),
+        Body::Encryption(command) => encryption::decide(draft, command),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

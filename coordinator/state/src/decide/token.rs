@@ -4,21 +4,20 @@ use muster_model::{Reason, TokenFault};
 
 use crate::command::{Accepted, CreateToken, RemoveToken, UseToken};
 use crate::draft::Draft;
+use crate::people::credentials;
 use crate::record::{Token, TokenPurpose};
 
-/// Limits the size of the state if a client creates tokens by accident.
+/// Limits the size of the state if a client creates tokens by accident. People have limits of
+/// their own.
 const MAX_TOKENS: usize = 10_000;
 
 /// Creates a token and deletes those that have expired.
 pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Accepted, Reason> {
-    let base = draft.base;
+    let people = draft.base.people();
     let now = draft.now;
-    let tokens = &base.tables().tokens;
-    let is_expired = |token: &Token| token.expires.is_some_and(|end| end <= now);
-    let expired: Vec<_> =
-        tokens.iter().filter(|(_, token)| is_expired(token)).map(|(id, _)| id.clone()).collect();
+    let expired: Vec<_> = people.expired_tokens(now).take(MAX_TOKENS).collect();
 
-    if let Some(token) = draft.token(&create.id).filter(|token| !is_expired(token)) {
+    if let Some(token) = draft.token(&create.id).filter(|token| !token.has_expired(now)) {
         // An identical token means that the client is retrying after a lost reply.
         return if token.hash == create.hash {
             Ok(Accepted::Done)
@@ -27,11 +26,15 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
         };
     }
 
-    if tokens.len() - expired.len() >= MAX_TOKENS {
-        return Err(Reason::TooManyTokens { limit: MAX_TOKENS });
-    }
+    let mut valid = people.impersonal_tokens();
     for id in expired {
-        draft.set_token(id, None);
+        if people.token(id).is_some_and(|token| token.holder.is_none()) {
+            valid -= 1;
+        }
+        draft.set_token(id.clone(), None);
+    }
+    if valid >= MAX_TOKENS {
+        return Err(Reason::TooManyTokens { limit: MAX_TOKENS });
     }
 
     let token = Token {
@@ -39,8 +42,10 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
         purpose: create.purpose.clone(),
         created: now,
         expires: create.ttl.map(|ttl| now.plus(ttl)),
+        holder: None,
     };
     draft.set_token(create.id.clone(), Some(token));
+    credentials::adopt(draft, &create.id);
     Ok(Accepted::Done)
 }
 
@@ -48,7 +53,8 @@ pub(super) fn remove(draft: &mut Draft<'_>, remove: &RemoveToken) -> Result<Acce
     if draft.token(&remove.id).is_none() {
         return Err(Reason::TokenNotFound { token: remove.id.clone() });
     }
-    draft.set_token(remove.id.clone(), None);
+    let people = draft.base.people();
+    credentials::end(draft, &people, &remove.id);
     Ok(Accepted::Done)
 }
 
@@ -62,7 +68,7 @@ pub(super) fn use_once(draft: &mut Draft<'_>, used: &UseToken) -> Result<Accepte
     if token.hash != used.hash {
         return refused(TokenFault::Unknown);
     }
-    if token.expires.is_some_and(|end| end <= draft.now) {
+    if token.has_expired(draft.now) {
         return refused(TokenFault::Expired);
     }
     let TokenPurpose::Join { role, uses, used_by } = &mut token.purpose else {

@@ -12,6 +12,7 @@ use super::super::dispatch::respond;
 use super::super::response::HttpResponse;
 use super::channels;
 use super::request::ConnectRequest;
+use crate::access::until_ended;
 
 pub(super) async fn serve(
     context: &RestContext,
@@ -20,6 +21,7 @@ pub(super) async fn serve(
 ) -> Result<HttpResponse, ApiStatus> {
     let upgrade = channels::negotiate(upgrade)?;
     let ConnectRequest { caller, target, query } = request;
+    let ended = context.guard.ended(&caller);
     let container =
         query.get("container").map_or(String::new(), |name| format!("&container={name}"));
     // Follow the pod's log through the normal handler, which forwards to the leader if needed.
@@ -39,7 +41,7 @@ pub(super) async fn serve(
     if !log.status().is_success() {
         return Ok(log);
     }
-    Ok(upgrade.on_upgrade(async move |socket| relay_log(socket, log.into_body()).await))
+    Ok(upgrade.on_upgrade(move |socket| until_ended(ended, relay_log(socket, log.into_body()))))
 }
 
 async fn relay_log(mut socket: WebSocket, log: Body) {

@@ -6,7 +6,8 @@ use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::HeaderMap;
 use futures_util::FutureExt as _;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
-use muster_model::{ReplicaId, Uid};
+use muster_kinds::notebooks::NOTEBOOKS;
+use muster_model::{JobId, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_input::Body as Input;
@@ -15,6 +16,7 @@ use muster_sessions::{
     Call, CallInputs, CallOutputs, ExecInputs, ExecOutputs, ReplicaLocation, first_input,
     locate_running, port_from_member, port_to_member,
 };
+use muster_state::{Owned, State};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,7 +30,7 @@ use super::super::route::{self, Target};
 use super::super::{forward, read, write};
 use super::channels;
 use super::request::ConnectRequest;
-use crate::access::{Caller, require_own_account};
+use crate::access::{Caller, require_own_account, until_ended};
 
 /// Number of input messages buffered for the agent.
 const CHANNEL_CAPACITY: usize = 8;
@@ -67,7 +69,8 @@ pub(super) async fn serve(
         ..wire::ExecOpen::default()
     };
     let (inputs, outputs) = connect(context, &caller, open).await?;
-    Ok(upgrade.on_upgrade(async move |socket| relay(socket, inputs, outputs).await))
+    let ended = context.guard.ended(&caller);
+    Ok(upgrade.on_upgrade(move |socket| until_ended(ended, relay(socket, inputs, outputs))))
 }
 
 /// Returns the exec target for the pod that a path names.
@@ -128,7 +131,7 @@ async fn connect_via_leader(
     };
     let mut client = context.dial.client(leader).map_err(|error| unreachable(&error))?;
     let mut request = Request::new(inputs);
-    if let Caller::User { name, .. } = caller {
+    if let Some(name) = caller.forwarded_name().filter(|name| !name.is_empty()) {
         request.metadata_mut().insert_bin(USER_KEY, MetadataValue::from_bytes(name.as_bytes()));
     }
     for group in caller.impersonated_groups() {
@@ -190,9 +193,20 @@ async fn connect_locally(
             require_account(context, caller, &location)?;
             context.calls.exec(location, inputs).await
         }
-        port => context.calls.port_for_member(location, port, inputs).await,
+        port => {
+            // The server of a notebook runs any program for whoever reaches its port.
+            if is_notebook(&context.driver.applied(), location.id.job) {
+                require_account(context, caller, &location)?;
+            }
+            context.calls.port_for_member(location, port, inputs).await
+        }
     };
     outputs.map_err(|status| ApiStatus::unavailable(status.message(), 1))
+}
+
+fn is_notebook(state: &State, job: JobId) -> bool {
+    let mut owners = state.owners_of(&Owned::Job(job)).iter();
+    owners.any(|uid| state.object_by_uid(uid).is_some_and(|key| key.resource == NOTEBOOKS))
 }
 
 /// Requires that the caller may run programs as the Unix account of a replica.

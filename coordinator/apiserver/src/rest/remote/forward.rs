@@ -21,6 +21,7 @@ use super::channels;
 use super::exec::connect_port;
 use super::request::ConnectRequest;
 use super::spdy::{self, Frame, Spdy};
+use crate::access::until_ended;
 
 const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Maximum number of concurrent connections in one tunnel.
@@ -42,11 +43,12 @@ pub(super) async fn serve(
         .map(|port| port.parse().ok().filter(|port| *port > 0))
         .collect::<Option<_>>()
         .ok_or_else(|| ApiStatus::bad_request("ports must be numbers from 1 to 65535"))?;
+    let ended = context.guard.ended(&request.caller);
     let context = context.clone();
     let tunnel = upgrade.protocols([TUNNEL_PROTOCOL]);
     if tunnel.selected_protocol().is_some() {
         return Ok(tunnel.on_upgrade(async move |socket| {
-            Tunnel::new(context, request).run(socket).await;
+            until_ended(ended, Tunnel::new(context, request).run(socket)).await;
         }));
     }
     let upgrade = channels::negotiate(tunnel)?;
@@ -54,7 +56,7 @@ pub(super) async fn serve(
         return Err(ApiStatus::bad_request("query parameter \"ports\" is required"));
     }
     Ok(upgrade.on_upgrade(async move |socket| {
-        forward_over_channels(context, request, ports, socket).await
+        until_ended(ended, forward_over_channels(context, request, ports, socket)).await;
     }))
 }
 
