@@ -8,6 +8,7 @@ use muster_model::{
 };
 
 use crate::holdings::Holdings;
+use crate::id_map::IdMap;
 use crate::job::{Job, Need};
 use crate::line::Line;
 use crate::maintenance::{self, Reviews};
@@ -28,7 +29,7 @@ pub struct Cluster {
 /// The part of the cluster that a round only reads.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
-    pub(crate) jobs: BTreeMap<JobId, Box<Job>>,
+    pub(crate) jobs: IdMap<JobId, Box<Job>>,
     pub(crate) line: Line,
     pub(crate) holdings: Holdings,
     pub(crate) users: Users,
@@ -96,7 +97,7 @@ impl Cluster {
         if config == *self.quotas.config() {
             return;
         }
-        let ids: Vec<JobId> = self.records.jobs.keys().copied().collect();
+        let ids: Vec<JobId> = self.records.jobs.values().map(|job| job.view.id).collect();
         let jobs: Vec<Box<Job>> = ids.into_iter().filter_map(|id| self.take_job(id)).collect();
         self.nodes.set_headroom(&config.gpu_headroom);
         let has_new_windows =

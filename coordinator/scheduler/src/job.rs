@@ -131,8 +131,7 @@ impl Job {
 
     /// The thousandths of a GPU that replicas of these roles count as.
     pub(crate) fn weight(&self, roles: impl Iterator<Item = RoleIndex>) -> u64 {
-        let roles = roles.filter_map(|role| self.shape.roles().get(role.0));
-        let rates = roles.map(|role| UsageRate::of(&role.request, role.gpu_share));
+        let rates = roles.filter_map(|role| self.shape.usage_rate(role));
         rates.fold(UsageRate::default(), UsageRate::plus).weight()
     }
 

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod holdings;
+mod id_map;
 mod job;
 mod line;
 mod maintenance;

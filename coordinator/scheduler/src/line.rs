@@ -1,5 +1,9 @@
 //! The waiting jobs, grouped so that a round tests equal jobs once.
+//!
+//! Each group keeps a [`Front`] between rounds, so a round reads the rows of a group only if its
+//! jobs have changed, or if it gets past the first of them.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +73,7 @@ pub(crate) struct RowKey {
     pub(crate) time_limit: Millis,
 }
 
-/// A round reads the first job of every row, so that job is stored in place.
+/// A round mostly reads the first job of a row, so that job is stored in place.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) key: RowKey,
@@ -78,9 +82,72 @@ pub(crate) struct Row {
 }
 
 #[derive(Debug, Default)]
+pub(crate) struct Group {
+    /// Sorted by key. There is at least one.
+    pub(crate) rows: Vec<Row>,
+    /// Empty from a change of the rows until the next round.
+    front: OnceCell<Front>,
+}
+
+/// The jobs that can be the first of a group, whatever the time and the usage of its users.
+#[derive(Debug)]
+pub(crate) struct Front {
+    /// The first job of each user.
+    pub(crate) of_users: Vec<Head>,
+    /// Of the first jobs of the rows, the one that has waited longest.
+    pub(crate) oldest: Head,
+    pub(crate) shortest_time_limit: Millis,
+}
+
+/// The first job of a row.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Head {
+    pub(crate) row: usize,
+    pub(crate) user: Option<UserId>,
+    pub(crate) entry: Entry,
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// The groups of one queue are adjacent. No group is empty, and its rows are sorted by key.
-    pub(crate) groups: BTreeMap<GroupKey, Vec<Row>>,
+    /// The groups of one queue are adjacent.
+    pub(crate) groups: BTreeMap<GroupKey, Group>,
+}
+
+impl Group {
+    pub(crate) fn front(&self) -> &Front {
+        self.front.get_or_init(|| Front::new(&self.rows))
+    }
+
+    fn rows_mut(&mut self) -> &mut Vec<Row> {
+        self.front.take();
+        &mut self.rows
+    }
+}
+
+impl Front {
+    fn new(rows: &[Row]) -> Self {
+        let head_of = |row: usize| Head { row, user: rows[row].key.user, entry: rows[row].first };
+        let age = |head: Head| (head.entry.waiting_since, head.entry.job);
+
+        let mut of_users: Vec<Head> = Vec::new();
+        let mut oldest = head_of(0);
+        let mut shortest_time_limit = Millis(u64::MAX);
+        for (index, row) in rows.iter().enumerate() {
+            let head = head_of(index);
+            match of_users.last_mut().filter(|first| first.user == head.user) {
+                Some(first) if head.entry < first.entry => *first = head,
+                Some(_) => {}
+                None => of_users.push(head),
+            }
+            if age(head) < age(oldest) {
+                oldest = head;
+            }
+            shortest_time_limit = shortest_time_limit.min(row.key.time_limit);
+        }
+
+        of_users.shrink_to_fit();
+        Self { of_users, oldest, shortest_time_limit }
+    }
 }
 
 impl Position {
@@ -98,7 +165,7 @@ impl Line {
     pub(crate) fn insert(&mut self, position: &Position) {
         let (group, key) = position.keys();
         let entry = position.entry;
-        let rows = self.groups.entry(group).or_default();
+        let rows = self.groups.entry(group).or_default().rows_mut();
         match rows.binary_search_by_key(&key, |row| row.key) {
             Ok(index) => {
                 let row = &mut rows[index];
@@ -111,7 +178,7 @@ impl Line {
 
     pub(crate) fn remove(&mut self, position: &Position) {
         let (group, key) = position.keys();
-        let Some(rows) = self.groups.get_mut(&group) else { return };
+        let Some(rows) = self.groups.get_mut(&group).map(Group::rows_mut) else { return };
         let Ok(index) = rows.binary_search_by_key(&key, |row| row.key) else { return };
         let row = &mut rows[index];
         if row.first != position.entry {

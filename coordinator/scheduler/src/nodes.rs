@@ -39,6 +39,7 @@ use self::shape::Interner;
 pub use self::shape::Shape;
 use self::tally::Tally;
 use self::trial::{Basis, Trial};
+use crate::id_map::IdMap;
 
 /// The end of a job without a time limit. Every hold applies to such a job.
 pub const FOREVER: Timestamp = Timestamp(u64::MAX);
@@ -52,7 +53,7 @@ const MAX_CACHED_SHAPES: usize = 65_536;
 #[derive(Debug, Default)]
 pub struct Nodes {
     rows: Vec<Row>,
-    row_of: BTreeMap<NodeId, usize>,
+    row_of: IdMap<NodeId, usize>,
     unused_rows: Vec<usize>,
     /// The open nodes by their free resources, except for the changes in `unindexed`.
     by_free: RoomIndex,
@@ -66,7 +67,7 @@ pub struct Nodes {
     domains: DomainCache,
     gpu_models: GpuModels,
     tally: Option<Tally>,
-    fits_empty: BTreeMap<u64, bool>,
+    fits_empty: IdMap<u64, bool>,
     /// The changes since the first open mark.
     journal: Vec<Change>,
     open_marks: usize,
@@ -352,7 +353,7 @@ impl Nodes {
     }
 
     fn row_for(&mut self, id: NodeId) -> usize {
-        *self.row_of.entry(id).or_insert_with(|| match self.unused_rows.pop() {
+        *self.row_of.get_or_insert_with(id, || match self.unused_rows.pop() {
             Some(row) => {
                 self.rows[row].id = id;
                 row

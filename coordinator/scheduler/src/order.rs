@@ -5,7 +5,8 @@
 //! second lane, by age alone, which gets a few turns whenever one of them has been overtaken.
 //!
 //! Every start changes the order, so it is a heap of queues, over heaps of groups, over heaps of
-//! rows. A key that can only get worse is brought up to date when it reaches the top.
+//! rows. A key that can only get worse is brought up to date when it reaches the top. The
+//! first keys of a round come from the [`Front`] that each group keeps between rounds.
 
 mod offers;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use std::ops::Bound;
 use muster_model::{JobId, Millis, Timestamp};
 
 use self::offers::{COMMON_BAND, Offer, Offers, Seat};
-use crate::line::{Entry, GroupKey, Line, Row, RowKey, Seniority};
+use crate::line::{Entry, Front, GroupKey, Line, Row, Seniority};
 use crate::policy::{MAX_WAIT_FOR_TURNS, OVERDUE_AFTER, OVERDUE_TURNS};
 use crate::quotas::{Precedence, ShareBasis};
 use crate::users::{UserId, usage_of_start};
@@ -90,7 +91,7 @@ struct Key {
 pub(crate) struct GroupSummary<'l> {
     pub(crate) number: usize,
     pub(crate) key: &'l GroupKey,
-    pub(crate) rows: &'l [Row],
+    pub(crate) front: &'l Front,
     /// Any of the jobs.
     pub(crate) job: JobId,
 }
@@ -127,13 +128,18 @@ struct Queue {
     next_user: Option<UserId>,
     seat: Seat,
     offers: [Option<Offer>; 2],
-    /// The number of charges for which `offers` are valid.
+    /// The offers before [`defer_to_pinned`] has adjusted them.
+    own_offers: [Option<Offer>; 2],
+    /// The number of charges for which the offers are valid.
     valid_for: Option<usize>,
 }
 
 struct Group<'l> {
     key: &'l GroupKey,
     rows: &'l [Row],
+    front: &'l Front,
+    /// Whether any of its jobs is pinned.
+    has_pinned: bool,
     /// The next job of the rows whose first job has been passed or skipped.
     heads: BTreeMap<usize, Option<&'l Entry>>,
     lanes: [GroupLane; 2],
@@ -159,19 +165,36 @@ struct Scale {
 }
 
 impl<'l> Order<'l> {
-    pub(crate) fn new(line: &'l Line, now: Timestamp, usage: Vec<u64>, turns: Turns) -> Self {
+    /// `group_of` gives the group of a job that waits in line.
+    pub(crate) fn new(
+        line: &'l Line,
+        now: Timestamp,
+        usage: Vec<u64>,
+        turns: Turns,
+        group_of: impl Fn(JobId) -> Option<GroupKey>,
+    ) -> Self {
+        let with_pinned: BTreeSet<_> = turns.pinned.iter().copied().filter_map(group_of).collect();
+        let mut with_pinned = with_pinned.iter().peekable();
+
         let scale = Scale { now, usage, turns };
         let mut groups: Vec<Group<'l>> = Vec::with_capacity(line.groups.len());
         let mut queues: Vec<Queue> = Vec::new();
-        for (key, rows) in &line.groups {
-            let mut group = Group { key, rows, heads: BTreeMap::new(), lanes: Default::default() };
+        for (key, jobs) in &line.groups {
+            let mut group = Group {
+                key,
+                rows: &jobs.rows,
+                front: jobs.front(),
+                has_pinned: with_pinned.next_if_eq(&key).is_some(),
+                heads: BTreeMap::new(),
+                lanes: Default::default(),
+            };
             if groups.last().is_none_or(|last| last.key.class.queue != key.class.queue) {
                 queues.push(Queue::new(group.only_user()));
             }
             if let Some(queue) = queues.last_mut() {
                 queue.only_user.take_if(|user| Some(*user) != group.only_user());
                 for (heap, lane) in queue.groups.iter_mut().zip(LANES) {
-                    heap.extend(group.first(lane, &scale).map(|key| Reverse((key, groups.len()))));
+                    heap.extend(group.open(lane, &scale).map(|key| Reverse((key, groups.len()))));
                 }
             }
             groups.push(group);
@@ -187,8 +210,7 @@ impl<'l> Order<'l> {
     pub(crate) fn next(&mut self, ranking: Ranking<'_>) -> Option<Turn> {
         while let Some(index) = self.changed.pop() {
             let queue = &mut self.queues[index];
-            queue.refresh(&mut self.groups, &self.scale, ranking);
-            queue.valid_for = Some(self.charges);
+            queue.refresh(&mut self.groups, &self.scale, ranking, self.charges);
             let seats = [queue.seat, Seat { band: COMMON_BAND, index }];
             for ((lane, seat), offer) in self.lanes.iter_mut().zip(seats).zip(queue.offers) {
                 if let Some(offer) = offer {
@@ -218,8 +240,8 @@ impl<'l> Order<'l> {
         };
         let seat = lanes[lane as usize].best(|seat| {
             let queue = &mut queues[queue_at(seat)];
-            if queue.valid_for.replace(*charges) != Some(*charges) {
-                queue.refresh(groups, scale, ranking);
+            if queue.valid_for != Some(*charges) {
+                queue.refresh(groups, scale, ranking, *charges);
             }
             queue.offers[lane as usize]
         })?;
@@ -311,8 +333,8 @@ impl<'l> Order<'l> {
         for heap in self.queues.iter_mut().flat_map(|queue| &mut queue.groups) {
             let next = heap.peek().map(|Reverse((_, group))| *group);
             heap.retain(|&Reverse((Key { job, .. }, number))| {
-                let Group { key, rows, .. } = self.groups[number];
-                let summary = GroupSummary { number, key, rows, job };
+                let Group { key, front, .. } = self.groups[number];
+                let summary = GroupSummary { number, key, front, job };
                 Some(number) == next || *verdicts[number].get_or_insert_with(|| keep(summary))
             });
         }
@@ -355,16 +377,31 @@ impl Queue {
             next_user: None,
             seat: Seat { band: COMMON_BAND, index: 0 },
             offers: [None; 2],
+            own_offers: [None; 2],
             valid_for: None,
         }
     }
 
-    fn refresh(&mut self, groups: &mut [Group<'_>], scale: &Scale, ranking: Ranking<'_>) {
-        let keys = LANES.map(|lane| {
+    fn refresh(
+        &mut self,
+        groups: &mut [Group<'_>],
+        scale: &Scale,
+        ranking: Ranking<'_>,
+        charges: usize,
+    ) {
+        // Only a charge changes the precedence of a job.
+        if self.valid_for.replace(charges) != Some(charges) {
+            self.own_offers = [None; 2];
+        }
+        for lane in LANES {
             let heap = &mut self.groups[lane as usize];
-            settle(heap, |group| groups[group].first(lane, scale)).map(|(key, _)| key)
-        });
-        self.offers = offers(keys, ranking);
+            let best = settle(heap, |group| groups[group].first(lane, scale));
+            let offer = &mut self.own_offers[lane as usize];
+            let known = offer.filter(|offer| best.is_some_and(|(key, _)| key == offer.key));
+            *offer = known.or_else(|| best.map(|(key, _)| offer_for(key, ranking)));
+        }
+
+        self.offers = defer_to_pinned(self.own_offers);
         if self.only_user.is_none() {
             let next = self.next_row(groups, Lane::Fair);
             self.next_user = next.and_then(|(group, row)| groups[group].rows[row].key.user);
@@ -379,17 +416,15 @@ impl Queue {
     }
 }
 
-/// The offers of a queue whose best jobs in the two lanes have these keys.
-fn offers(keys: [Option<Key>; 2], ranking: Ranking<'_>) -> [Option<Offer>; 2] {
-    let mut offers = keys.map(|key| {
-        let key = key?;
-        let is_pinned = key.seniority == Seniority::Pinned;
-        let basis = if is_pinned { ShareBasis::WithoutJob } else { ShareBasis::WithJob };
-        Some(Offer { precedence: ranking(key.job, basis), key })
-    });
+fn offer_for(key: Key, ranking: Ranking<'_>) -> Offer {
+    let is_pinned = key.seniority == Seniority::Pinned;
+    let basis = if is_pinned { ShareBasis::WithoutJob } else { ShareBasis::WithJob };
+    Offer { precedence: ranking(key.job, basis), key }
+}
 
-    // Only priority lets a job pass a pinned one of its queue. Otherwise, small jobs would always
-    // go first because they borrow less.
+/// Only priority lets a job pass a pinned one of its queue. Otherwise, small jobs would always go
+/// first because they borrow less.
+fn defer_to_pinned(mut offers: [Option<Offer>; 2]) -> [Option<Offer>; 2] {
     if let [Some(fair), Some(pinned)] = &mut offers
         && pinned.key.seniority == Seniority::Pinned
     {
@@ -403,8 +438,7 @@ fn offers(keys: [Option<Key>; 2], ranking: Ranking<'_>) -> [Option<Offer>; 2] {
 
 impl<'l> Group<'l> {
     fn only_user(&self) -> Option<UserId> {
-        let user = self.rows.first()?.key.user;
-        if self.rows.last()?.key.user == user { user } else { None }
+        if self.front.of_users.len() == 1 { self.front.oldest.user } else { None }
     }
 
     fn head(&self, row: usize) -> Option<&'l Entry> {
@@ -412,7 +446,29 @@ impl<'l> Group<'l> {
     }
 
     fn key_of(&self, row: usize, lane: Lane, scale: &Scale) -> Option<Key> {
-        scale.key(self.key, self.rows[row].key, self.head(row)?, lane)
+        let entry = self.head(row)?;
+        let is_pinned =
+            lane == Lane::Overdue && self.has_pinned && scale.turns.pinned.contains(&entry.job);
+        scale.key(self.key, self.rows[row].key.user, entry, lane, is_pinned)
+    }
+
+    /// Like [`Self::first`] at the beginning of a round, but mostly without reading the rows.
+    fn open(&mut self, lane: Lane, scale: &Scale) -> Option<Key> {
+        // The front ignores pins, and that a job that has had a turn defers only for a time.
+        if self.has_pinned || self.key.class.seniority == Seniority::HadTurn {
+            return self.first(lane, scale);
+        }
+
+        let head = match lane {
+            Lane::Fair => {
+                let heads = self.front.of_users.iter();
+                heads.min_by_key(|head| (scale.usage_of(head.user), head.entry))?
+            }
+            Lane::Overdue => &self.front.oldest,
+        };
+        let key = scale.key(self.key, head.user, &head.entry, lane, false)?;
+        self.lanes[lane as usize].best = Some((key, head.row));
+        Some(key)
     }
 
     /// The key of the group's next job, whose row is then the lane's best.
@@ -449,17 +505,23 @@ impl<'l> Group<'l> {
 }
 
 impl Scale {
-    fn key(&self, group: &GroupKey, row: RowKey, entry: &Entry, lane: Lane) -> Option<Key> {
+    fn usage_of(&self, user: Option<UserId>) -> u64 {
+        user.map_or(0, |user| self.usage[user.0])
+    }
+
+    fn key(
+        &self,
+        group: &GroupKey,
+        user: Option<UserId>,
+        entry: &Entry,
+        lane: Lane,
+        is_pinned: bool,
+    ) -> Option<Key> {
         let waited = self.now.since(entry.waiting_since);
         let (seniority, usage, place) = match lane {
-            Lane::Fair => {
-                let usage = row.user.map_or(0, |user| self.usage[user.0]);
-                (group.class.seniority, usage, entry.place)
-            }
+            Lane::Fair => (group.class.seniority, self.usage_of(user), entry.place),
             Lane::Overdue if waited < OVERDUE_AFTER => return None,
-            Lane::Overdue if self.turns.pinned.contains(&entry.job) => {
-                (Seniority::Pinned, 0, entry.waiting_since)
-            }
+            Lane::Overdue if is_pinned => (Seniority::Pinned, 0, entry.waiting_since),
             Lane::Overdue => (Seniority::New, 0, entry.waiting_since),
         };
         let deference = match group.class.seniority {

@@ -308,7 +308,11 @@ impl<'c> Round<'c> {
     pub(crate) fn order(&self) -> Order<'c> {
         let line = &self.records.line;
         let usage = self.records.users.usage(self.now);
-        Order::new(line, self.now, usage, self.memory.turns.clone())
+        let group_of = |job| {
+            let (group, _) = self.records.jobs.get(&job)?.waiter()?.position.keys();
+            Some(group)
+        };
+        Order::new(line, self.now, usage, self.memory.turns.clone(), group_of)
     }
 
     pub(crate) fn next_turn(&self, order: &mut Order<'c>) -> Option<Turn> {

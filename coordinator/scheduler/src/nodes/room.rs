@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use muster_model::{Timestamp, WHOLE_GPU};
+use muster_model::{Timestamp, UsageRate, WHOLE_GPU};
 
 /// The positions of the resources that every dense vector of amounts has.
 pub(super) const CPU: usize = 0;
@@ -23,6 +23,7 @@ pub(super) struct Need {
     pub(super) gpu_millis: u64,
     /// The thousandths of one shared GPU, or 0.
     pub(super) gpu_share: u64,
+    pub(super) usage_rate: UsageRate,
 }
 
 /// The CPU and memory that are kept for each free GPU.

@@ -5,7 +5,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_model::{ResourceName, Resources, RoleIndex, RoleView, TopologyRequest};
+use muster_model::{ResourceName, Resources, RoleIndex, RoleView, TopologyRequest, UsageRate};
 
 use super::room::{CPU, GPU, MEMORY, MILLIS_PER_GPU, Need};
 use super::row::Row;
@@ -104,6 +104,11 @@ impl Shape {
     /// The thousandths of GPUs that one replica of a role needs.
     pub fn gpu_millis(&self, role: RoleIndex) -> u64 {
         self.need(role.0).gpu_millis
+    }
+
+    /// What one replica of a role counts as in its user's usage, if the gang has that role.
+    pub(crate) fn usage_rate(&self, role: RoleIndex) -> Option<UsageRate> {
+        self.0.needs.get(role.0).map(|need| need.usage_rate)
     }
 
     /// Whether the gang or one of its roles must be in one domain.
@@ -359,6 +364,7 @@ impl Interner {
             memory: amount(MEMORY),
             gpu_millis: amount(GPU).saturating_mul(MILLIS_PER_GPU).max(gpu_share),
             gpu_share,
+            usage_rate: UsageRate::of(&role.request, role.gpu_share),
             amounts,
         }
     }

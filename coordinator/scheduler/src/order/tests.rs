@@ -56,13 +56,17 @@ fn first(jobs: &[Waiting], lane: Lane, scale: &Scale, ranking: Ranking<'_>) -> O
             let is_ahead = |other: &Waiting| {
                 other.position.keys() == (group, row) && other.position.entry < job.entry
             };
-            if jobs.iter().any(is_ahead) { None } else { scale.key(&group, row, &job.entry, lane) }
+            if jobs.iter().any(is_ahead) {
+                return None;
+            }
+            let is_pinned = scale.turns.pinned.contains(&job.entry.job);
+            scale.key(&group, row.user, &job.entry, lane, is_pinned)
         });
         keys.min()
     };
     let queues: BTreeSet<_> = jobs.iter().map(|job| job.position.class.queue).collect();
-    let offer = |queue| offers(LANES.map(|lane| best(queue, lane)), ranking)[lane as usize];
-    queues.into_iter().filter_map(offer).min()
+    let offers = |queue| LANES.map(|lane| best(queue, lane).map(|key| offer_for(key, ranking)));
+    queues.into_iter().filter_map(|queue| defer_to_pinned(offers(queue))[lane as usize]).min()
 }
 
 fn apply(outcome: Outcome, turn: &Turn, order: &mut Order<'_>, jobs: &mut Vec<Waiting>) {
@@ -106,9 +110,12 @@ prop_compose! {
         (queue, user, shape) in (0..QUEUES, 0..USERS, 1..4u64),
         (priority, hours, minute) in (select(vec![0, 0, 0, 1]), 1..3u64, 0..480u64),
         is_preemptible in prop::bool::weighted(0.1),
+        earlier_minutes in select(vec![0, 0, 0, 20, 90]),
     ) -> Position {
         let since = Timestamp(minute * 60_000);
-        let class = Class { priority, shape, is_preemptible, ..Class::default() };
+        let had_turn = is_preemptible && earlier_minutes > 30;
+        let seniority = if had_turn { Seniority::HadTurn } else { Seniority::New };
+        let class = Class { priority, shape, seniority, is_preemptible, ..Class::default() };
         Position {
             class: Class { queue: Some(QueueId::of_index(queue)), ..class },
             is_strict_fifo: queue == QUEUES - 1,
@@ -118,9 +125,16 @@ prop_compose! {
                 priority: Reverse(priority),
                 place: since,
                 job: JobId(0),
-                waiting_since: since,
+                waiting_since: since.plus(Millis(earlier_minutes * 60_000)),
             },
         }
+    }
+}
+
+fn read_fronts(line: &Line) {
+    for group in line.groups.values() {
+        let time_limits = group.rows.iter().map(|row| row.key.time_limit);
+        assert_eq!(Some(group.front().shortest_time_limit), time_limits.min());
     }
 }
 
@@ -139,19 +153,28 @@ proptest! {
     #[test]
     fn each_turn_goes_to_the_job_that_a_search_of_all_jobs_finds(
         mut positions in prop::collection::vec(position(), 1..40),
+        mut departed in prop::collection::vec(position(), 0..20),
         outcomes in prop::collection::vec(outcome(), 40),
         usage in prop::collection::vec(0..10_000u64, USERS),
         pinned in prop::collection::btree_set((0..40u64).prop_map(JobId), 0..6),
     ) {
+        // The fronts are read between all changes, as they are by earlier rounds.
         let mut line = Line::default();
-        for (id, position) in (0..).map(JobId).zip(&mut positions) {
+        for (id, position) in (0..).map(JobId).zip(positions.iter_mut().chain(&mut departed)) {
             position.entry.job = id;
             line.insert(position);
+            read_fronts(&line);
         }
+        for position in &departed {
+            line.remove(position);
+            read_fronts(&line);
+        }
+
         let waiting = |position: &Position| Waiting { position: *position, is_skipped: [false; 2] };
         let mut jobs: Vec<Waiting> = positions.iter().map(waiting).collect();
         let mut shares = Shares { positions, charges: [0; QUEUES] };
-        let mut order = Order::new(&line, NOW, usage, Turns { owed: 0, pinned });
+        let group_of = |job: JobId| Some(shares.positions.get(job.0 as usize)?.keys().0);
+        let mut order = Order::new(&line, NOW, usage, Turns { owed: 0, pinned }, group_of);
 
         for outcome in outcomes {
             let ranking: Ranking<'_> = &|job, basis| shares.precedence(job, basis);

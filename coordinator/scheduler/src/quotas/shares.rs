@@ -62,6 +62,6 @@ impl Quotas {
 
     /// The weighted share of a queue or cohort, in millionths. It is 0 within the nominal quota.
     pub fn share(&self, member: QueueId) -> u64 {
-        self.forest.share(member, member, &[])
+        self.forest.present_share(member)
     }
 }

@@ -4,6 +4,7 @@
 //! above what it keeps, count toward its parent.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use muster_model::ResourceName;
 use muster_model::queues::{CohortName, FlavorName, Member, SchedulerConfig};
@@ -75,6 +76,8 @@ struct QuotaNode {
     lendable: Vec<(usize, Amount)>,
     /// For a root: whether any member of its tree has a weight.
     shares_fairly: bool,
+    /// Its weighted share, if that has been read since its usage last changed.
+    share: OnceLock<u64>,
 }
 
 impl QuotaNode {
@@ -226,6 +229,7 @@ impl Forest {
             account.usage = apply(account.usage, amount);
             account.borrowed = apply(account.borrowed, borrowed);
             amount = account.usage.saturating_sub(account.kept).abs_diff(before);
+            node.share.take();
             next = node.parent;
         }
     }
@@ -287,6 +291,11 @@ impl Forest {
         amounts.iter().any(|&(pool, amount)| {
             self.usage_with(member, queue, pool, amount) > self.account(member, pool).quota
         })
+    }
+
+    /// The weighted share of a member at its present usage.
+    pub(super) fn present_share(&self, member: QueueId) -> u64 {
+        *self.nodes[member.0].share.get_or_init(|| self.share(member, member, &[]))
     }
 
     /// The weighted share of `member`, in millionths, if `queue` used these amounts too: the

@@ -155,8 +155,7 @@ impl<'c> Round<'c> {
 
         let job = &self.records.jobs[&group.job];
         let Some(waiter) = job.waiter() else { return false };
-        let shortest = group.rows.iter().map(|row| row.key.time_limit).min().unwrap_or_default();
-        let until = self.now.plus(shortest);
+        let until = self.now.plus(group.front.shortest_time_limit);
         let mut choices = (0..waiter.claims.len()).map(|choice| Candidate { job, waiter, choice });
         choices.all(|candidate| self.holder_in_tree(candidate, until).is_some())
     }

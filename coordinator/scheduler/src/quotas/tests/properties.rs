@@ -172,6 +172,20 @@ for (_, claim) in running.iter() { quotas.release(claim); }
     }
 
     #[test]
+    fn a_remembered_share_follows_the_usage(members in members(true), jobs in jobs()) {
+        let mut quotas = quotas_of(&members);
+        let claims: Vec<QuotaClaim> = jobs.iter().filter_map(|job| claim_of(&quotas, *job)).collect();
+        for change in [Quotas::charge, Quotas::release] {
+            for claim in &claims {
+                change(&mut quotas, claim);
+                for member in quotas.forest.path(claim.assignment.queue.unwrap()) {
+                    prop_assert_eq!(quotas.share(member), quotas.forest.share(member, member, &[]));
+                }
+            }
+        }
+    }
+
+    #[test]
     fn preemptions_come_to_an_end(members in any::<bool>().prop_flat_map(members), jobs in jobs()) {
         let mut quotas = quotas_of(&members);
         let mut waiting: Vec<QuotaClaim> = jobs.iter().filter_map(|job| claim_of(&quotas, *job)).collect();
