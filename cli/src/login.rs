@@ -1,10 +1,11 @@
 //! The data of `muster login`: the coordinator, and the user's token or certificate.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
 use muster_client::Credentials;
-use muster_model::ErrorCode;
+use muster_model::{CredentialKind, ErrorCode};
 use muster_trust::{Identity, UserToken, exists, read_private, write_private};
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +16,22 @@ use crate::exit::Failure;
 const CERTIFICATE_EXTENSION: &str = "pem";
 
 /// A coordinator and the user's credentials.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Login {
     /// The coordinator's URL.
     pub(crate) server: String,
     /// The user's token; empty if there is a certificate next to this file.
     #[serde(default)]
     pub(crate) token: String,
+    /// When a token that was issued for this login expires, in Unix seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) expires: Option<i64>,
+    /// The default namespace, from `muster login -n`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) namespace: Option<String>,
+    /// The absolute path of `muster login --ca-file`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_file: Option<PathBuf>,
 }
 
 /// The folder of the user's settings: `$XDG_CONFIG_HOME/muster`.
@@ -58,8 +68,27 @@ impl Login {
         })
     }
 
+    pub(crate) fn expire_after(&mut self, ttl: Duration) {
+        self.expires = Timestamp::now().checked_add(ttl).ok().map(Timestamp::as_second);
+    }
+
+    pub(crate) fn expiry(&self) -> Option<Timestamp> {
+        Timestamp::from_second(self.expires?).ok()
+    }
+
+    /// Whether the coordinator has issued the token for this login, so that nothing else uses it.
+    pub(crate) fn is_issued(&self) -> bool {
+        let prefix = format!("{}_", CredentialKind::Login.name());
+        UserToken::parse(&self.token).is_ok_and(|token| token.name.starts_with(&prefix))
+    }
+
     /// The user's credentials.
     pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {
+        // The coordinator forgets expired tokens, and then cannot name the cause.
+        if let Some(end) = self.expiry().filter(|end| *end <= Timestamp::now()) {
+            let message = format!("your login expired at {end}; log in again with `muster login`");
+            return Err(unauthenticated(&message));
+        }
         if !self.token.is_empty() {
             return user(&self.token);
         }

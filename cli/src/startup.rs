@@ -4,4 +4,5 @@ pub(crate) mod agent;
 pub(crate) mod coordinator;
 mod gateway;
 pub(crate) mod node_options;
+mod oidc;
 pub(crate) mod supervision;

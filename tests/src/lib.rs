@@ -12,10 +12,12 @@ mod daemon;
 mod gpus;
 mod kube_apiserver;
 mod kubernetes;
+mod login;
 mod machines;
 mod manifest;
 mod members;
 mod net;
+mod oidc_provider;
 mod orphans;
 mod pipeline;
 mod podman;
@@ -40,10 +42,12 @@ pub use kubernetes::{
     Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, Response, chart,
     kubernetes_programs, muster_chart,
 };
+pub use login::PendingLogin;
 pub use machines::Machines;
 pub use manifest::{Job, script_path};
 pub use members::Members;
 pub use net::{DelayGuard, Net};
+pub use oidc_provider::OidcProvider;
 pub use orphans::{MARKER_ENV_VAR, replica_processes};
 pub use pipeline::ShellPipeline;
 pub use podman::{PODMAN_IMAGE, Podman};

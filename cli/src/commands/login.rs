@@ -1,40 +1,173 @@
 //! `muster login`, `logout` and `whoami`
 
 pub(crate) mod args;
+mod loopback;
+mod prompt;
+mod provider;
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use muster_client::Client;
+use muster_client::{Client, Credentials, RetryPolicy};
 use muster_model::ErrorCode;
-use muster_trust::{CaCertificate, Identity, KeyAndRequest};
+use muster_trust::{CaCertificate, ClusterInfo, Identity, KeyAndRequest, ServerTrust, UserToken};
 use serde_json::json;
 
 use self::args::Login as Args;
 use super::token::grant;
 use crate::args::{Format, Global};
-use crate::connect::{connect, read_token};
+use crate::connect::{connect, read_token, unauthenticated};
+use crate::discovery::{TrustArgs, discover};
 use crate::exit::Failure;
 use crate::login::{Login, user};
 use crate::output::{line, print_message, print_value};
 
-/// Saves the login only if the coordinator accepts the token.
+/// How long `muster logout` looks for a member that answers.
+const LOGOUT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// What stands between the address and the token in an invitation link.
+const INVITATION_MARK: &str = "#/invitation/";
+
+/// Saves the login only if the coordinator accepts the token or the sign-in.
 pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
-    let Some(file) = &global.token_file else {
-        return Err(Failure::usage(
-            "set the file with your user token with --token-file; - is standard input",
-        ));
+    let (mut login, trust) = target(args)?;
+    let link = args.url.clone().filter(|url| url.contains(INVITATION_MARK));
+    let text = match (link, &global.token_file) {
+        (Some(link), _) => link,
+        (None, Some(file)) => read_token(file)?,
+        (None, None) if args.certificate => {
+            return Err(Failure::usage(
+                "set the file with your user token with --token-file; - is standard input",
+            ));
+        }
+        (None, None) => {
+            if Box::pin(sign_in(&mut login, &trust, args.no_browser)).await? {
+                return save_issued(&login).await;
+            }
+            let text = prompt::read_secret("Paste your token or invitation link: ").await?;
+            text.filter(|text| !text.is_empty()).ok_or_else(|| {
+                Failure::usage(
+                    "no token was given; ask an admin of the cluster for an invitation, or set the \
+                     file with your user token with --token-file",
+                )
+            })?
+        }
     };
-    let token = read_token(file)?;
-    let client = Client::new(&args.url, user(&token)?)?;
-    let me = client.who_am_i().await?;
-    let certificate =
-        if args.certificate { Some(request_certificate(&client).await?) } else { None };
-    let token = if certificate.is_some() { String::new() } else { token };
-    let path = Login { server: args.url.clone(), token }.store(certificate.as_ref())?;
-    let grants: Vec<String> = me.grants.iter().map(grant).collect();
-    line(format!("logged in to {} as {} ({})", args.url, me.who, grants.join(", ")));
+
+    let token = text.split_once(INVITATION_MARK).map_or(&*text, |(_, token)| token);
+    login.token = token.to_owned();
+    Box::pin(log_in_with_token(login, args.certificate)).await
+}
+
+/// Returns the login that the command line asks for, still without a token, and how to verify its
+/// server. Without a URL, that is the saved login.
+fn target(args: &Args) -> Result<(Login, TrustArgs), Failure> {
+    let mut trust = args.trust.clone();
+    let mut login = match &args.url {
+        Some(url) => {
+            let link = url.split_once(INVITATION_MARK);
+            let server = link.map_or(url.as_str(), |(server, _)| server.trim_end_matches('/'));
+            Login { server: server.to_owned(), ..Login::default() }
+        }
+        None => {
+            let saved = Login::load()?.ok_or_else(|| {
+                Failure::usage(
+                    "you have not logged in before; name the cluster: `muster login URL`",
+                )
+            })?;
+            if trust.ca_file.is_none() && trust.ca_fingerprint.is_none() {
+                trust.ca_fingerprint = UserToken::parse(&saved.token).ok().map(|token| token.ca);
+            }
+            Login { token: String::new(), expires: None, ..saved }
+        }
+    };
+
+    if let Some(file) = &args.trust.ca_file {
+        login.ca_file = Some(std::path::absolute(file)?);
+    }
+    if args.namespace.is_some() {
+        login.namespace.clone_from(&args.namespace);
+    }
+    Ok((login, trust))
+}
+
+/// Completes `login` by single sign-on. Returns `false` if the user needs a token instead.
+async fn sign_in(login: &mut Login, trust: &TrustArgs, no_browser: bool) -> Result<bool, Failure> {
+    let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
+    let cluster = match discover(&login.server, trust).await {
+        Ok(cluster) => cluster,
+        // A token names the cluster's authority, so it needs no other trust.
+        Err(untrusted)
+            if untrusted.code() == Some(ErrorCode::UNAUTHENTICATED) && !has_chosen_trust =>
+        {
+            let message = format!("{untrusted}. A token or an invitation needs neither");
+            if !std::io::stdin().is_terminal() {
+                return Err(Failure::usage(format!("{message}: name it with --token-file")));
+            }
+            print_message(message);
+            return Ok(false);
+        }
+        Err(failure) => return Err(failure),
+    };
+
+    let client = Client::new(&cluster.server, Credentials::anonymous(&cluster.authority))?;
+    let Some(reply) = provider::sign_in(&client, no_browser).await? else { return Ok(false) };
+    login.server = cluster.server;
+    login.token = reply.token;
+    login.expire_after(Duration::from_secs(reply.ttl_s));
+    Ok(true)
+}
+
+async fn log_in_with_token(mut login: Login, wants_certificate: bool) -> Result<ExitCode, Failure> {
+    let token = UserToken::parse(&login.token).map_err(|error| unauthenticated(&error))?;
+    // The URL may be that of the web page. Older coordinators do not answer this request.
+    if let Ok(cluster) = ClusterInfo::fetch(&login.server, &ServerTrust::Pinned(token.ca)).await
+        && !cluster.is_grpc_port
+    {
+        login.server = cluster.server;
+    }
+    let client = Client::new(&login.server, user(&login.token)?)?;
+
+    if token.is_invitation() {
+        if wants_certificate {
+            return Err(Failure::usage("--certificate needs a token, not an invitation"));
+        }
+        let reply = client.redeem_invitation(&login.token, 0, "muster login").await?;
+        login.token = reply.token;
+        login.expires = reply.expires.and_then(|millis| i64::try_from(millis / 1000).ok());
+        return save_issued(&login).await;
+    }
+
+    let summary = summary(&client, &login).await?;
+    let mut certificate = None;
+    if wants_certificate {
+        certificate = Some(request_certificate(&client).await?);
+        login.token.clear();
+    }
+    let path = login.store(certificate.as_ref())?;
+    line(summary);
     print_message(format!("saved in {}", path.display()));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Saves a token that the coordinator has just issued. That comes first, because it cannot be
+/// fetched again.
+async fn save_issued(login: &Login) -> Result<ExitCode, Failure> {
+    let path = login.store(None)?;
+    line(summary(&Client::new(&login.server, user(&login.token)?)?, login).await?);
+    let validity = login.expiry().map(|end| format!("; valid until {end}")).unwrap_or_default();
+    print_message(format!("saved in {}{validity}", path.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Asks the coordinator who the user is.
+async fn summary(client: &Client, login: &Login) -> Result<String, Failure> {
+    let me = client.who_am_i().await?;
+    let mut grants = me.grants.iter().map(grant).collect::<Vec<_>>().join(", ");
+    if grants.is_empty() {
+        grants = "no role yet; ask an admin to add you to a team".into();
+    }
+    Ok(format!("logged in to {} as {} ({grants})", login.server, me.who))
 }
 
 /// Requests a certificate for the user of `client`. The key never leaves this machine.
@@ -49,9 +182,34 @@ async fn request_certificate(client: &Client) -> Result<Identity, Failure> {
     identity.map_err(|error| refused(&error))
 }
 
-pub(super) fn logout() -> Result<ExitCode, Failure> {
-    line(if Login::forget()? { "logged out" } else { "you were not logged in" });
+/// Deletes the saved login, and ends its credential if `muster login` has obtained it. A token
+/// that the user has brought may be in use elsewhere.
+pub(super) async fn logout() -> Result<ExitCode, Failure> {
+    // A damaged file is deleted too.
+    let login = Login::load().ok().flatten();
+    let was_logged_in = Login::forget()?;
+
+    if let Some(login) = login.filter(Login::is_issued)
+        && let Err(error) = end_credential(&login).await
+        && error.code() != Some(ErrorCode::UNAUTHENTICATED)
+    {
+        return Err(Failure::unreachable(
+            error.code().unwrap_or(ErrorCode::NO_COORDINATOR),
+            format!(
+                "the login was deleted from this machine, but the coordinator has not ended it: \
+                 {error}. A copy would work until it expires, or until `muster token remove` ends it"
+            ),
+        ));
+    }
+    line(if was_logged_in { "logged out" } else { "you were not logged in" });
     Ok(ExitCode::SUCCESS)
+}
+
+async fn end_credential(login: &Login) -> Result<(), Failure> {
+    let retry = RetryPolicy { timeout: LOGOUT_RETRY_TIMEOUT, ..RetryPolicy::default() };
+    let client = Client::new(&login.server, user(&login.token)?)?.with_retry(retry);
+    let me = client.who_am_i().await?;
+    Ok(client.remove_token(&me.credential).await?)
 }
 
 pub(super) async fn who_am_i(global: &Global, format: Format) -> Result<ExitCode, Failure> {
@@ -60,12 +218,15 @@ pub(super) async fn who_am_i(global: &Global, format: Format) -> Result<ExitCode
     let grants: Vec<String> = me.grants.iter().map(grant).collect();
     match format {
         Format::Json | Format::Yaml => print_value(
-            &json!({ "who": me.who, "grants": grants, "server": client.address() }),
+            &json!({ "who": me.who, "grants": grants, "groups": me.groups, "server": client.address() }),
             format,
         )?,
         Format::Name => line(&me.who),
         Format::Table | Format::Wide => {
             line(format!("{} ({}) at {}", me.who, grants.join(", "), client.address()));
+            if !me.groups.is_empty() {
+                line(format!("groups: {}", me.groups.join(", ")));
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -135,13 +135,16 @@ pub(super) fn show_link(link: &str, format: Format, no_open: bool) -> Result<(),
     Ok(())
 }
 
-/// Starts the user's browser, if there is one.
-fn open(link: &str) -> bool {
+/// Returns the program that opens links, if this machine has one.
+pub(super) fn browser_program() -> Option<std::ffi::OsString> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY"));
-    let Some(program) = variable("BROWSER").or(display.map(|_| "xdg-open".into())) else {
-        return false;
-    };
+    variable("BROWSER").or(display.map(|_| "xdg-open".into()))
+}
+
+/// Starts the user's browser, if there is one.
+pub(super) fn open(link: &str) -> bool {
+    let Some(program) = browser_program() else { return false };
     let mut command = Command::new(program);
     command.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // Ctrl-C stops the proxy, and not the browser.

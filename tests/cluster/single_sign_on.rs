@@ -1,0 +1,339 @@
+//! `muster login` and `muster logout`, with real identity providers and without one.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use muster_tests::{
+    Browser, Instance, Job, Members, OidcProvider, Outcome, PendingLogin, Role, has_programs,
+    muster, until,
+};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// A person's machine, which has no data directory.
+struct Laptop(TempDir);
+
+impl Laptop {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = muster();
+        command.args(arguments).env("XDG_CONFIG_HOME", self.0.path()).env("HOME", self.0.path());
+        for variable in ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY", "SSH_CONNECTION"] {
+            command.env_remove(variable);
+        }
+        command
+    }
+
+    fn muster(&self, arguments: &[&str]) -> Outcome {
+        Outcome::of(self.command(arguments).output().unwrap())
+    }
+
+    fn login_command(&self, member: &Instance) -> Command {
+        let mut command = self.command(&["login", &public_url(member), "--ca-file"]);
+        command.arg(member.data().join("trust/ca.crt"));
+        command
+    }
+
+    /// Starts a login as on a desktop. The test plays the browser.
+    fn begin_with_browser(&self, member: &Instance) -> PendingLogin {
+        let mut command = self.login_command(member);
+        command.env("BROWSER", "true");
+        PendingLogin::start(command)
+    }
+
+    fn log_in(&self, member: &Instance, provider: &OidcProvider, subject: &str) -> Outcome {
+        let login = self.begin_with_browser(member);
+        let page = provider.visit(&provider.authorize(&login.url, subject));
+        assert!(page.starts_with("You "), "the command has not answered: {page}");
+        login.finish(&[])
+    }
+
+    fn login_file(&self) -> PathBuf {
+        self.0.path().join("muster/login.json")
+    }
+
+    /// Returns a machine that has a copy of this one's login.
+    fn copy(&self) -> Self {
+        let other = Self::new();
+        fs::create_dir(other.0.path().join("muster")).unwrap();
+        fs::copy(self.login_file(), other.login_file()).unwrap();
+        other
+    }
+}
+
+fn public_url(instance: &Instance) -> String {
+    format!("https://{}", instance.http())
+}
+
+fn start(instance: &mut Instance, flags: Vec<String>) {
+    instance.coordinator_flags = flags;
+    instance.coordinator_flags.push(format!("--public-url={}", public_url(instance)));
+    instance.use_tls();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+}
+
+fn person(name: &str, groups: &[&str]) -> Value {
+    json!({"email": format!("{name}@example.org"), "email_verified": true, "groups": groups})
+}
+
+fn create_team_of_group(admin: &Instance) {
+    admin.muster(&["team", "create", "vision", "--owner", "lead"]).ok();
+    admin.muster(&["team", "add", "vision", "--group", "vision"]).ok();
+}
+
+#[track_caller]
+fn assert_fails(outcome: &Outcome, cause: &str) {
+    assert!(outcome.code != 0 && outcome.stderr.contains(cause), "{cause}: {outcome:?}");
+}
+
+#[test]
+fn incomplete_settings_are_refused_at_once_with_the_redirect_url() {
+    let laptop = Laptop::new();
+    let outcome = laptop.muster(&[
+        "coordinator",
+        "--public-url=https://muster.test",
+        "--oidc-issuer=http://id.test",
+        "--oidc-client-secret-file=missing",
+    ]);
+
+    for cause in ["https:// URL", "--oidc-client-id", "missing", "https://muster.test/sign-in"] {
+        assert_fails(&outcome, cause);
+    }
+}
+
+#[test]
+fn without_a_provider_a_token_or_an_invitation_is_pasted() {
+    let mut instance = Instance::new();
+    start(&mut instance, Vec::new());
+    let laptop = Laptop::new();
+    let paste = |text: &str| {
+        let mut command = laptop.login_command(&instance);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        process.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
+        Outcome::of(process.wait_with_output().unwrap())
+    };
+    assert_fails(&paste(""), "--token-file");
+
+    // A token that the user has brought outlasts a logout.
+    let token = instance.muster(&["token", "create", "--user", "ada", "--grant", "viewer"]).ok();
+    for _ in 0..2 {
+        assert!(paste(&token.stdout).ok().stdout.contains("as ada"));
+        laptop.muster(&["logout"]).ok();
+    }
+
+    let invitation = instance.muster(&["user", "invite", "ada"]).ok();
+    let printed = format!("{} {}", invitation.stdout, invitation.stderr);
+    let link = printed.split_whitespace().find(|word| word.contains("#/invitation/")).unwrap();
+    assert!(laptop.muster(&["login", link]).ok().stdout.contains("as ada"));
+    assert_fails(&paste(link), "invitation");
+    laptop.muster(&["whoami"]).ok();
+}
+
+#[test]
+#[ignore = "verify: needs an identity provider"]
+fn a_login_begins_at_one_member_returns_to_another_and_ends_with_a_logout() {
+    let mut members = Members::start_secure(3);
+    let provider = OidcProvider::mock(members.agent.data());
+    provider.set_user("1", &person("ada", &["vision"]));
+    let balancer = public_url(&members.instances[0]);
+    for member in &mut members.instances {
+        member.coordinator_flags.extend(provider.coordinator_flags());
+        member.coordinator_flags.push(format!("--public-url={balancer}"));
+        member.kill(Role::Coordinator);
+        member.start(Role::Coordinator);
+        member.wait_until_ready();
+    }
+    let leader = members.leader();
+    let [first, second] = [1, 2].map(|offset| &members.instances[(leader + offset) % 3]);
+    create_team_of_group(first);
+
+    let laptop = Laptop::new();
+    let mut command = laptop.command(&["login", &first.own_server(), "--ca-file"]);
+    command.arg(first.data().join("trust/ca.crt"));
+    let login = PendingLogin::start(command);
+    let callback = provider.authorize(&login.url, "1").replace(&balancer, &public_url(second));
+    let page = provider.visit(&callback);
+    let code = PendingLogin::code_on(&page);
+    assert!(provider.visit(&callback).contains("invalid_grant"), "a callback works once");
+
+    // Somebody who overhears the code cannot use it with their own command.
+    let stranger = Laptop::new();
+    assert_fails(&PendingLogin::start(stranger.login_command(first)).finish(&[code]), "is wrong");
+    let outcome = login.finish(&["AAAA-AAAA-AAAA", &code.to_lowercase()]).ok();
+    assert!(outcome.stdout.contains("as ada@example.org (editor:vision)"), "{outcome:?}");
+    assert_eq!(fs::metadata(laptop.login_file()).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let copy = laptop.copy();
+    copy.muster(&["get"]).ok();
+    laptop.muster(&["logout"]).ok();
+    until("the copy is refused", || (copy.muster(&["get"]).code != 0).then_some(()));
+    assert_fails(&copy.muster(&["get"]), "muster login");
+
+    let audit = until("the sign-in is in an audit log", || {
+        let read = |member: &Instance| fs::read_to_string(member.data().join("audit/changes.log"));
+        let audit: String = members.instances.iter().flat_map(read).collect();
+        let is_sign_in = |line: &str| line.contains("/sign-in") && line.contains("ada@example.org");
+        audit.lines().any(is_sign_in).then_some(audit)
+    });
+    for text in members.instances.iter().map(Instance::logs).chain([audit]) {
+        assert!(!text.contains(OidcProvider::CLIENT_SECRET) && !text.contains("code="), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "long: needs an identity provider"]
+fn each_sign_in_checks_the_account_and_replaces_the_groups() {
+    let mut instance = Instance::new();
+    let provider = OidcProvider::mock(instance.data());
+    start(&mut instance, provider.coordinator_flags());
+    create_team_of_group(&instance);
+    let laptop = Laptop::new();
+    let log_in = |subject: &str, claims: &Value| {
+        provider.set_user(subject, claims);
+        laptop.log_in(&instance, &provider, subject)
+    };
+
+    // Nobody has been authenticated, so nothing is written.
+    let before = instance.applied().unwrap();
+    let login = PendingLogin::start(laptop.login_command(&instance));
+    let callback = provider.authorize(&login.url, "<b>");
+    let forged = callback.replace("state=cli.", "state=cli.A");
+    assert!(provider.visit(&forged).contains("was not begun here"));
+    assert!(provider.visit(&callback).contains("\"&lt;b&gt;\" is not verified"));
+    assert_fails(&login.finish(&["AAAA-AAAA-AAAA"]), "is wrong");
+    let unverified = json!({"email": "ada@example.org", "email_verified": false});
+    assert_fails(&log_in("eve", &unverified), "is not verified");
+    assert_eq!(instance.applied().unwrap(), before);
+
+    // A verified address links the person whom an admin has added, and only once.
+    instance.muster(&["user", "add", "ada@example.org"]).ok();
+    log_in("ada", &person("ada", &["vision"])).ok();
+    let earlier = laptop.copy();
+    earlier.muster(&["get", "-n", "vision"]).ok();
+    assert_fails(&log_in("eve", &person("ada", &[])), "is not linked");
+
+    assert!(log_in("ada", &person("ada", &[])).ok().stdout.contains("no role yet"));
+    assert_fails(&earlier.muster(&["get", "-n", "vision"]), "not allowed");
+
+    instance.muster(&["user", "remove", "ada@example.org"]).ok();
+    assert_fails(&laptop.muster(&["whoami"]), "M1009");
+    assert_fails(&log_in("ada", &person("ada", &["vision"])), "was removed");
+}
+
+#[test]
+#[ignore = "long: waits for a provider that hangs"]
+fn work_goes_on_while_the_provider_hangs_and_sign_ins_follow_its_new_key() {
+    let mut members = Members::start_secure(1);
+    let mut provider = OidcProvider::mock(members.agent.data());
+    let instance = &mut members.instances[0];
+    let release = instance.data().join("release");
+    let script = format!("until [ -e {} ]; do sleep 0.1; done", release.display());
+    let manifest = Job::shell("steady", 0, &script).write(instance.data());
+    instance.muster(&["apply", "-f", manifest.to_str().unwrap()]).ok();
+    instance.wait_for_phase("steady", "Running");
+
+    provider.signal(Signal::STOP);
+    instance.kill(Role::Coordinator);
+    start(instance, provider.coordinator_flags());
+    let laptop = Laptop::new();
+    let try_login = || Outcome::of(laptop.login_command(instance).output().unwrap());
+    assert_fails(&try_login(), "did not answer");
+    provider.signal(Signal::KILL);
+    until("the provider is down", || try_login().stderr.contains("refused").then_some(()));
+    fs::write(release, "").unwrap();
+    instance.wait_for_phase("steady", "Succeeded");
+    assert!(instance.logs().contains("nobody can sign in with the provider yet"));
+
+    // The second restart replaces a key that the coordinator has cached.
+    for _ in 0..2 {
+        provider.restart();
+        provider.set_user("ada", &person("ada", &[]));
+        until("the provider is back", || try_login().stderr.contains("Open this").then_some(()));
+        laptop.log_in(instance, &provider, "ada").ok();
+    }
+
+    drop(provider);
+    laptop.muster(&["whoami"]).ok();
+}
+
+#[test]
+#[ignore = "long: waits for a login to expire"]
+fn an_expired_login_says_how_to_log_in_again() {
+    let mut instance = Instance::new();
+    let provider = OidcProvider::mock(instance.data());
+    provider.set_user("ada", &person("ada", &[]));
+    start(
+        &mut instance,
+        [provider.coordinator_flags(), vec!["--oidc-login-ttl=10".into()]].concat(),
+    );
+    let laptop = Laptop::new();
+    laptop.log_in(&instance, &provider, "ada").ok();
+
+    let expired = until("the login expires", || {
+        Some(laptop.muster(&["whoami"])).filter(|outcome| outcome.code != 0)
+    });
+    assert_fails(&expired, "expired");
+    assert_fails(&expired, "`muster login`");
+
+    let login = PendingLogin::start(laptop.command(&["login"]));
+    let page = provider.visit(&provider.authorize(&login.url, "ada"));
+    login.finish(&[PendingLogin::code_on(&page)]).ok();
+}
+
+#[test]
+#[ignore = "long: starts Keycloak"]
+fn keycloak_signs_in_the_command_line_and_the_page() {
+    if !has_programs(&["mvn", "java", "openssl"]) {
+        return;
+    }
+    let Some(browser) = Browser::start_with(&["--ignore-certificate-errors"]) else { return };
+    browser.expect_errors("Failed to load resource");
+    let mut instance = Instance::new();
+    let provider = OidcProvider::keycloak(instance.data(), &public_url(&instance));
+    let laptop = Laptop::new();
+
+    let mut untrusting = provider.coordinator_flags();
+    untrusting.retain(|flag| !flag.starts_with("--oidc-ca-file"));
+    start(&mut instance, untrusting);
+    assert_fails(&Outcome::of(laptop.login_command(&instance).output().unwrap()), "certificate");
+    instance.kill(Role::Coordinator);
+    start(&mut instance, provider.coordinator_flags());
+    create_team_of_group(&instance);
+
+    let tab = browser.open("about:blank");
+    let log_in = |name: &str, expected: &str| {
+        let login = laptop.begin_with_browser(&instance);
+        tab.call("Network.clearBrowserCookies", json!({}));
+        tab.load(&login.url);
+        tab.fill("#username", name);
+        tab.fill("#password", name);
+        tab.press("Enter");
+        tab.wait_for_text("body", expected);
+        login.finish(&[])
+    };
+    assert_fails(&log_in("bob", "You are not logged in"), "is not verified");
+    fs::write(provider.secret_file(), "stale").unwrap();
+    assert_fails(&log_in("ada", "You are not logged in"), "client ID or secret");
+    fs::write(provider.secret_file(), OidcProvider::CLIENT_SECRET).unwrap();
+    assert!(log_in("ada", "You have signed in").ok().stdout.contains("editor:vision"));
+
+    // Keycloak still knows the browser.
+    let login = PendingLogin::start(laptop.command(&["login", "--no-browser"]));
+    tab.load(&login.url);
+    tab.wait_for_text("main", "Do not give it to anybody");
+    let code = tab.run("document.querySelector('#code').textContent");
+    login.finish(&[code.as_str().unwrap()]).ok();
+
+    tab.load(&public_url(&instance));
+    tab.click("button:enabled", "Sign in with 127.0.0.1");
+    tab.wait_for_text(".status", "ada@example.org");
+}
