@@ -326,6 +326,7 @@ impl PodSpec {
         NodeRules {
             selector,
             affinity: self.node_affinity.clone(),
+            gpu_models: self.options().gpu_models(),
             tolerations: self.tolerations.clone(),
             avoided_nodes: Vec::new(),
             preferred_node: self.annotations.get(STEP_NODE).cloned(),

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::annotations::SPARE;
+use crate::gpu_model::has_gpu_model;
 use crate::names::NodeName;
 use crate::taint::{Taint, TaintEffect, Tolerated, Toleration};
 use crate::time::Millis;
@@ -63,6 +64,9 @@ pub struct NodeRules {
     pub selector: BTreeMap<String, String>,
     /// One of these terms must match; `None`: no requirement.
     pub affinity: Option<Vec<NodeTerm>>,
+    /// The node must have one of these GPU models; empty: no requirement.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gpu_models: Vec<String>,
     /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
     /// Nodes that are used only if no other fits.
@@ -100,6 +104,8 @@ pub enum Obstacle {
     },
     /// No term of the required node affinity matches.
     Affinity,
+    /// It has none of these GPU models.
+    GpuModel(Vec<String>),
 }
 
 /// How many nodes cannot be used for one reason.
@@ -128,6 +134,9 @@ impl NodeRules {
             self.selector.iter().find(|(key, value)| node.labels.get(*key) != Some(value));
         if let Some((key, value)) = missing {
             return Some(Obstacle::Label { key: key.clone(), value: value.clone() });
+        }
+        if !self.gpu_models.is_empty() && !has_gpu_model(node.labels, &self.gpu_models) {
+            return Some(Obstacle::GpuModel(self.gpu_models.clone()));
         }
         let terms = self.affinity.as_ref()?;
         (!terms.iter().any(|term| term.holds(node))).then_some(Obstacle::Affinity)
@@ -214,6 +223,7 @@ impl fmt::Display for Obstacle {
             }
             Self::Label { key, value } => write!(f, "without label {key}={value}"),
             Self::Affinity => f.write_str("not matched by the required node affinity"),
+            Self::GpuModel(models) => write!(f, "without the GPU model {}", models.join(" or ")),
         }
     }
 }

@@ -29,6 +29,9 @@ pub enum GpuVendor {
 }
 
 impl GpuVendor {
+    /// Every vendor.
+    pub const ALL: [Self; 2] = [Self::Nvidia, Self::Amd];
+
     /// Returns the vendor whose GPUs a node with this capacity assigns.
     pub fn of(capacity: &Resources) -> Self {
         let offers =
@@ -101,7 +104,7 @@ impl ResourceName {
     /// Whether it stands for GPUs that agents assign to containers. Other extended resources are
     /// only counted.
     pub fn is_gpu(&self) -> bool {
-        GpuVendor::Nvidia.makes(self) || GpuVendor::Amd.makes(self)
+        GpuVendor::ALL.iter().any(|vendor| vendor.makes(self))
     }
 
     /// Whether it is `nvidia.com/gpu` or the resource of MIG slices.

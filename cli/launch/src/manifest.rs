@@ -213,7 +213,7 @@ impl TrainingSpec {
             template["metadata"]["annotations"][SPREAD] = "true".into();
         }
         template["spec"] = json!({"containers": [container]});
-        self.selection.add_to(&mut template["spec"]);
+        self.selection.add_to(&mut template);
         self.attachments.add_to(&mut template["spec"]);
         self.scheduling.add_to_template(&mut template);
         template

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{GpuVendor, LabelChange, is_label_value};
+use muster_model::annotations::GPU_MODEL;
+use muster_model::{GpuVendor, LabelChange, is_label_value, names_gpu_model};
 use serde_json::{Value, json};
 
 use crate::nodes::{LabelledNode, Node};
@@ -13,8 +14,10 @@ use crate::scheduling::KnownNames;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selection {
     labels: BTreeMap<String, String>,
-    /// The accepted models of GPUs; any if empty.
+    /// The product names of today's nodes that `--gpu-model` accepts; any if empty.
     gpu_models: BTreeSet<String>,
+    /// The models as the user wrote them, if the coordinator matches them itself.
+    model_annotation: Option<String>,
     /// Whose GPUs the training requests: AMD's if the selected nodes have no others.
     pub(crate) gpu_vendor: GpuVendor,
 }
@@ -57,7 +60,7 @@ impl Selection {
         let are_models_known = are_labels_known || cluster.gpu_models.is_some();
         for model in &flags.gpu_model {
             let matching: Vec<String> =
-                known.iter().filter(|label| names_model(model, label)).cloned().collect();
+                known.iter().filter(|label| names_gpu_model(model, label)).cloned().collect();
             if !matching.is_empty() {
                 selection.gpu_models.extend(matching);
             } else if !are_models_known && !model.is_empty() && is_label_value(model) {
@@ -66,6 +69,10 @@ impl Selection {
                 let known = describe(&known);
                 problems.push(format!("--gpu-model {model}: no ready node has such a GPU{known}"));
             }
+        }
+
+        if cluster.matches_gpu_models && !flags.gpu_model.is_empty() {
+            selection.model_annotation = Some(flags.gpu_model.join(","));
         }
 
         let has_gpus_of = |vendor: GpuVendor| {
@@ -129,7 +136,7 @@ impl Selection {
         let first =
             nodes.iter().find(|node| self.selects(node) && node.gpu_vendor == self.gpu_vendor);
         let model = first.and_then(model_of);
-        model.is_some_and(|model| names_model("MIG", model))
+        model.is_some_and(|model| names_gpu_model("MIG", model))
     }
 
     fn selects(&self, node: &LabelledNode) -> bool {
@@ -139,15 +146,19 @@ impl Selection {
                 || model.is_some_and(|model| self.gpu_models.contains(model)))
     }
 
-    /// Adds the requirements to the spec of a pod.
-    pub(crate) fn add_to(&self, pod: &mut Value) {
+    /// Adds the requirements to a pod template.
+    pub(crate) fn add_to(&self, template: &mut Value) {
         if !self.labels.is_empty() {
-            pod["nodeSelector"] = json!(self.labels);
+            template["spec"]["nodeSelector"] = json!(self.labels);
         }
-        if !self.gpu_models.is_empty() {
+        if let Some(models) = &self.model_annotation {
+            template["metadata"]["annotations"][GPU_MODEL] = json!(models);
+        } else if !self.gpu_models.is_empty() {
+            // Coordinators before 0.4 know only exact labels.
             let label = self.gpu_vendor.model_label();
             let rule = json!({"key": label, "operator": "In", "values": self.gpu_models});
-            pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+            let affinity = &mut template["spec"]["affinity"]["nodeAffinity"];
+            affinity["requiredDuringSchedulingIgnoredDuringExecution"] =
                 json!({"nodeSelectorTerms": [{"matchExpressions": [rule]}]});
         }
     }
@@ -155,12 +166,6 @@ impl Selection {
 
 fn model_of(node: &LabelledNode) -> Option<&String> {
     node.labels.get(node.gpu_vendor.model_label())
-}
-
-/// Whether `model` is a sequence of whole words of a label, so that A10 does not select an A100.
-pub fn names_model(model: &str, label: &str) -> bool {
-    let words = |text: &str| format!("-{}-", text.to_ascii_lowercase().replace([' ', '_'], "-"));
-    words(label).contains(&words(model))
 }
 
 fn describe(values: &BTreeSet<String>) -> String {
@@ -228,6 +233,23 @@ mod tests {
         read("B200");
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(problems[0].ends_with("nodes have AMD_MI300X, NVIDIA-H100-80GB"), "{problems:?}");
+    }
+
+    #[test]
+    fn only_an_older_coordinator_gets_the_product_names() {
+        let template = |matches_gpu_models| {
+            let gpu_models = Some([("NVIDIA-H100-80GB".to_owned(), GpuVendor::Nvidia)].into());
+            let cluster = KnownNames { gpu_models, matches_gpu_models, ..KnownNames::default() };
+            let flags = Program { gpu_model: vec!["h100".to_owned()], ..Program::default() };
+            let mut template = json!({});
+            Selection::read(&flags, &[], &cluster, &mut Vec::new()).add_to(&mut template);
+            template
+        };
+
+        assert_eq!(template(true), json!({"metadata": {"annotations": {GPU_MODEL: "h100"}}}));
+        let older = template(false);
+        assert!(older["metadata"].is_null());
+        assert!(older["spec"]["affinity"].to_string().contains("NVIDIA-H100-80GB"), "{older}");
     }
 
     #[test]

@@ -35,11 +35,17 @@ pub(crate) async fn gpu_vendor(client: &Client) -> Result<GpuVendor, Failure> {
     Ok(if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia })
 }
 
+/// The GPU models of a cluster.
+pub(crate) struct GpuModels {
+    /// The vendor of each product name.
+    pub(crate) vendors: BTreeMap<String, GpuVendor>,
+    /// Whether a pod can name them by their short names.
+    pub(crate) are_matched_by_coordinator: bool,
+}
+
 /// Returns the GPU models of the nodes, or `None` if the coordinator is too old to name them. Every
 /// user with a role may ask this.
-pub(crate) async fn gpu_models(
-    client: &Client,
-) -> Result<Option<BTreeMap<String, GpuVendor>>, Failure> {
+pub(crate) async fn gpu_models(client: &Client) -> Result<Option<GpuModels>, Failure> {
     let reply = match client.capacity("").await {
         Err(error) if error.is_unimplemented() => return Ok(None),
         reply => reply?,
@@ -50,7 +56,7 @@ pub(crate) async fn gpu_models(
         let is_amd = model.resource == GpuVendor::Amd.resource().0;
         models.insert(model.name, if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia });
     }
-    Ok(Some(models))
+    Ok(Some(GpuModels { vendors: models, are_matched_by_coordinator: reply.matches_gpu_models }))
 }
 
 /// Returns the name and the agent's version of each ready node, or none if the user may not list

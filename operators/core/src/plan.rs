@@ -148,6 +148,12 @@ impl Plan {
             applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
         warnings.extend(placement.unused_fields(job));
         warnings.extend(job_set::unused_fields(&runtime_spec));
+        if gang.roles.iter().any(|role| !role.pod.options().gpu_models().is_empty()) {
+            warnings.push(format!(
+                "the annotation {} has no effect on Kubernetes; name the product in a nodeSelector",
+                annotations::GPU_MODEL
+            ));
+        }
         let has_sidecar = may_have_sidecar && transport.is_none();
         if choice.as_deref() == Some("true") && !has_sidecar {
             let reason = match transport {

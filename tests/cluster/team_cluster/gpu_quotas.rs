@@ -1,5 +1,8 @@
 //! A team's quotas by GPU model, with declared GPUs.
 
+use std::io::Write;
+use std::process::Stdio;
+
 use muster_tests::{Outcome, TeamCluster, until};
 use serde_json::{Value, json};
 
@@ -154,6 +157,52 @@ fn a_gang_is_warned_of_mixed_models_and_a_team_takes_its_gpus_back() {
     typo["metadata"]["name"] = "typo".into();
     typo["spec"]["template"]["spec"]["nodeSelector"]["nvidia.com/gpu.product"] = "H100".into();
     assert_has(&admin_applies(&cluster, &typo).ok().stderr, H100);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_coordinator_matches_the_models_of_manifests_and_of_nodes_that_get_them_later() {
+    let Some(cluster) = cluster() else { return };
+    let apply = |name: &str, model: &str| {
+        let container = json!({
+            "name": "main", "image": "busybox", "command": ["true"],
+            "resources": {"limits": {"nvidia.com/gpu": 1}},
+        });
+        let template = json!({
+            "metadata": {"annotations": {"muster.dev/gpu-model": model}},
+            "spec": {"containers": [container], "restartPolicy": "Never"},
+        });
+        let job = json!({
+            "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
+            "spec": {"template": template},
+        });
+        let mut command = cluster.command(&["apply", "-f", "-"]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("muster runs");
+        let mut input = child.stdin.take().expect("it is piped");
+        input.write_all(job.to_string().as_bytes()).expect("muster reads it");
+        drop(input);
+        Outcome::of(child.wait_with_output().expect("muster ends")).ok().stderr
+    };
+    let node_of = |name: &str| {
+        cluster.wait_for_phase(name, "Succeeded");
+        let pods = member(&cluster, &format!("get pods -l job-name={name} -o json")).ok().json();
+        pods["items"][0]["spec"]["nodeName"].clone()
+    };
+
+    apply("hopper", "h100");
+    assert_eq!(node_of("hopper"), "node-2");
+    let manifest = member(&cluster, "run --dry-run --gpu-model h100 --image busybox -- true").ok();
+    assert_has(&manifest.stdout, "muster.dev/gpu-model");
+
+    let warning = apply("later", "B200");
+    assert_has(&warning, &format!("no node has the GPU model B200; nodes have {A100}, {H100}"));
+    until("the job names the model that it waits for", || {
+        let shown = member(&cluster, "explain later").ok().stdout;
+        shown.contains("without the GPU model B200").then_some(())
+    });
+    admin(&cluster, "nodes label node-1 nvidia.com/gpu.product=NVIDIA-B200").ok();
+    assert_eq!(node_of("later"), "node-1");
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn remove_field(object: &mut Value, parent: &str, name: &str) -> Option<Value> {
 }
 
 fn is_whole_gpu(resource: &ResourceName) -> bool {
-    [GpuVendor::Nvidia, GpuVendor::Amd].iter().any(|vendor| vendor.resource() == *resource)
+    GpuVendor::ALL.iter().any(|vendor| vendor.resource() == *resource)
 }
 
 fn covers(group: &ResourceGroup, resource: &ResourceName) -> bool {

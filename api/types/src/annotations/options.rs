@@ -56,6 +56,12 @@ impl<'a> PodOptions<'a> {
         self.text(keys::PIN_MODEL) == Some("true")
     }
 
+    /// The GPU models of which the pod's node must have one; any if there are none.
+    pub fn gpu_models(self) -> Vec<String> {
+        let items = self.text(keys::GPU_MODEL).into_iter().flat_map(|text| text.split(','));
+        items.map(str::trim).filter(|model| !model.is_empty()).map(str::to_owned).collect()
+    }
+
     /// Whether replicas share a node only if there is no other.
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")

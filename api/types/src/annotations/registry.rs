@@ -178,6 +178,13 @@ keys! {
         description: "Whether a revision of a service [pins](model-sources.md#pins) the content of \
             its models. With `false`, each replica takes what it finds.",
     }
+    GPU_MODEL = "muster.dev/gpu-model" {
+        scopes: POD,
+        value_type: ValueType::List("GPU models"),
+        default: "any model",
+        description: "Use only nodes with one of these [models](placement.md#gpu-models), such as \
+            `H100, A100`. Each is matched against whole words of the product name.",
+    }
     SPREAD = "muster.dev/spread" {
         scopes: POD,
         value_type: ValueType::Flag,

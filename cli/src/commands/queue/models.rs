@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_client::Client;
 use muster_kinds::queues::{FLAVORS, ModelQuota, Team};
-use muster_launch::selection::names_model;
-use muster_model::GpuVendor;
 use muster_model::queues::FlavorName;
+use muster_model::{GpuVendor, names_gpu_model};
 use serde_json::Value;
 
 use super::options::NamedModel;
@@ -25,9 +24,10 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub(super) async fn of(client: &Client) -> Result<Self, Failure> {
-        let models = nodes::gpu_models(client).await?.ok_or_else(|| {
-            Failure::usage("--gpus MODEL=N needs a coordinator of version 0.4 or later")
-        })?;
+        let models =
+            nodes::gpu_models(client).await?.map(|models| models.vendors).ok_or_else(|| {
+                Failure::usage("--gpus MODEL=N needs a coordinator of version 0.4 or later")
+            })?;
         Ok(Self { models, flavors: objects(client, FLAVORS, "").await?, new_flavors: Vec::new() })
     }
 
@@ -120,7 +120,7 @@ impl Catalog {
 fn model_of(flavor: &Value) -> Option<(&str, GpuVendor)> {
     let labels = &flavor["spec"]["nodeLabels"];
     let model = |vendor: GpuVendor| Some((labels[vendor.model_label()].as_str()?, vendor));
-    model(GpuVendor::Nvidia).or_else(|| model(GpuVendor::Amd))
+    GpuVendor::ALL.into_iter().find_map(model)
 }
 
 /// Returns the one model that a name stands for.
@@ -130,10 +130,11 @@ fn find_model<'m>(
 ) -> Result<(&'m str, GpuVendor), String> {
     let all = || models.keys().map(String::as_str);
     // A full name wins, even if it is also a part of another.
-    let mut matching: Vec<&str> =
-        all().filter(|model| names_model(name, model) && names_model(model, name)).collect();
+    let mut matching: Vec<&str> = all()
+        .filter(|model| names_gpu_model(name, model) && names_gpu_model(model, name))
+        .collect();
     if matching.is_empty() {
-        matching = all().filter(|model| names_model(name, model)).collect();
+        matching = all().filter(|model| names_gpu_model(name, model)).collect();
     }
 
     match matching[..] {

@@ -20,9 +20,12 @@ pub(super) async fn with_nodes(
     let nodes = nodes?;
     if nodes.is_empty() {
         known.gpu_vendor = nodes::gpu_vendor(client).await?;
-        if !flags.gpu_model.is_empty() {
-            known.gpu_models = nodes::gpu_models(client).await?;
-        }
+    }
+    if !flags.gpu_model.is_empty()
+        && let Some(models) = nodes::gpu_models(client).await?
+    {
+        known.gpu_models = Some(models.vendors);
+        known.matches_gpu_models = models.are_matched_by_coordinator;
     }
     Ok((nodes, known))
 }

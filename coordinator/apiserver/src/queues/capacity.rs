@@ -9,7 +9,7 @@ use muster_model::annotations::SPARE;
 use muster_model::queues::{FlavorName, QueueName, SchedulerConfig, show_amount};
 use muster_model::{GpuVendor, Namespace, ResourceName, SchedulingPolicy, UserName};
 use muster_proto::v1 as wire;
-use muster_state::State;
+use muster_state::{Feature, State};
 
 use super::{Overview, cluster_queue_key};
 
@@ -19,7 +19,11 @@ pub fn capacity(
     namespace: Option<&Namespace>,
     user: &UserName,
 ) -> wire::CapacityReply {
-    let mut reply = wire::CapacityReply { gpu_models: gpu_models(state), ..Default::default() };
+    let mut reply = wire::CapacityReply {
+        gpu_models: gpu_models(state),
+        matches_gpu_models: state.meta().level.supports(Feature::GpuModels),
+        ..Default::default()
+    };
     let Some(namespace) = namespace else { return reply };
 
     let overview = Overview::of(state);

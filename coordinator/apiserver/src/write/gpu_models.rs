@@ -1,12 +1,13 @@
 //! Warns about GPU models that no node has, and about quotas that cannot be kept by model.
 
+use muster_model::annotations::GPU_MODEL;
 use muster_model::queues::{ClusterQueue, FlavorName, QueueName, SchedulerConfig};
-use muster_model::{GangSpec, GpuVendor, Namespace, Rule};
-use muster_state::State;
+use muster_model::{GangSpec, GpuVendor, Namespace, RoleSpec, Rule, names_gpu_model};
+use muster_state::{Feature, State};
 
 use crate::queues::gpu_models;
 
-const VENDORS: [GpuVendor; 2] = [GpuVendor::Nvidia, GpuVendor::Amd];
+const NO_MODELS: &str = "no node reports the model of its GPUs";
 
 /// Warns if a role accepts only models that no node has, or that its queue does not list.
 pub(super) fn of_job(
@@ -18,7 +19,18 @@ pub(super) fn of_job(
     let queue = config.open_queue(&gang.scheduling, namespace).ok().flatten();
     for role in &gang.roles {
         let rules = role.pod.node_rules();
-        for vendor in VENDORS {
+        if !rules.gpu_models.is_empty() && !state.meta().level.supports(Feature::GpuModels) {
+            return Some(format!(
+                "{GPU_MODEL} is ignored whenever a member of the coordinator that is older than {} \
+                 leads; until all are upgraded, name the product in a nodeSelector",
+                Feature::GpuModels.level()
+            ));
+        }
+        if let Some(problem) = unavailable(state, config, queue, role, &rules.gpu_models) {
+            return Some(format!("the job will wait: {problem}"));
+        }
+
+        for vendor in GpuVendor::ALL {
             let label = vendor.model_label();
             let has_gpus = role.pod.request().get(&vendor.resource()) > 0;
             let selected = rules.selector.get(label).map(std::slice::from_ref);
@@ -31,11 +43,12 @@ pub(super) fn of_job(
             });
             let mut choices = selected.into_iter().chain(listed);
             let problem = choices.find_map(|models| {
-                let problem = unknown(state, label, models);
-                if problem.is_some() || !has_gpus {
-                    return problem;
+                if let Some(problem) = unknown(state, label, models) {
+                    return Some(format!(
+                        "{problem}. The annotation {GPU_MODEL} takes short names"
+                    ));
                 }
-                unlisted(config, queue?, vendor, models)
+                if has_gpus { unlisted(config, queue?, vendor, models) } else { None }
             });
             if let Some(problem) = problem {
                 return Some(format!("the job will wait: {problem}"));
@@ -43,6 +56,40 @@ pub(super) fn of_job(
         }
     }
     None
+}
+
+/// Says why a role cannot get any of the models that its annotation names.
+fn unavailable(
+    state: &State,
+    config: &SchedulerConfig,
+    queue: Option<&QueueName>,
+    role: &RoleSpec,
+    models: &[String],
+) -> Option<String> {
+    if models.is_empty() || state.tables().nodes.is_empty() {
+        return None;
+    }
+
+    let known = product_names(state);
+    let mut matching = known.clone();
+    matching.retain(|product| models.iter().any(|model| names_gpu_model(model, product)));
+    if matching.is_empty() {
+        let advice = if known.is_empty() {
+            NO_MODELS.to_owned()
+        } else {
+            format!("nodes have {}", known.join(", "))
+        };
+        return Some(format!("no node has the GPU model {}; {advice}", models.join(" or ")));
+    }
+
+    let request = role.pod.request();
+    let vendor = GpuVendor::ALL.into_iter().find(|vendor| request.get(&vendor.resource()) > 0)?;
+    unlisted(config, queue?, vendor, &matching)
+}
+
+fn product_names(state: &State) -> Vec<String> {
+    let names = gpu_models(state).into_iter().map(|model| model.name);
+    names.filter(|name| !name.is_empty()).collect()
 }
 
 /// The quotas of a vendor's GPUs in a queue, each with the model that its flavor selects.
@@ -86,7 +133,7 @@ pub(super) fn above_capacity(
     name: &QueueName,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    for vendor in VENDORS {
+    for vendor in GpuVendor::ALL {
         let old = quotas_of(before, name, vendor);
         for quota in quotas_of(config, name, vendor).into_iter().filter(|new| !old.contains(new)) {
             let (Some(model), nominal) = quota else { continue };
@@ -110,7 +157,7 @@ pub(super) fn above_capacity(
 /// Warns if a flavor is for a model that no node has.
 pub(super) fn of_flavor(state: &State, config: &SchedulerConfig, name: &str) -> Option<String> {
     let labels = &config.flavors.get(&FlavorName(name.to_owned()))?.node_labels;
-    let problem = VENDORS
+    let problem = GpuVendor::ALL
         .map(GpuVendor::model_label)
         .into_iter()
         .find_map(|label| unknown(state, label, std::slice::from_ref(labels.get(label)?)))?;
@@ -126,10 +173,9 @@ fn unknown(state: &State, label: &str, models: &[String]) -> Option<String> {
         return None;
     }
 
-    let mut known: Vec<String> = gpu_models(state).into_iter().map(|model| model.name).collect();
-    known.retain(|name| !name.is_empty());
+    let known = product_names(state);
     let advice = if known.is_empty() {
-        "no node reports the model of its GPUs".to_owned()
+        NO_MODELS.to_owned()
     } else {
         format!("write the full name of a model: {}", known.join(", "))
     };
@@ -158,7 +204,7 @@ fn has_quotas_by_model(config: &SchedulerConfig, queue: &ClusterQueue) -> Option
     let mut flavors = queue.member.groups.iter().flat_map(|group| &group.flavors);
     let quotas = flavors.find(|flavor| flavor.quotas.keys().any(|resource| resource.is_gpu()))?;
     let labels = &config.flavors.get(&quotas.flavor)?.node_labels;
-    if VENDORS.iter().any(|vendor| labels.contains_key(vendor.model_label())) {
+    if GpuVendor::ALL.iter().any(|vendor| labels.contains_key(vendor.model_label())) {
         return Some(true);
     }
     labels.is_empty().then_some(false)

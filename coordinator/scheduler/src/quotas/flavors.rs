@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use muster_model::queues::{Flavor, FlavorName, FlavorQuotas, QueueWait, ResourceGroup};
 use muster_model::{
-    Admission, JobView, LabelRule, NodeRules, NodeTerm, Rank, ResourceName, RoleFlavors, RoleIndex,
-    RoleView, Rule, TopologyRequest,
+    Admission, GpuVendor, JobView, LabelRule, NodeRules, NodeTerm, Rank, ResourceName, RoleFlavors,
+    RoleIndex, RoleView, Rule, TopologyRequest, has_gpu_model,
 };
 
 use super::tree::UNKNOWN_FLAVOR;
@@ -219,6 +219,17 @@ impl Quotas {
             if let Some(wanted) = rules.selector.get(key).filter(|wanted| *wanted != value) {
                 return Some(format!("{name} has the label {key}={value}, not {wanted}"));
             }
+        }
+
+        let product = (GpuVendor::ALL.iter())
+            .find_map(|vendor| flavor.node_labels.get_key_value(vendor.model_label()));
+        if let Some((key, value)) = product
+            && !rules.gpu_models.is_empty()
+            && !has_gpu_model(&flavor.node_labels, &rules.gpu_models)
+        {
+            return Some(format!(
+                "{name} has the label {key}={value}, which the job does not accept"
+            ));
         }
 
         // Rules for labels that the flavor does not set are left to the nodes.
