@@ -96,6 +96,10 @@ impl Holdings {
         self.len
     }
 
+    pub(crate) fn has_services(&self) -> bool {
+        !self.services.is_empty()
+    }
+
     /// A number that changes with the holdings of a tree. For `None`, it changes with any holding
     /// or node.
     pub(crate) fn version(&self, root: Option<QueueId>) -> u64 {

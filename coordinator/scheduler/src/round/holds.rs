@@ -282,7 +282,12 @@ impl<'c> Round<'c> {
         };
 
         let price = offers[last].price;
-        due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };
+        // A job that could not use the quota would only drain its queue again and again.
+        due = if self.can_get_nodes(candidate) {
+            Due { time: Timestamp(price.rank), is_guess: price.loss > 0 }
+        } else {
+            Due { time: FOREVER, is_guess: true }
+        };
         let renew_at = self.now.plus(RENEWAL_INTERVAL);
         let booking = Booking { due, nodes: BTreeSet::new(), renew_at };
         self.memory.bookings.insert(candidate.id(), booking);

@@ -281,6 +281,38 @@ impl<'c> Round<'c> {
         }
     }
 
+    /// Whether a job has room once all has gone that ends or that it may preempt. Only services
+    /// stay.
+    pub(super) fn can_get_nodes(&mut self, candidate: Candidate<'c>) -> bool {
+        let shape = candidate.shape();
+        if !self.records.holdings.has_services() || self.has_room(shape) {
+            return true;
+        }
+
+        self.list_grants();
+        let pricing: Pricing<'_, 'c> = &|round, holding| {
+            let may_leave = round.price_of_wait(candidate, holding).is_some()
+                || round.grounds(candidate, &holding.tier).is_some();
+            may_leave.then(Price::default)
+        };
+        let (ranked, _) = self.rank_nodes(shape, None, pricing);
+        let mut width = Self::first_width(shape);
+        loop {
+            let (offers, has_more) = self.offers_on(shape, &ranked, width, pricing);
+            let mark = self.nodes.mark();
+            for offer in &offers {
+                self.change_slots(offer.holding.id, Nodes::release);
+            }
+            // Reservations end, so they are ignored.
+            let fits = self.nodes.fits(shape, Timestamp(0));
+            self.nodes.undo(mark);
+            if fits || !has_more {
+                return fits;
+            }
+            width *= WIDENING;
+        }
+    }
+
     /// Whether the slots depend on the end of a job without a time limit. Otherwise, these jobs
     /// stay.
     fn needs_guesses(&mut self, shape: &Shape, slots: &[Slot], released: &[Offer]) -> bool {

@@ -154,6 +154,62 @@ fn a_job_gets_its_turn_behind_an_older_array_whose_indexes_end_together() {
     assert_eq!(world.unfinished(), [JobId(1)]);
 }
 
+/// Two services leave no node to a job that needs the whole quota of its queue. Returns the world
+/// after a stream of small jobs in that queue.
+fn stream_beside_services(serving_quota: u64) -> World {
+    let queue = |name: &str, gpus| QueueSpec {
+        name: name.into(),
+        gpus,
+        shares: true,
+        reclaim: PreemptionPolicy::Any,
+        ..QueueSpec::default()
+    };
+    let job = |submitted, gpus, duration| JobSpec {
+        user: "owner".into(),
+        submitted: Timestamp(submitted),
+        replicas: 1,
+        gpus,
+        duration: Millis(duration),
+        time_limit: Some(Millis(HOUR)),
+        queue: Some("own".into()),
+        ..JobSpec::default()
+    };
+    let service = |name: &str| JobSpec {
+        service: Some(name.into()),
+        queue: Some("serving".into()),
+        time_limit: None,
+        ..job(0, 5, 100 * HOUR)
+    };
+
+    let mut own = queue("own", 8);
+    own.borrowing_limit = Some(0);
+    let queues = vec![own, queue("serving", serving_quota), queue("idle", 10 - serving_quota)];
+    let mut jobs = vec![job(HOUR, 8, 50 * MINUTE), service("first"), service("second")];
+    jobs.extend((0..END.0 / INTERVAL).map(|index| job(MINUTE + index * INTERVAL, 1, 50 * MINUTE)));
+    let mut world =
+        World::new(WorldSpec { nodes: vec![8, 8], queues, jobs, ..WorldSpec::default() });
+    world.run_until(Timestamp(END.0 + HOUR));
+    world
+}
+
+#[test]
+fn a_job_that_services_keep_off_the_nodes_does_not_drain_its_queue() {
+    let world = stream_beside_services(10);
+
+    assert!(world.unfinished().contains(&LARGE));
+    for index in 0..END.0 / INTERVAL {
+        let start = world.runs.get(&JobId(3 + index)).map(|runs| runs[0].from);
+        assert_eq!(start, Some(Timestamp(MINUTE + index * INTERVAL)), "small job {index}");
+    }
+}
+
+#[test]
+fn a_job_that_can_preempt_the_services_in_its_way_still_gets_its_quota() {
+    let world = stream_beside_services(0);
+
+    assert!(world.runs[&LARGE][0].from < Timestamp(3 * HOUR), "{:?}", world.runs[&LARGE]);
+}
+
 fn config(cases: u32) -> Config {
     Config { cases, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() }
 }
