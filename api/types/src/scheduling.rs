@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dependency::Dependency;
 use crate::gang::RoleName;
+use crate::queues::DEFAULT_QUEUE;
 use crate::time::Millis;
 
 /// A job's queue, priority and other requests. Names are resolved when the job is scheduled.
@@ -41,6 +42,13 @@ pub struct SchedulingPolicy {
     /// ceiling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<ArrayPolicy>,
+}
+
+impl SchedulingPolicy {
+    /// The queue that the job names, or else the default queue.
+    pub fn queue_name(&self) -> &str {
+        self.queue.as_deref().unwrap_or(DEFAULT_QUEUE)
+    }
 }
 
 /// The limits of an array: a job whose replicas, called indexes, are placed, stopped and retried

@@ -83,6 +83,7 @@ pub(super) fn review(
                 let added =
                     if is_added { waiting.add(&update.gang, namespace, &user) } else { Ok(()) };
                 item.written.warnings.extend(maximum_warning(state, &config, old, &update.gang));
+                item.written.warnings.extend(move_warning(state, &config, old, &update.gang));
                 added.map(|()| {
                     if update.gang.scheduling == old.gang.scheduling {
                         Vec::new()
@@ -178,6 +179,27 @@ fn maximum_warning(
     Some(format!(
         "{excess}. A running job ends at that maximum, unless an admin of the cluster uses `muster \
          extend`"
+    ))
+}
+
+/// Warns if an update moves a job to a queue that does not allow its extended time limit.
+fn move_warning(
+    state: &State,
+    config: &SchedulerConfig,
+    old: &Job,
+    new: &GangSpec,
+) -> Option<String> {
+    let before = &old.gang;
+    let has_new_limit = new.run_policy.active_deadline != before.run_policy.active_deadline;
+    if has_new_limit || new.scheduling.queue_name() == before.scheduling.queue_name() {
+        return None;
+    }
+    let extended = state.status(old.id)?.extension.own?;
+    let queue = config.open_queue(&new.scheduling, &old.key.namespace).ok()?;
+    let excess = config.time_limit(queue, Some(extended)).err()?;
+    Some(format!(
+        "the job cannot start in its new queue with its extended time limit: {excess}. Set a new \
+         limit in its manifest, or ask an admin of the cluster to use `muster extend`"
     ))
 }
 

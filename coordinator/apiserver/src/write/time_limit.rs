@@ -123,10 +123,10 @@ fn plan(
     let mut queues: Vec<(Option<&QueueName>, Option<Millis>)> =
         admissions.map(|admission| (admission.queue.as_ref(), admission.time_limit)).collect();
     let is_array = job.gang.scheduling.array.is_some();
+    let local = config.local_queue(&job.gang.scheduling, &job.key.namespace).ok().flatten();
+    let next_queue = local.map(|(_, local)| &local.queue);
     if (queues.is_empty() || is_array) && !job.gang.is_service() {
-        let local = config.local_queue(&job.gang.scheduling, &job.key.namespace).ok().flatten();
-        let queue = local.map(|(_, local)| &local.queue);
-        queues.push((queue, state.queue_time_limit(id, config, queue)));
+        queues.push((next_queue, state.queue_time_limit(id, config, next_queue)));
     }
 
     // All indexes get one limit, which must not be lower than what any of them has.
@@ -157,7 +157,14 @@ fn plan(
             Err(ExtensionError::AboveMaximum { queue: queue.cloned(), present, total, max })
         }
         exceeded => {
-            Ok(ExtendTimeLimit { job: id, based_on, total, is_granted: exceeded.is_some() })
+            // A running job that has been moved gets the time only for its present placement.
+            let stays = queues.iter().any(|(queue, _)| *queue == next_queue);
+            Ok(ExtendTimeLimit {
+                job: id,
+                based_on,
+                total,
+                is_granted: exceeded.is_some() && stays,
+            })
         }
     }
 }

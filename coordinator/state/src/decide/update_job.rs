@@ -108,7 +108,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     Ok(id)
 }
 
-/// Adapts what depends on a job's time limits, size and parallelism after they have changed.
+/// Adapts what depends on a job's queue, time limits, size and parallelism after a change.
 fn follow_limits(draft: &mut Draft<'_>, id: JobId, before: &GangSpec) {
     let job = draft.expect_job(id);
     let new = &job.gang;
@@ -129,6 +129,10 @@ fn follow_limits(draft: &mut Draft<'_>, id: JobId, before: &GangSpec) {
     let mut status = draft.expect_status(id).clone();
     if is_replaced || has_new_limit {
         status.extension.own = None;
+    }
+    // An admin has granted the time for one queue. A present placement keeps it in its admission.
+    if new.scheduling.queue_name() != before.scheduling.queue_name() {
+        status.extension.granted = None;
     }
     if is_replaced || new.size() != before.size() {
         status.cancelled_indexes = RankSet::default();

@@ -208,6 +208,37 @@ fn time_that_an_admin_grants_survives_a_new_placement_and_is_a_maximum_itself() 
     assert_eq!(seconds_left(&world, job), Some(130));
 }
 
+#[test]
+fn time_that_an_admin_grants_does_not_follow_a_job_into_another_queue() {
+    let mut world = two_flavors("0.4.0");
+    put_queue(&mut world, "default", &[("large", 4)], &json!({"muster.dev/max-run-time": "60s"}));
+    put_queue(&mut world, "debug", &[("large", 4)], &json!({"muster.dev/max-run-time": "30s"}));
+    let job = world.submit("train", &Shape::ddp(0));
+    world.settle();
+    extend(&mut world, "train", 200, true).unwrap();
+    advance(&mut world, 10);
+
+    // Naming the queue that the job is in already is no move.
+    world.change("train", |gang| gang.scheduling.queue = Some("default".into())).unwrap();
+    assert!(world.state.status(job).unwrap().extension.granted.is_some());
+
+    world.change("train", |gang| gang.scheduling.queue = Some("debug".into())).unwrap();
+    world.settle();
+    assert_eq!(seconds_left(&world, job), Some(190), "it still runs in its former queue");
+
+    for suspend in [true, false] {
+        world.suspend("train", suspend).unwrap();
+        world.settle();
+    }
+    assert_eq!(world.phase(job), Some(JobPhase::Queued));
+
+    let deadline = Some(Millis::from_secs(15));
+    world.change("train", |gang| gang.run_policy.active_deadline = deadline).unwrap();
+    world.settle();
+    assert_eq!(terms(&world, job), ["debug/large"]);
+    assert_eq!(world.state.admissions(job)[0].time_limit, Some(Millis::from_secs(30)));
+}
+
 /// Submits an array whose indexes run to their limit of one minute, and a job behind it.
 fn behind_array(cores: u64, indexes: u32, parallelism: u32) -> (World, JobId, Option<Timestamp>) {
     let mut world = World::with_scheduler(&[cores], "0.4.0");
