@@ -26,17 +26,26 @@ pub(super) fn state_of(object: Option<&Object>, known: DependencyState) -> Depen
         "SUCCEEDED" => DependencyState::Succeeded,
         "FAILED" | "CANCELED" => DependencyState::Failed,
         // The phase of an experiment, whose conditions tell how it has ended.
-        "Completed" if has_succeeded(object) => DependencyState::Succeeded,
-        "Completed" => DependencyState::Failed,
+        "Completed" => outcome_of_experiment(object.status.as_deref().unwrap_or_default()),
         _ => DependencyState::Unfinished,
     }
 }
 
-fn has_succeeded(experiment: &Object) -> bool {
-    let status = experiment.status.as_deref().unwrap_or_default();
+/// Returns the outcome that a status records. If it records none, the dependents keep waiting,
+/// because a guess could start the wrong ones.
+fn outcome_of_experiment(status: &str) -> DependencyState {
     let status: Value = serde_json::from_str(status).unwrap_or_default();
-    let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Succeeded" && condition["status"] == "True")
+    let holds = |kind: &str| {
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        conditions.any(|condition| condition["type"] == kind && condition["status"] == "True")
+    };
+    if holds("Succeeded") {
+        DependencyState::Succeeded
+    } else if holds("Failed") {
+        DependencyState::Failed
+    } else {
+        DependencyState::Unfinished
+    }
 }
 
 /// Tells the jobs that depend on an object that it has changed or is gone.
@@ -57,6 +66,27 @@ pub(crate) fn notify_dependents(draft: &mut Draft<'_>, key: &ObjectKey) {
         if dependencies.iter().any(refers_to_it) {
             let known = known_states(dependencies, draft.expect_status(id));
             refresh(draft, id, &known);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_experiment_has_failed_only_if_its_status_says_so() {
+        let status = |kind: &str, holds: &str| {
+            serde_json::json!({"conditions": [{"type": kind, "status": holds}]}).to_string()
+        };
+        for (status, expected) in [
+            (status("Succeeded", "True"), DependencyState::Succeeded),
+            (status("Failed", "True"), DependencyState::Failed),
+            (status("Succeeded", "False"), DependencyState::Unfinished),
+            ("{\"conditions\": [".to_owned(), DependencyState::Unfinished),
+            (String::new(), DependencyState::Unfinished),
+        ] {
+            assert_eq!(outcome_of_experiment(&status), expected, "{status}");
         }
     }
 }
