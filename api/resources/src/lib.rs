@@ -34,6 +34,7 @@ pub use access::profile::{ProfileCondition, ProfileStatus};
 pub use action::Action;
 pub use admit::{Admission, AdmitContext, Admitted, Rejection};
 pub use cluster::retention;
+pub use jobs::job_set::ReplicatedJob;
 pub use jobs::kind::api_version_of;
 pub use jobs::kubernetes::KubernetesJob;
 pub use jobs::launcher::is_launcher;

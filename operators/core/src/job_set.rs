@@ -1,6 +1,7 @@
 //! What JobSet and the Job controller add to the pods of a TrainJob, beyond the labels that the
 //! pods also have on a Muster cluster.
 
+use muster_kinds::ReplicatedJob;
 use muster_model::Rank;
 use serde_json::{Value, json};
 
@@ -59,22 +60,26 @@ impl Plan {
 
     fn add_job_set_metadata(&self, metadata: &mut Value, rank: Rank, ledger: &Ledger) {
         let name = &self.gang.role(self.role_of(rank)).name.0;
-        let group_of = |job: &Value| nonempty(&job["groupName"]).unwrap_or("default").to_owned();
-        let jobs: Vec<&Value> = items(&self.job_set()["replicatedJobs"]).collect();
-        let index = jobs.iter().position(|job| job["name"] == **name).unwrap_or(0);
-        let group = group_of(jobs.get(index).copied().unwrap_or(&Value::Null));
-        let members = |jobs: &[&Value]| jobs.iter().filter(|job| group_of(job) == group).count();
-
+        // Each replicated job is one Job here, whatever its `replicas`.
+        let mut jobs = Vec::new();
+        let mut position = 0;
+        for job in items(&self.job_set()["replicatedJobs"]) {
+            if job["name"] == **name {
+                position = jobs.len();
+            }
+            let name = job["name"].as_str().unwrap_or_default();
+            jobs.push(ReplicatedJob::new(name, nonempty(&job["groupName"]), 1));
+        }
         // A built-in runtime is not known here, and has no groups.
+        if jobs.is_empty() {
+            jobs.push(ReplicatedJob::new(name, None, 1));
+        }
+
         let mut fields = vec![
             ("jobset-uid", self.job.uid.to_string()),
             ("restart-attempt", ledger.restarts.to_string()),
-            ("global-replicas", jobs.len().max(1).to_string()),
-            ("job-global-index", index.to_string()),
-            ("group-replicas", members(&jobs).max(1).to_string()),
-            ("job-group-index", members(&jobs[..index]).to_string()),
-            ("group-name", group.clone()),
         ];
+        fields.extend(ReplicatedJob::numbering(&jobs, position, 0));
         fields.extend(self.coordinator().map(|host| ("coordinator", host)));
         for (key, value) in self.labels(rank) {
             if key.starts_with(PREFIX) {
@@ -92,7 +97,8 @@ impl Plan {
         metadata["labels"]["job-name"] = metadata["labels"]["batch.kubernetes.io/job-name"].clone();
     }
 
-    /// The DNS name of the pod that the runtime names as its coordinator.
+    /// The DNS name of the pod that the runtime names as its coordinator. Admission has warned
+    /// if there is no such pod.
     fn coordinator(&self) -> Option<String> {
         let coordinator = &self.job_set()["coordinator"];
         let name = nonempty(&coordinator["replicatedJob"])?;

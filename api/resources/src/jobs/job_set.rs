@@ -18,6 +18,7 @@ use muster_model::{
 use serde_json::{Map, Value, json};
 
 use self::labels::Labels;
+pub use self::labels::ReplicatedJob;
 use crate::jobs::injection::Injection;
 use crate::jobs::kind::{Job, Kind, KindInfo};
 use crate::jobs::replica::Replica;

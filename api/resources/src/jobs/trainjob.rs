@@ -28,8 +28,8 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::Column;
 use muster_model::{
-    CleanPodPolicy, GangSpec, JobKey, Millis, Naming, PodSpec, Rendezvous, RestartPolicy,
-    RoleIndex, SuccessRule, Template, Variable,
+    CleanPodPolicy, FieldPath, GangSpec, JobKey, Millis, Naming, PodSpec, Rendezvous,
+    RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
 };
 use serde_json::{Map, Value};
 
@@ -190,6 +190,7 @@ fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
     trainer::initialize(&job.spec, &mut blueprint, findings);
     let path_mappings = trainer::apply(&trainer, &mut blueprint);
     let nodes = set_nodes(job, &mut blueprint, findings);
+    warn_about_coordinator(&blueprint, findings);
     claims::add(&mut blueprint, job.name);
     apply_pod_defaults(job, &mut blueprint.steps, findings);
     Some(Prepared { blueprint, path_mappings, nodes })
@@ -231,7 +232,7 @@ fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
         step.job["template"]["spec"][name].as_array().cloned().unwrap_or_default()
     };
     let mut dependencies = Vec::new();
-    collect_dependencies(blueprint, step, &mut dependencies, 0);
+    collect_dependencies(blueprint, step, &mut dependencies);
     let mut template = step.job["template"].clone();
     if dependencies.is_empty() {
         return template;
@@ -253,6 +254,43 @@ fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
         spec.insert("volumes".to_owned(), volumes.into());
     }
     template
+}
+
+/// Warns if the runtime's `coordinator` names no pod. JobSet refuses that, but earlier versions of
+/// Muster have run such jobs.
+fn warn_about_coordinator(blueprint: &Blueprint, findings: &mut Findings) {
+    let coordinator = &blueprint.job_set["coordinator"];
+    if coordinator.is_null() {
+        return;
+    }
+
+    let path = FieldPath::root().field("runtime").field("template").field("spec");
+    let path = path.field("coordinator");
+    let name = coordinator["replicatedJob"].as_str().unwrap_or_default();
+    let Some(position) = blueprint.steps.iter().position(|step| step.name == name) else {
+        let names: Vec<&str> = blueprint.steps.iter().map(|step| step.name.as_str()).collect();
+        let sentence = format!(
+            "there is no replicated job {name:?}, so the pods get no coordinator label; name one \
+             of {}",
+            names.join(", ")
+        );
+        findings.note(&path.field("replicatedJob"), sentence);
+        return;
+    };
+
+    // The pods of all Jobs of a replicated job are numbered in one sequence.
+    let number = |field: &str| coordinator[field].as_i64().unwrap_or(0);
+    let job = &blueprint.job_set["replicatedJobs"][position]["template"]["spec"];
+    let earlier_pods = number("jobIndex").saturating_mul(job["parallelism"].as_i64().unwrap_or(1));
+    let index = earlier_pods.saturating_add(number("podIndex"));
+    let pods = blueprint.steps[position].pods;
+    if !(0..pods).contains(&index) {
+        let sentence = format!(
+            "names pod {index} of {name}, which has {pods}, counted from 0; correct jobIndex or \
+             podIndex"
+        );
+        findings.note(&path, sentence);
+    }
 }
 
 /// Warns if `numProcPerNode` has no effect because the command is not a launcher.
@@ -422,7 +460,7 @@ fn read<'b>(blueprint: &'b Blueprint, findings: &mut Findings) -> Vec<ReplicaSpe
     for step in steps {
         let mut replica_spec = read_step(blueprint, step, findings);
         let mut dependencies = Vec::new();
-        collect_dependencies(blueprint, step, &mut dependencies, 0);
+        collect_dependencies(blueprint, step, &mut dependencies);
         for earlier in dependencies.into_iter().rev() {
             prepend(replicas(earlier, PodRules::PLAIN, findings).pod, &mut replica_spec.pod);
         }
@@ -450,22 +488,14 @@ fn read_step<'b>(
     replica_spec
 }
 
-/// Collects the steps that `step` waits for, in execution order. `depth` guards against cycles.
-fn collect_dependencies<'b>(
-    blueprint: &'b Blueprint,
-    step: &Step,
-    order: &mut Vec<&'b Step>,
-    depth: usize,
-) {
-    if depth > blueprint.steps.len() {
-        return;
-    }
+/// Collects the steps that `step` waits for, in execution order. [`prepare`] has refused cycles.
+fn collect_dependencies<'b>(blueprint: &'b Blueprint, step: &Step, order: &mut Vec<&'b Step>) {
     for name in &step.after {
         let Some(earlier) = blueprint.steps.iter().find(|other| other.name == *name) else {
             continue;
         };
-        collect_dependencies(blueprint, earlier, order, depth + 1);
         if order.iter().all(|known| known.name != earlier.name) {
+            collect_dependencies(blueprint, earlier, order);
             order.push(earlier);
         }
     }

@@ -63,14 +63,17 @@ impl StepPlans {
         self.plans.get(gang)?.as_ref().ok()
     }
 
-    /// Returns the pods of one gang. Those of no gang are left from an earlier size of the trainer.
-    pub(super) fn pods_of(&self, gang: usize, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
-        let owner = |pod: &Pod| {
+    /// Returns the pods of each gang. Those of no gang are left from an earlier size of the
+    /// trainer.
+    pub(super) fn pods_by_gang(&self, pods: &[Arc<Pod>]) -> Vec<Vec<Arc<Pod>>> {
+        let mut by_gang = vec![Vec::new(); self.plans.len()];
+        for pod in pods {
             let has_pod =
                 |gang: &usize| self.plan(*gang).and_then(|plan| plan.rank_of(pod)).is_some();
-            self.indexes().find(has_pod).unwrap_or(self.workflow.main)
-        };
-        pods.iter().filter(|pod| owner(pod) == gang).cloned().collect()
+            let owner = self.indexes().find(has_pod).unwrap_or(self.workflow.main);
+            by_gang[owner].push(Arc::clone(pod));
+        }
+        by_gang
     }
 
     /// Whether a gang waits for the training, directly or through others.

@@ -1,5 +1,6 @@
 //! One reconciliation of a job that has steps and has not ended.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -33,6 +34,10 @@ pub(super) struct Round<'a> {
     steps: &'a StepPlans,
     /// The pods of each gang.
     pods: Vec<Vec<Arc<Pod>>>,
+    /// The departed pods of each gang.
+    departed: Vec<Vec<Arc<Pod>>>,
+    /// The paths of the job's Services. Only a round that deletes objects needs them.
+    service_paths: OnceCell<Vec<String>>,
     /// The ledger that is stored before the actions.
     ledger: Ledger,
     /// The ledgers of gangs that are stored only once the actions have succeeded.
@@ -50,8 +55,10 @@ impl<'a> Round<'a> {
             seen,
             plan,
             steps,
-            pods: steps.indexes().map(|gang| steps.pods_of(gang, seen.pods)).collect(),
+            pods: steps.pods_by_gang(seen.pods),
+            departed: steps.pods_by_gang(seen.departed),
             ledger: seen.job.ledger.clone().unwrap_or_else(|| new_ledger(seen)),
+            service_paths: OnceCell::new(),
             late_ledgers: Vec::new(),
             events: Vec::new(),
             obstacle: None,
@@ -68,11 +75,12 @@ impl<'a> Round<'a> {
 
         let mut states: Vec<StepState> =
             self.steps.indexes().map(|gang| self.state(gang)).collect();
+        let mut job = Job { status: Status::read(&Value::Null), ..self.seen.job.clone() };
         for gang in self.steps.indexes() {
             if self.is_held(gang, &states) {
                 continue;
             }
-            let outcome = self.decide(gang);
+            let outcome = self.decide(gang, &mut job);
             if outcome.actions == [Action::ListPods] {
                 return outcome;
             }
@@ -179,19 +187,15 @@ impl<'a> Round<'a> {
         self.pods[main].iter().any(|pod| ending::is_finishing(pod, ledger))
     }
 
-    /// Reconciles one gang as if it were the job.
-    fn decide(&self, gang: usize) -> Outcome {
+    /// Reconciles one gang as if it were the job. All gangs share `job`, a copy without a status.
+    fn decide(&self, gang: usize, job: &mut Job) -> Outcome {
         let seen = self.seen;
-        let job = Job {
-            ledger: self.ledger.step(self.steps.name(gang)).cloned(),
-            status: Status::read(&Value::Null),
-            ..seen.job.clone()
-        };
+        job.ledger = self.ledger.step(self.steps.name(gang)).cloned();
         reconcile_gang(&Observation {
-            job: &job,
+            job,
             plan: Some(&self.steps.plans[gang]),
             pods: &self.pods[gang],
-            departed: &self.steps.pods_of(gang, seen.departed),
+            departed: &self.departed[gang],
             refusal: seen.refusal.filter(|refusal| refusal.step == Some(gang)),
             predecessor: None,
             ..*seen
@@ -202,8 +206,6 @@ impl<'a> Round<'a> {
     fn merge(&mut self, gang: usize, outcome: Outcome) {
         let name = self.steps.name(gang);
         let is_main = gang == self.steps.workflow.main;
-        let services = self.plan.services(Dependents::All);
-        let services: Vec<String> = services.iter().map(Dependent::path).collect();
         let before = self.ledger.step(name).and_then(final_state);
 
         self.outcome.actions.push(Action::EnterStep(gang));
@@ -222,7 +224,7 @@ impl<'a> Round<'a> {
                     self.events.push(action);
                 }
                 Action::Announce { .. } => {}
-                Action::DeleteObject { path } if services.contains(&path) => {}
+                Action::DeleteObject { path } if self.is_service_of_job(&path) => {}
                 other => self.outcome.actions.push(other),
             }
         }
@@ -235,6 +237,14 @@ impl<'a> Round<'a> {
             self.outcome.wake_at(at);
         }
         self.outcome.claim = self.outcome.claim.take().or(outcome.claim);
+    }
+
+    /// Whether a path is that of a Service that all gangs share.
+    fn is_service_of_job(&self, path: &String) -> bool {
+        let paths = self.service_paths.get_or_init(|| {
+            self.plan.services(Dependents::All).iter().map(Dependent::path).collect()
+        });
+        paths.contains(path)
     }
 
     /// Returns how the job has ended, if it has.

@@ -379,6 +379,30 @@ fn each_gang_has_its_own_pod_group() {
 }
 
 #[test]
+fn a_coordinator_that_names_no_pod_and_a_gpu_model_annotation_get_warnings() {
+    let warnings = |node: Value, coordinator: Value| {
+        let mut runtime = runtime(&[step("data", &[]), node]);
+        runtime["spec"]["template"]["spec"]["coordinator"] = coordinator;
+        let (cluster, _) = started(runtime.clone());
+        let job = Job::clone(&cluster.current().jobs["j"]);
+        Plan::new(&job, Some(runtime), &Settings::default()).unwrap().warnings.join("\n")
+    };
+    let mut node = step("node", &["data:Complete"]);
+
+    let valid = warnings(node.clone(), json!({"replicatedJob": "node", "podIndex": 1}));
+    assert!(!valid.contains("coordinator"), "{valid}");
+    let misspelt = warnings(node.clone(), json!({"replicatedJob": "nodes"}));
+    assert!(misspelt.contains("no coordinator label; name one of data, node"), "{misspelt}");
+    let beyond = warnings(node.clone(), json!({"replicatedJob": "node", "podIndex": 2}));
+    assert!(beyond.contains("names pod 2 of node, which has 2"), "{beyond}");
+
+    node["template"]["spec"]["template"]["metadata"]["annotations"]["muster.dev/gpu-model"] =
+        "H100".into();
+    let ignored = warnings(node, Value::Null);
+    assert!(ignored.contains("gpu-model has no effect on Kubernetes"), "{ignored}");
+}
+
+#[test]
 fn pods_have_the_metadata_subdomain_and_variables_of_a_job_set() {
     let mut node = step("node", &["data:Complete"]);
     node["template"]["spec"]["template"]["spec"]["initContainers"] =

@@ -12,17 +12,44 @@ const PREFIX: &str = "jobset.sigs.k8s.io";
 /// What the labels of a JobSet's pods are made from.
 pub(super) struct Labels {
     set: String,
-    replicated: Vec<Replicated>,
+    replicated: Vec<ReplicatedJob>,
     /// `network.subdomain`.
     subdomain: Option<String>,
     /// The host name of the pod that `coordinator` names.
     coordinator: Option<String>,
 }
 
-struct Replicated {
+/// A replicated job, as far as the numbering of Jobs depends on it.
+#[derive(Debug, Clone)]
+pub struct ReplicatedJob {
     name: String,
     group: String,
     jobs: u32,
+}
+
+impl ReplicatedJob {
+    /// `jobs` is the number of its Jobs, and `group` its `groupName`.
+    pub fn new(name: &str, group: Option<&str>, jobs: u32) -> Self {
+        Self { name: name.to_owned(), group: group.unwrap_or("default").to_owned(), jobs }
+    }
+
+    /// Returns the labels, without their prefix, that number one Job of the replicated job at
+    /// `position` among all Jobs and among those of its group.
+    pub fn numbering(all: &[Self], position: usize, job_index: u32) -> [(&'static str, String); 5] {
+        let own = &all[position];
+        let earlier = &all[..position];
+        let all_jobs = |list: &[Self]| list.iter().map(|other| other.jobs).sum::<u32>();
+        let group_jobs = |list: &[Self]| -> u32 {
+            list.iter().filter(|other| other.group == own.group).map(|other| other.jobs).sum()
+        };
+        [
+            ("global-replicas", all_jobs(all).to_string()),
+            ("job-global-index", (all_jobs(earlier) + job_index).to_string()),
+            ("group-name", own.group.clone()),
+            ("group-replicas", group_jobs(all).to_string()),
+            ("job-group-index", (group_jobs(earlier) + job_index).to_string()),
+        ]
+    }
 }
 
 impl Labels {
@@ -35,8 +62,8 @@ impl Labels {
     ) -> Self {
         let mut replicated = Vec::new();
         for (written, step) in job.spec.field("replicatedJobs").items().zip(&steps.steps) {
-            let group = written.field("groupName").nonempty().unwrap_or("default").to_owned();
-            replicated.push(Replicated { name: step.name.clone(), group, jobs: step.jobs });
+            let group = written.field("groupName").nonempty();
+            replicated.push(ReplicatedJob::new(&step.name, group, step.jobs));
         }
 
         let field = job.spec.field("network").field("subdomain");
@@ -59,23 +86,13 @@ impl Labels {
     /// Labels the pods of one Job of the replicated job at `position`.
     pub(super) fn add(&self, pod: &mut PodSpec, position: usize, job_index: u32) {
         let own = &self.replicated[position];
-        let earlier = &self.replicated[..position];
-        let all_jobs = |list: &[Replicated]| list.iter().map(|other| other.jobs).sum::<u32>();
-        let group_jobs = |list: &[Replicated]| -> u32 {
-            list.iter().filter(|other| other.group == own.group).map(|other| other.jobs).sum()
-        };
-
         let mut values = vec![
             ("jobset-name", self.set.clone()),
             ("replicatedjob-name", own.name.clone()),
             ("replicatedjob-replicas", own.jobs.to_string()),
             ("job-index", job_index.to_string()),
-            ("global-replicas", all_jobs(&self.replicated).to_string()),
-            ("job-global-index", (all_jobs(earlier) + job_index).to_string()),
-            ("group-name", own.group.clone()),
-            ("group-replicas", group_jobs(&self.replicated).to_string()),
-            ("job-group-index", (group_jobs(earlier) + job_index).to_string()),
         ];
+        values.extend(ReplicatedJob::numbering(&self.replicated, position, job_index));
         values.extend(self.coordinator.clone().map(|name| ("coordinator", name)));
         let values = values.into_iter().map(|(key, value)| (format!("{PREFIX}/{key}"), value));
         // The coordinator replaces the attempt at each start.
