@@ -11,8 +11,7 @@ pub fn parse_time(text: &str) -> Option<u64> {
 
 /// Unix seconds as RFC 3339 in UTC; the last moment of the calendar for what lies behind it.
 pub fn rfc3339(seconds: u64) -> String {
-    let last = Timestamp::MAX.as_second().unsigned_abs();
-    written(seconds.min(last), None).unwrap_or_default()
+    muster_model::Timestamp(seconds.saturating_mul(1000)).to_rfc3339()
 }
 
 /// As [`rfc3339`], with microseconds where they are given. `None` behind the end of the calendar.

@@ -30,6 +30,14 @@ impl Timestamp {
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
+
+    /// The time in UTC without fractions of a second, such as `2026-11-23T09:35:06Z`. It saturates
+    /// at the end of the calendar.
+    pub fn to_rfc3339(self) -> String {
+        let last = jiff::Timestamp::MAX.as_second();
+        let seconds = i64::try_from(self.0 / 1000).unwrap_or(last).min(last);
+        jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
+    }
 }
 
 impl From<Duration> for Millis {

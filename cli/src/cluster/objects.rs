@@ -60,14 +60,29 @@ pub(crate) async fn write(
     subject: &str,
     objects: &[Value],
     options: ApplyOptions,
-) -> Result<(), Failure> {
+) -> Result<Vec<api::Applied>, Failure> {
+    let applied = write_quietly(client, subject, objects, options).await?;
+    applied.iter().for_each(show_warnings);
+    Ok(applied)
+}
+
+/// Like [`write`], but does not show the warnings.
+pub(crate) async fn write_quietly(
+    client: &Client,
+    subject: &str,
+    objects: &[Value],
+    options: ApplyOptions,
+) -> Result<Vec<api::Applied>, Failure> {
     let bytes = objects.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect();
     let manifest =
         Manifest { name: subject.into(), bytes, directory: PathBuf::new(), folder: None };
     let mut reply = submit(client, &manifest, "", options).await?;
-    reply.applied.iter().for_each(show_warnings);
     reply.refused.iter_mut().for_each(|refusal| refusal.document.clear());
-    if reply.refused.is_empty() { Ok(()) } else { Err(refused(&manifest, &reply.refused)) }
+    if reply.refused.is_empty() {
+        Ok(reply.applied)
+    } else {
+        Err(refused(&manifest, &reply.refused))
+    }
 }
 
 /// Applies the objects that `change` reads and modifies, and starts over if somebody else was
@@ -87,13 +102,23 @@ pub(crate) async fn update_with(
     options: ApplyOptions,
     change: impl AsyncFn() -> Result<Vec<Value>, Failure>,
 ) -> Result<(), Failure> {
+    retry_on_conflict(async || {
+        let objects = change().await?;
+        if !objects.is_empty() {
+            write(client, subject, &objects, options).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Repeats an attempt that reads and then writes, as long as somebody else was faster.
+pub(crate) async fn retry_on_conflict<T>(
+    mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let mut attempts = 1;
     loop {
-        let objects = change().await?;
-        if objects.is_empty() {
-            return Ok(());
-        }
-        match write(client, subject, &objects, options).await {
+        match attempt().await {
             Err(failure)
                 if failure.code() == Some(ErrorCode::CONFLICT) && attempts < MAX_ATTEMPTS =>
             {

@@ -56,7 +56,7 @@ pub use models::{
 };
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};
-pub use notifications::{Notifications, webhook_of};
+pub use notifications::Notifications;
 pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding, team_gpus};
 pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;

@@ -1,8 +1,8 @@
 //! The controller of notifications. It has each one delivered, and then deletes it.
 
-use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS, WebhookSpec};
-use muster_model::{Millis, ObjectKey, Severity};
-use muster_state::{JobNotice, Notice, State, Step};
+use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
+use muster_model::{Millis, Severity};
+use muster_state::{JobNotice, Notice, Step};
 use serde_json::json;
 
 use crate::controller::{Controller, Outcome, View};
@@ -17,14 +17,6 @@ const MAX_RETRY_DELAY: Millis = Millis(300_000);
 /// The controller of notifications.
 #[derive(Debug)]
 pub struct Notifications;
-
-/// Returns the webhook of a notification, if it still exists and allows the job's namespace.
-pub fn webhook_of(state: &State, notification: &NotificationSpec) -> Option<WebhookSpec> {
-    let name = notification.webhook.clone();
-    let key = ObjectKey { resource: WEBHOOKS.to_owned(), namespace: String::new(), name };
-    let webhook: WebhookSpec = state.tables().objects.get(&key)?.spec()?;
-    webhook.allows(&notification.body.namespace).then_some(webhook)
-}
 
 impl Controller for Notifications {
     fn resource(&self) -> &'static str {
@@ -45,7 +37,7 @@ impl Controller for Notifications {
         if answer == Some(&Answer::Delivered) {
             return finish(&spec, Severity::Normal, format!("Notified the webhook {name}."));
         }
-        if webhook_of(view.state, &spec).is_none() {
+        if view.state.webhook(name, &spec.body.namespace).is_none() {
             let message = format!("The webhook {name} is not notified: an admin has withdrawn it.");
             return finish(&spec, Severity::Warning, message);
         }

@@ -42,7 +42,7 @@ impl Reviews {
         let has_one_start = !job.is_array && job.view.service_set().is_none();
         let placed_at =
             if has_one_start { view.placed.first().map(|first| first.since) } else { None };
-        let end = expected_end(job, quotas, placed_at.unwrap_or(self.now));
+        let end = expected_end(job, &view, quotas, placed_at.unwrap_or(self.now));
         let mut is_restricted = false;
         let mut reviews = Vec::new();
         for (name, window) in windows.iter().filter(|(_, window)| window.end > self.now) {
@@ -78,11 +78,11 @@ impl Reviews {
 }
 
 /// A replica of a service never ends, and may start until the window does.
-fn expected_end(job: &Job, quotas: &Quotas, start: Timestamp) -> Timestamp {
+fn expected_end(job: &Job, view: &JobView, quotas: &Quotas, start: Timestamp) -> Timestamp {
     if job.view.service_set().is_some() {
         return start;
     }
-    job.end(&quotas.assignment(&job.full_view()), start)
+    job.end(&quotas.assignment(view), start)
 }
 
 fn label(window: &str) -> String {
@@ -136,7 +136,7 @@ pub(crate) fn correct_outlook(
         let Some(waiter) = job.waiter() else { continue };
 
         if let Some(start) = pending.estimated_start {
-            let end = expected_end(job, quotas, start);
+            let end = expected_end(job, &job.full_view(), quotas, start);
             let overlaps = |window: &MaintenanceWindow| start < window.end && end >= window.start;
             if windows.iter().any(|(name, window)| overlaps(window) && !avoids(&job.shape, name)) {
                 pending.estimated_start = None;
@@ -189,16 +189,12 @@ fn obstacle<'w>(nodes: &mut Nodes, shape: &Shape, windows: &'w Windows) -> Optio
 }
 
 fn wait(name: &str, window: &MaintenanceWindow, now: Timestamp) -> Wait {
-    let rfc3339 = |time: Timestamp| {
-        let seconds = i64::try_from(time.0 / 1000).unwrap_or_default();
-        jiff::Timestamp::from_second(seconds).unwrap_or_default().to_string()
-    };
     // In whole minutes, so that the message rarely changes.
     let gap = Millis(window.start.since(now).0 / 60_000 * 60_000);
     Wait::Maintenance(Box::new(MaintenanceWait {
         window: name.to_owned(),
-        start: rfc3339(window.start),
-        end: rfc3339(window.end),
+        start: window.start.to_rfc3339(),
+        end: window.end.to_rfc3339(),
         gap: (gap.0 > 0).then_some(gap),
     }))
 }

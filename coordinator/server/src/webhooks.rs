@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use muster_controllers::{Answer, webhook_of};
+use muster_controllers::Answer;
 use muster_driver::{Clock, Driver};
 use muster_gateway::AdminClient;
 use muster_model::notification::NotificationSpec;
@@ -48,7 +48,10 @@ impl Webhooks {
         };
 
         // An admin may have changed the webhook, or deleted the notification, in the meantime.
-        let webhook = self.driver.read_applied(|state| webhook_of(state, &read(state)?));
+        let webhook = self.driver.read_applied(|state| {
+            let notification = read(state)?;
+            state.webhook(&notification.webhook, &notification.body.namespace)
+        });
         let Some(webhook) = webhook else { return withdrawn() };
         let call = self.client.post_json(&webhook.url, json!(spec.body).to_string());
         let error = match timeout(CALL_TIMEOUT, call).await {

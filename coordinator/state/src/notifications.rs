@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::record::Object;
+use crate::state::State;
 
 /// Limit for the characters of a job's message that a webhook gets.
 const MAX_MESSAGE_CHARS: usize = 2000;
@@ -35,12 +36,14 @@ fn named_in(manifest: &str) -> Vec<String> {
     items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-fn webhook_key(name: &str) -> ObjectKey {
-    ObjectKey { resource: WEBHOOKS.to_owned(), namespace: String::new(), name: name.to_owned() }
-}
-
-fn allows(webhook: &Object, job: &JobKey) -> bool {
-    webhook.spec::<WebhookSpec>().is_some_and(|spec| spec.allows(job.namespace.as_str()))
+impl State {
+    /// Returns a webhook, if it exists and the jobs of `namespace` may name it.
+    pub fn webhook(&self, name: &str, namespace: &str) -> Option<WebhookSpec> {
+        let resource = WEBHOOKS.to_owned();
+        let key = ObjectKey { resource, namespace: String::new(), name: name.to_owned() };
+        let webhook: WebhookSpec = self.tables().objects.get(&key)?.spec()?;
+        webhook.allows(namespace).then_some(webhook)
+    }
 }
 
 /// Checks the webhooks that `manifest` names and `old_manifest` does not.
@@ -67,7 +70,7 @@ pub(crate) fn check(
         match item.parse::<Subscription>() {
             Err(error) => problems.push(format!("{item:?}: {error}")),
             Ok(Subscription { webhook, .. }) => {
-                if !draft.object(&webhook_key(&webhook)).is_some_and(|found| allows(found, job)) {
+                if draft.base.webhook(&webhook, job.namespace.as_str()).is_none() {
                     problems.push(not_allowed(draft, job, &webhook));
                 }
             }
@@ -84,8 +87,9 @@ pub(crate) fn check(
 }
 
 fn not_allowed(draft: &Draft<'_>, job: &JobKey, webhook: &str) -> String {
-    let allowed = draft.base.objects_of(WEBHOOKS).filter(|(_, found)| allows(found, job));
-    let names: Vec<&str> = allowed.map(|(key, _)| key.name.as_str()).collect();
+    let all = draft.base.objects_of(WEBHOOKS).map(|(key, _)| key.name.as_str());
+    let names: Vec<&str> =
+        all.filter(|name| draft.base.webhook(name, job.namespace.as_str()).is_some()).collect();
     let advice = if names.is_empty() {
         "ask an admin to create a Webhook".to_owned()
     } else {
@@ -115,8 +119,6 @@ pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
     let JobKey { namespace, kind, name } = job.key.clone();
     let job_uid = job.uid.to_string();
     let now = draft.now;
-    let seconds = i64::try_from(now.0 / 1000).unwrap_or_default();
-    let completion_time = jiff::Timestamp::from_second(seconds).unwrap_or_default().to_string();
     for (position, webhook) in webhooks.into_iter().enumerate() {
         // A job that is resumed ends again, at a later time.
         let notification = format!("{job_uid}-{}-{position}", now.0);
@@ -129,7 +131,7 @@ pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
             name: name.to_string(),
             uid: job_uid.clone(),
             message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
-            completion_time: completion_time.clone(),
+            completion_time: now.to_rfc3339(),
         };
         let manifest = json!({
             "apiVersion": "muster.dev/v1",
@@ -147,6 +149,7 @@ pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
             quota: None,
             status: None,
             phase: String::new(),
+            encrypted: None,
             owner: None,
         };
         let resource = NOTIFICATIONS.to_owned();

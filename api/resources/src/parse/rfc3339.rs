@@ -4,7 +4,7 @@ use muster_model::Timestamp;
 
 /// `2026-11-23T09:35:06Z`; fractions of a second are cut off.
 pub fn rfc3339(at: Timestamp) -> String {
-    muster_apimachinery::rfc3339(at.0 / 1000)
+    at.to_rfc3339()
 }
 
 /// Parses an RFC 3339 time.

@@ -12,9 +12,9 @@ use super::args::NamedQueue;
 use super::options::Gpus;
 use super::report::{print_results, result};
 use super::resources::{metadata, objects};
-use super::update::{Draft, send, update};
+use super::update::{Draft, subject, update};
 use crate::args::{Format, Global};
-use crate::cluster::objects::{find, parse, request};
+use crate::cluster::objects::{find, parse, request, write};
 use crate::cluster::submit::{ApplyOptions, outcome_word};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -77,7 +77,7 @@ pub(super) async fn create(
         manifests.push(local_queue);
     }
     if !manifests.is_empty() {
-        applied.extend(send(&client, name, &manifests, ApplyOptions::default()).await?);
+        applied.extend(write(&client, &subject(name), &manifests, ApplyOptions::default()).await?);
     }
 
     if has_other_default {

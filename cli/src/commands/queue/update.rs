@@ -1,25 +1,18 @@
 //! Applies options to a queue. `muster queue` and `muster team` both create and change queues
 //! through this module.
 
-use std::path::PathBuf;
-
 use muster_client::{Client, api};
 use muster_controllers::TEAM_GPUS;
 use muster_kinds::queues::{CLUSTER_QUEUES, FLAVORS, GpuQuotas, Team, nvidia_gpus};
-use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::models::Catalog;
 use super::options::{Gpus, QueueOptions};
 use super::resources::{flavor_names, metadata};
-use crate::cluster::objects::{find, parse, request};
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::objects::{find, parse, request, retry_on_conflict, write, write_quietly};
+use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
-use crate::files::Manifest;
 use crate::output::print_message;
-
-/// How many times to try a change that fails with a conflict.
-const MAX_ATTEMPTS: usize = 5;
 
 /// A queue with the options applied, before it is written.
 pub(crate) struct Draft {
@@ -82,16 +75,22 @@ impl Draft {
 
     /// Lets the coordinator validate the queue, and writes nothing.
     pub(crate) async fn check(&self, client: &Client) -> Result<(), Failure> {
-        self.write(client, true).await.map(drop)
+        let subject = subject(metadata(&self.queue, "name"));
+        let options = ApplyOptions { dry_run: true, ..self.apply_options() };
+        write_quietly(client, &subject, &self.objects(), options).await.map(drop)
     }
 
-    /// Writes the queue and its Profile together, so that the Profile does not undo the change.
-    async fn write(&self, client: &Client, dry_run: bool) -> Result<Vec<api::Applied>, Failure> {
+    /// The queue and its Profile are written together, so that the Profile does not undo the
+    /// change.
+    fn objects(&self) -> Vec<Value> {
         let mut objects = vec![self.queue.clone()];
         objects.extend(self.profile.clone());
+        objects
+    }
+
+    fn apply_options(&self) -> ApplyOptions {
         let replace = self.queue["metadata"]["uid"].is_string();
-        let options = ApplyOptions { replace, dry_run, ..ApplyOptions::default() };
-        send(client, metadata(&self.queue, "name"), &objects, options).await
+        ApplyOptions { replace, ..ApplyOptions::default() }
     }
 }
 
@@ -122,55 +121,23 @@ pub(crate) async fn update(
     options: &QueueOptions,
 ) -> Result<Updated, Failure> {
     let mut applied = Vec::new();
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
+    let removed = retry_on_conflict(async || {
         let queue = parse(&client.get(request(CLUSTER_QUEUES, name)).await?)?;
         let draft = Draft::new(Some(client), queue, options).await?;
-        let write = async {
-            // A request cannot both create and replace objects.
-            if !draft.flavors.is_empty() {
-                draft.check(client).await?;
-                applied.extend(send(client, name, &draft.flavors, ApplyOptions::default()).await?);
-            }
-            applied.extend(draft.write(client, false).await?);
-            Ok::<_, Failure>(())
-        };
-        match write.await {
-            Ok(()) => return Ok(Updated { applied, removed: draft.removed }),
-            Err(failure) if failure.code() != Some(ErrorCode::CONFLICT) => return Err(failure),
-            Err(failure) if attempts == MAX_ATTEMPTS => return Err(failure),
-            Err(_) => {}
+        let subject = subject(name);
+        // A request cannot both create and replace objects.
+        if !draft.flavors.is_empty() {
+            draft.check(client).await?;
+            applied.extend(write(client, &subject, &draft.flavors, ApplyOptions::default()).await?);
         }
-    }
+        applied.extend(write(client, &subject, &draft.objects(), draft.apply_options()).await?);
+        Ok(draft.removed)
+    })
+    .await?;
+    Ok(Updated { applied, removed })
 }
 
-/// Writes objects of the queue `name` atomically, and shows the warnings unless it is a dry run.
-pub(super) async fn send(
-    client: &Client,
-    name: &str,
-    objects: &[Value],
-    options: ApplyOptions,
-) -> Result<Vec<api::Applied>, Failure> {
-    let manifest = Manifest {
-        name: format!("queue {name}"),
-        bytes: objects.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect(),
-        directory: PathBuf::new(),
-        folder: None,
-    };
-    let mut reply = submit(client, &manifest, "", options).await?;
-    if !reply.refused.is_empty() {
-        // The user wrote no documents.
-        for refusal in &mut reply.refused {
-            refusal.document.clear();
-        }
-        return Err(refused(&manifest, &reply.refused));
-    }
-
-    if !options.dry_run {
-        for applied in &reply.applied {
-            show_warnings(applied);
-        }
-    }
-    Ok(reply.applied)
+/// What the errors about a queue's objects start with.
+pub(super) fn subject(name: &str) -> String {
+    format!("queue {name}")
 }
