@@ -103,6 +103,17 @@ fn configured_client(global: &Global) -> Result<Option<Client>, Failure> {
     client(&login.server, credentials).map(Some)
 }
 
+/// Returns the login, unless `--server` or `--data-dir` selects another coordinator.
+pub(crate) fn active_login(global: &Global) -> Result<Option<Login>, Failure> {
+    match &global.server {
+        Some(server) if is_tls(server) => {
+            Ok(Login::load()?.filter(|login| login.server == *server))
+        }
+        None if global.data_dir.is_none() => Login::load(),
+        _ => Ok(None),
+    }
+}
+
 /// Returns a client of the coordinator that runs on the data directory.
 fn local_client(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure> {
     let credentials = match &global.token_file {

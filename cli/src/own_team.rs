@@ -1,4 +1,4 @@
-//! The default namespace of a user who belongs to only one team.
+//! The default namespace of a user: the one chosen at login, or their only team.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_client::{RetryPolicy, api};
 
 use crate::args::Global;
-use crate::connect::connect;
+use crate::connect::{active_login, connect};
 use crate::login::Login;
 
 /// How long to look for a member of the coordinator that answers.
@@ -14,13 +14,19 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for a coordinator that accepts the connection and does not answer.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns the namespace in which the user has roles, if there is only one.
+/// Returns the namespace of `muster login -n`, or else the only one in which the user has roles.
 ///
 /// Errors are left to the command itself, which may not even need the coordinator. Such a user has
 /// no role in `default`, so a command that falls back to it is refused and changes nothing.
 pub(crate) fn find(global: &Global) -> Option<String> {
     if !has_user_credentials(global) {
         return None;
+    }
+
+    if global.token_file.is_none()
+        && let Ok(Some(Login { namespace: Some(namespace), .. })) = active_login(global)
+    {
+        return Some(namespace);
     }
 
     let runtime = muster_service::current_thread_runtime().ok()?;

@@ -61,6 +61,20 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in less than four hours and should have been renewed."
           description: The member's log says why; a restart makes a new one.
+      - alert: MusterSiteCertificateExpiresSoon
+        expr: muster_site_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Site certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in less than a week."
+          description: Replace its files; the member reloads them.
+      - alert: MusterSiteCertificateIsNotReloaded
+        expr: muster_site_certificate_reload_failed > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The files of site certificate {{ $labels.certificate }} of {{ $labels.instance }} cannot be used."
+          description: The member's log says why. It would not start again with these files.
       - alert: MusterBackupIsOld
         expr: time() - muster_backup_timestamp_seconds > 2 * (muster_backup_interval_seconds > 0)
         for: 10m

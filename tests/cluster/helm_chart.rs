@@ -40,7 +40,25 @@ fn the_chart_lints_renders_without_secrets_and_refuses_wrong_values() {
     assert!(rendered.contains(",nvidia.com/gpu=0,nvidia.com/hostdev=1"), "{rendered}");
     assert!(rendered.contains("value: void") && !rendered.contains("amd.com/gpu="), "{rendered}");
 
+    let site = r#"publicUrl="https://muster.example.org:7451",tlsSecrets=["api","models"]"#;
+    let rendered = render(site).ok().stdout;
+    for expected in [
+        "--public-grpc-url=https://muster.example.org:7450\n",
+        "--tls-key=/etc/muster/tls/1/tls.key",
+        "mountPath: /etc/muster/tls/1\n",
+        "secretName: \"models\"",
+    ] {
+        assert!(rendered.contains(expected), "{expected}: {rendered}");
+    }
+
+    let oidc = r#"{"issuer": "https://id.test", "clientId": "m", "clientSecretName": "s"}"#;
+    let rendered = render(&format!(r#"publicUrl="https://m.test",oidc={oidc}"#)).ok().stdout;
+    for expected in ["--oidc-issuer=https://id.test", "-file=/etc/muster/oidc/", r#"{name: "s""#] {
+        assert!(rendered.contains(expected), "{expected}: {rendered}");
+    }
+
     for (values, named) in [
+        (r#"oidc.issuer="https://id.test""#, "publicUrl/sign-in"),
         ("members.replicas=2", "replicas"),
         ("pools.agent.replica=1", "replica"),
         ("pools.agent.resources.cpu=1", "memory"),

@@ -40,10 +40,11 @@ fn rules_and_dashboard_name_metrics_that_exist() {
             .filter_map(|line| line.split(['{', ' ']).next())
             .collect();
 
-        // The metrics of services have no series while there are none.
+        // The metrics of services and site certificates have no series while there are none.
         let is_declared = |name: &str| {
             let family = name.trim_end_matches("_total").trim_end_matches("_bucket");
-            (name.starts_with("muster_gateway_") || name.starts_with("muster_service_"))
+            let optional = ["muster_gateway_", "muster_service_", "muster_site_certificate_"];
+            optional.iter().any(|prefix| name.starts_with(prefix))
                 && metrics.contains(&format!("# TYPE {family} "))
         };
 

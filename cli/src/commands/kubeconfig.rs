@@ -1,126 +1,138 @@
 //! `muster kubeconfig`: a configuration for kubectl and other Kubernetes clients.
 
+pub(super) mod access;
+
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use muster_model::ErrorCode;
-use muster_trust::{
-    CaCertificate, SERVER_NAME, UserToken, exists, key_and_certificates, read_private,
-};
+use muster_trust::{SERVER_NAME, exists, key_and_certificates, read_private};
 use serde_json::{Value, json};
 
+use self::access::{Access, User, authority_of, user_token};
 use crate::args::{Format, Global};
-use crate::connect::{data_dir, read_token};
-use crate::daemon::Endpoint;
+use crate::connect::{data_dir, unauthenticated};
 use crate::exit::Failure;
+use crate::login::{Login, config_folder};
 use crate::output::print_value;
+
+const CREDENTIAL_VERSION: &str = "client.authentication.k8s.io/v1";
+/// How long a client may cache the login's credentials. The Python client asks again five minutes
+/// early, so it uses a renewed login within a minute.
+const CACHE_LIFETIME: Duration = Duration::from_secs(6 * 60);
 
 /// `muster kubeconfig`
 #[derive(Debug, Args)]
 pub(crate) struct Kubeconfig {
-    /// The address at which clients reach the HTTP API, if it is not the one that it listens on.
+    /// The address at which clients reach the cluster. [default: that of your login, or one that the
+    /// coordinator on this machine listens on]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) server_address: Option<String>,
-    /// The default namespace of clients.
-    #[arg(long, short = 'n', default_value = "default", value_name = "NAMESPACE")]
-    pub(crate) namespace: String,
     /// Print JSON instead of YAML.
     #[arg(long)]
     pub(crate) json: bool,
     /// Print the operator's certificate as an ExecCredential.
     #[arg(long, hide = true)]
     pub(crate) credential: bool,
+    /// Print the login's credentials instead, if the login is for the cluster with this authority.
+    #[arg(long, hide = true, requires = "credential", value_name = "FINGERPRINT")]
+    pub(crate) of_login: Option<String>,
 }
 
-pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failure> {
-    let data = data_dir(global)?;
+pub(super) async fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failure> {
     if args.credential {
-        print_value(&credential(&data)?, Format::Json)?;
+        let status = match &args.of_login {
+            Some(authority) => login_credential(authority)?,
+            None => operator_credential(&data_dir(global)?)?,
+        };
+        let credential =
+            json!({"apiVersion": CREDENTIAL_VERSION, "kind": "ExecCredential", "status": status});
+        print_value(&credential, Format::Json)?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    let Some(endpoint) = Endpoint::find_running(&data) else {
-        return Err(Failure::unreachable(
-            ErrorCode::NO_COORDINATOR,
-            format!(
-                "no coordinator is running on {}, which must have the cluster's certificate \
-                 authority: start it with `muster up`, or, on a member's machine, set its data \
-                 directory with --data-dir",
-                data.display()
-            ),
-        ));
-    };
-
-    let is_tls = endpoint.grpc.starts_with("https://");
-    let server = match &args.server_address {
-        Some(address) => address.clone(),
-        None => endpoint.http.rsplit('/').next().unwrap_or_default().to_owned(),
-    };
-
-    let ca = CaCertificate::read(&muster_coordinator::https_authority_path(&data, is_tls))
-        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
-    let config = json!({
-        "apiVersion": "v1",
-        "kind": "Config",
-        "clusters": [{"name": "muster", "cluster": {
-            "server": format!("https://{server}"),
-            "certificate-authority-data": STANDARD.encode(ca.pem()),
-            // The name in the certificates of all members.
-            "tls-server-name": SERVER_NAME,
-        }}],
-        "users": [{"name": "muster", "user": user(global, &data, is_tls)?}],
-        "contexts": [{"name": "muster", "context": {
-            "cluster": "muster", "user": "muster", "namespace": args.namespace,
-        }}],
-        "current-context": "muster",
-    });
-
+    let mut access = Access::find(global).await?;
+    if let Some(address) = &args.server_address {
+        access.address.clone_from(address);
+    }
     let format = if args.json { Format::Json } else { Format::Yaml };
-    print_value(&config, format)?;
+    print_value(&render(&access, &global.namespace)?, format)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the `user` entry of the kubeconfig.
-fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
-    let file = match (&global.token_file, is_tls) {
-        (Some(file), _) => file.clone(),
-        (None, false) => muster_coordinator::token_path(data),
-        // The operator's certificate is valid for a day and renewed in its file, so clients read it
-        // every time.
-        (None, true) => {
-            let program = std::env::current_exe()?;
-            return Ok(json!({"exec": {
-                "apiVersion": "client.authentication.k8s.io/v1",
-                "command": program,
-                "args": ["--data-dir", data, "kubeconfig", "--credential"],
-                "interactiveMode": "Never",
-            }}));
-        }
-    };
-
-    let token = read_token(&file)?;
-    let token = if UserToken::has_prefix(&token) {
-        let token = UserToken::parse(&token)
-            .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
-        token.bearer()
-    } else if is_tls {
-        return Err(Failure::usage(format!(
-            "{} has no user token; create one with `muster token create --user`",
-            file.display()
-        )));
-    } else {
-        token
-    };
-
-    Ok(json!({"token": token}))
+/// Builds the kubeconfig.
+pub(super) fn render(access: &Access, namespace: &str) -> Result<Value, Failure> {
+    Ok(json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "muster", "cluster": {
+            "server": format!("https://{}", access.address),
+            "certificate-authority-data": STANDARD.encode(access.authority.pem()),
+            // The name in the certificates of all members.
+            "tls-server-name": SERVER_NAME,
+        }}],
+        "users": [{"name": "muster", "user": user(access)?}],
+        "contexts": [{"name": "muster", "context": {
+            "cluster": "muster", "user": "muster", "namespace": namespace,
+        }}],
+        "current-context": "muster",
+    }))
 }
 
-/// The operator's certificate as an ExecCredential
-/// (`k8s.io/client-go/pkg/apis/clientauthentication/v1`).
-fn credential(data: &Path) -> Result<Value, Failure> {
+/// Returns the `user` entry. Clients get credentials that are renewed by running this program.
+fn user(access: &Access) -> Result<Value, Failure> {
+    let mut exec = json!({
+        "apiVersion": CREDENTIAL_VERSION,
+        "command": std::env::current_exe()?,
+        "interactiveMode": "Never",
+    });
+    match &access.user {
+        User::Token(token) => return Ok(json!({"token": token})),
+        User::Operator(data) => {
+            exec["args"] = json!(["--data-dir", data, "kubeconfig", "--credential"]);
+        }
+        User::Login(_) => {
+            let authority = access.authority.fingerprint().to_string();
+            exec["args"] = json!(["kubeconfig", "--credential", "--of-login", authority]);
+            // A client that an editor or a service starts may not have this shell's variables.
+            if let Some(settings) = config_folder().as_deref().and_then(Path::parent) {
+                exec["env"] = json!([{"name": "XDG_CONFIG_HOME", "value": settings}]);
+            }
+        }
+    }
+    Ok(json!({"exec": exec}))
+}
+
+/// Returns the login's token or certificate as the status of an ExecCredential.
+fn login_credential(authority: &str) -> Result<Value, Failure> {
+    let Some(login) = Login::load()? else {
+        return Err(unauthenticated(&"you are not logged in; log in with `muster login`"));
+    };
+    // Otherwise the client would send one cluster's token to another.
+    if authority_of(&login)?.to_string() != authority {
+        return Err(unauthenticated(&format!(
+            "this kubeconfig is for another cluster than your login, {}; log in to that cluster, \
+             or create a new one with `muster kubeconfig`",
+            login.server
+        )));
+    }
+    // Reports an expired login more clearly than the client would.
+    login.credentials()?;
+
+    let mut status = if login.token.is_empty() {
+        certificate_credential(&Login::certificate_path()?)?
+    } else {
+        json!({"token": user_token(&login.token)?.bearer()})
+    };
+    status["expirationTimestamp"] =
+        format!("{:.0}", jiff::Timestamp::now() + CACHE_LIFETIME).into();
+    Ok(status)
+}
+
+fn operator_credential(data: &Path) -> Result<Value, Failure> {
     let path = muster_coordinator::operator_path(data);
     if !exists(&path) {
         return Err(Failure::usage(format!(
@@ -128,13 +140,12 @@ fn credential(data: &Path) -> Result<Value, Failure> {
             data.display()
         )));
     }
-    let text = read_private(&path)
-        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
-    let (key, certificates) = key_and_certificates(&text)
-        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
-    Ok(json!({
-        "apiVersion": "client.authentication.k8s.io/v1",
-        "kind": "ExecCredential",
-        "status": {"clientCertificateData": certificates, "clientKeyData": key},
-    }))
+    certificate_credential(&path)
+}
+
+fn certificate_credential(path: &Path) -> Result<Value, Failure> {
+    let text = read_private(path).map_err(|error| unauthenticated(&error))?;
+    let (key, certificates) =
+        key_and_certificates(&text).map_err(|error| unauthenticated(&error))?;
+    Ok(json!({"clientCertificateData": certificates, "clientKeyData": key}))
 }

@@ -12,9 +12,11 @@ mod recurring;
 mod request;
 mod routes;
 mod runs;
+mod service_proxy;
 mod stored;
 mod tasks;
 mod uploads;
 
 pub use package::{Error as ArchiveError, unpack};
 pub use routes::{is_api_path, respond, serve};
+pub use service_proxy::proxied_target;

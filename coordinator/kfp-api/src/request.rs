@@ -43,12 +43,12 @@ impl<'r> Request<'r> {
         Ok(Self { context, caller, method, path, verb, query, headers, bytes })
     }
 
-    /// Returns the namespace in the query, or the default one. Clients send none to a
+    /// Returns the namespace in the query, or the caller's default. Clients send none to a
     /// single-user server.
     pub(super) fn namespace(&self) -> Result<Namespace> {
         match self.query.get("namespace").filter(|name| !name.is_empty()) {
             Some(name) => namespace(name),
-            None => Ok(Namespace::default_namespace()),
+            None => Ok(self.caller.default_namespace()),
         }
     }
 

@@ -2,6 +2,7 @@
 //! only.
 
 mod queues;
+mod site_certificates;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use muster_driver::Clock;
 use muster_gateway::Meters;
 use muster_model::{JobPhase, NodeFaultKind};
 use muster_state::State;
-use muster_trust::{ConnectionCounts, Identity};
+use muster_trust::{ConnectionCounts, Identity, SiteCertificates};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -24,6 +25,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 pub(crate) use queues::QueueMetrics;
 
+use self::site_certificates::SiteMetrics;
 use crate::backup::BackupMetrics;
 
 /// A job's phase as a label.
@@ -55,6 +57,7 @@ pub(crate) struct RefusalLabel {
 struct Sources {
     listeners: Vec<(&'static str, Arc<ConnectionCounts>)>,
     certificate: Option<Identity>,
+    site: SiteCertificates,
     disk: PathBuf,
 }
 
@@ -81,6 +84,7 @@ pub(crate) struct Metrics {
     accepted: Family<ListenerLabel, Counter>,
     rejected: Family<RefusalLabel, Counter>,
     expiry: Gauge,
+    site: SiteMetrics,
     disk_free: Gauge,
     full_nodes: Gauge,
     faulty_nodes: Family<ConditionLabel, Gauge>,
@@ -108,6 +112,7 @@ impl Metrics {
             accepted: Family::default(),
             rejected: Family::default(),
             expiry: Gauge::default(),
+            site: SiteMetrics::register(&mut registry),
             disk_free: Gauge::default(),
             full_nodes: Gauge::default(),
             faulty_nodes: Family::default(),
@@ -161,9 +166,11 @@ impl Metrics {
         self.sources().listeners.push((name, counts));
     }
 
-    /// Exports the expiry time of a certificate.
-    pub(crate) fn track_certificate(&self, identity: Identity) {
-        self.sources().certificate = Some(identity);
+    /// Exports the expiry times of the member's certificate and of the site's.
+    pub(crate) fn track_certificates(&self, identity: Identity, site: SiteCertificates) {
+        let mut sources = self.sources();
+        sources.certificate = Some(identity);
+        sources.site = site;
     }
 
     /// Exports the free space of the file system that contains `dir`.
@@ -242,6 +249,7 @@ impl Metrics {
             let end = identity.expires().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.expiry.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
         }
+        self.site.update(&sources.site);
         if let Ok(free) = muster_store::free_bytes(&sources.disk) {
             self.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
         }

@@ -11,6 +11,23 @@ clusterDomain: cluster.local
 # Whether only the pods of this release may connect to the agents and their jobs.
 networkPolicy: true
 
+# Single sign-on. It needs publicUrl, and publicUrl/sign-in as the client's redirect URL.
+oidc:
+  # The provider's issuer URL, and the ID of Muster's client there.
+  issuer: ""
+  clientId: ""
+  # A Secret of yours with the key `client-secret`. A public client has none.
+  clientSecretName: ""
+  # A ConfigMap of yours with the key `ca.crt`, if the provider has a private authority.
+  caConfigMapName: ""
+  # These are the flags --oidc-name-claim and so on. An empty value keeps the default.
+  nameClaim: ""
+  groupsClaim: ""
+  scopes: []
+  allowedGroups: []
+  allowedDomains: []
+  loginTtl: ""
+
 members:
   # Three members tolerate the loss of one, five the loss of two.
   replicas: 3
@@ -73,6 +90,14 @@ agents:
 # Each pool is a StatefulSet of agents. Its values replace those of `agents`.
 pools:
   agent: {}
+
+# The URL at which people reach port 7451 of the API's Service, such as https://muster.example.org:7451.
+publicUrl: ""
+
+# The URL at which people reach port 7450. By default, the host of publicUrl with that port.
+publicGrpcUrl: ""
+# Secrets of the type kubernetes.io/tls with the site's certificates for the API, page and gateway.
+tlsSecrets: []
 
 # The Service of the gRPC and HTTP APIs.
 api:

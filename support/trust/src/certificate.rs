@@ -7,6 +7,7 @@ use ring::digest;
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// The SHA-256 of a certificate in DER, as `openssl x509 -fingerprint -sha256` shows it, in lower
@@ -26,7 +27,8 @@ pub enum Error {
 }
 
 /// The certificate of a cluster's authority.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct CaCertificate {
     der: CertificateDer<'static>,
 }
@@ -117,6 +119,20 @@ impl CaCertificate {
         let mut roots = RootCertStore::empty();
         roots.add(self.der.clone()).map_err(|_| Error::Authority)?;
         Ok(roots)
+    }
+}
+
+impl From<CaCertificate> for String {
+    fn from(certificate: CaCertificate) -> Self {
+        certificate.pem()
+    }
+}
+
+impl TryFrom<String> for CaCertificate {
+    type Error = Error;
+
+    fn try_from(pem: String) -> Result<Self, Error> {
+        Self::from_pem(&pem)
     }
 }
 

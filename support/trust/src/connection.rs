@@ -14,6 +14,9 @@ use tonic::transport::server::Connected;
 use crate::subject::{Issuance, Subject};
 use crate::tls;
 
+/// How a connection with HTTP/2 begins (RFC 9113, section 3.4).
+const HTTP2_PREFACE_START: &[u8] = b"PRI * HTTP/2.0";
+
 /// The other end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
@@ -56,6 +59,11 @@ impl Connection {
             Stream::Plain(_) => false,
             Stream::Tls(stream) => stream.get_ref().1.alpn_protocol() == Some(tls::H2),
         }
+    }
+
+    /// Whether the client speaks HTTP/1.1 over TLS. Without ALPN, its first bytes decide.
+    pub fn is_http1_with_tls(&self) -> bool {
+        self.peer.is_tls && !self.is_http2() && !self.first.starts_with(HTTP2_PREFACE_START)
     }
 }
 

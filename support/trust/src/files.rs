@@ -9,7 +9,7 @@ use muster_disk::{Durability, write_atomic_private, write_reserved};
 use thiserror::Error;
 
 /// The maximum size of a file with a secret. Keys and tokens are much smaller.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, Error)]

@@ -12,7 +12,6 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -277,12 +276,6 @@ impl Identity {
 
     pub(crate) fn key(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.read().key)
-    }
-}
-
-impl ResolvesServerCert for Identity {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.key())
     }
 }
 

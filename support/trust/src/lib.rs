@@ -7,6 +7,8 @@
 //! - [`RenewalProof`]: shows that a request comes from the owner of an expired certificate.
 //! - [`JoinToken`], [`UserToken`]: handed out to machines and users; both pin the authority.
 //! - [`Listener`]: accepts connections with TLS 1.3 or without, and limits them.
+//! - [`SiteCertificates`]: the site's own certificates, for browsers and other HTTP clients.
+//! - [`ClusterInfo`]: what a client that knows only a URL learns about the cluster.
 //! - [`Credentials`]: how a client authenticates.
 //! - [`Dialer`]: makes connections, and checks the server's certificate.
 //! - [`Group`]: processes of a job that share a key.
@@ -18,12 +20,15 @@ mod certificate;
 mod connection;
 mod credentials;
 mod dial;
+mod discovery;
 mod files;
 mod group;
 mod identity;
 mod listener;
 mod loopback;
+mod public_url;
 mod renewal;
+mod site;
 mod socket;
 mod subject;
 mod tls;
@@ -38,12 +43,15 @@ pub use dial::{
     AGENT_NAME, AddressError, Dialer, SERVER_NAME, is_certificate_rejected, is_refused,
     is_transport_error,
 };
+pub use discovery::{ClusterInfo, DISCOVERY_PATH, DiscoveryError, ServerTrust};
 pub use files::{Error as FileError, exists, read_private, write_private};
 pub use group::{Group, GroupStream};
 pub use identity::{CsrError, Identity, IdentityError, KeyAndRequest, key_and_certificates};
 pub use listener::{ConnectionCounts, Incoming, Listener, ListenerLimits};
 pub use loopback::Loopback;
+pub use public_url::{PublicUrl, PublicUrlError};
 pub use renewal::{Error as RenewalError, ProvenCertificate, RenewalProof};
+pub use site::{SiteCertificates, SiteError, SiteFiles, SiteStatus};
 pub use socket::{Socket, socket_of};
 pub use subject::{Error as SubjectError, Issuance, Subject};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};

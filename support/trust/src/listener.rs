@@ -26,6 +26,7 @@ use tracing::{debug, warn};
 
 use crate::connection::{Connection, Peer, Stream};
 use crate::identity::Identity;
+use crate::site::SiteCertificates;
 use crate::subject::Subject;
 use crate::tls;
 
@@ -60,6 +61,12 @@ impl ListenerLimits {
             first_bytes: 24,
             protocols: &[tls::H2],
         }
+    }
+
+    /// Returns the limits for a gRPC server that also serves HTTP/1.1. gRPC clients offer only
+    /// HTTP/2, so preferring HTTP/1.1 tells all other clients apart in the handshake.
+    pub fn grpc_and_http1() -> Self {
+        Self { protocols: &[tls::HTTP1, tls::H2], ..Self::grpc() }
     }
 
     /// Returns the limits for a server of HTTP/2 and HTTP/1.1.
@@ -136,6 +143,7 @@ fn count(counter: &AtomicU64) {
 pub struct Listener {
     socket: TcpListener,
     identity: Option<Identity>,
+    site: SiteCertificates,
     allows_plain: bool,
     limits: ListenerLimits,
 }
@@ -173,18 +181,25 @@ const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration
 impl Listener {
     /// Accepts connections without TLS, for loopback.
     pub fn plain(socket: TcpListener, limits: ListenerLimits) -> Self {
-        Self { socket, identity: None, allows_plain: true, limits }
+        let site = SiteCertificates::default();
+        Self { socket, identity: None, site, allows_plain: true, limits }
     }
 
     /// Accepts only TLS connections.
     pub fn tls(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
-        Self { socket, identity: Some(identity.clone()), allows_plain: false, limits }
+        Self { allows_plain: false, ..Self::tls_or_plain(socket, identity, limits) }
     }
 
     /// Accepts connections with and without TLS on one port, for loopback. Services must check
     /// [`Peer::is_tls`].
     pub fn tls_or_plain(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
-        Self { socket, identity: Some(identity.clone()), allows_plain: true, limits }
+        Self { identity: Some(identity.clone()), ..Self::plain(socket, limits) }
+    }
+
+    /// Presents the site's certificates to clients that ask for one of their names.
+    #[must_use]
+    pub fn with_site_certificates(self, site: &SiteCertificates) -> Self {
+        Self { site: site.clone(), ..self }
     }
 
     /// Starts to accept connections, as long as the returned future is polled.
@@ -199,7 +214,7 @@ impl Listener {
         let (accepted, connections) = mpsc::unbounded_channel();
         let counts = Arc::new(ConnectionCounts::new(&self.limits));
         let tls = self.identity.as_ref().map(|identity| Tls {
-            acceptor: TlsAcceptor::from(tls::server(identity, self.limits.protocols)),
+            acceptor: TlsAcceptor::from(tls::server(identity, self.site, self.limits.protocols)),
             cluster: identity.cluster().to_owned(),
         });
         let handshakes = Arc::new(Handshakes {

@@ -6,11 +6,12 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{ClientConfig, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::certificate::{CaCertificate, Fingerprint};
 use crate::identity::Identity;
+use crate::site::{Resolver, SiteCertificates};
 
 /// The ALPN name of HTTP/2.
 pub(crate) const H2: &[u8] = b"h2";
@@ -26,7 +27,11 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 /// Builds a server configuration. Clients may have no certificate, but one from another authority
 /// is refused.
-pub(crate) fn server(identity: &Identity, protocols: &[&[u8]]) -> Arc<ServerConfig> {
+pub(crate) fn server(
+    identity: &Identity,
+    site: SiteCertificates,
+    protocols: &[&[u8]],
+) -> Arc<ServerConfig> {
     let roots = Arc::new(identity.ca().roots().expect(CA_VALIDATED));
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
         .allow_unauthenticated()
@@ -36,7 +41,7 @@ pub(crate) fn server(identity: &Identity, protocols: &[&[u8]]) -> Arc<ServerConf
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect(TLS13_SUPPORTED)
         .with_client_cert_verifier(clients)
-        .with_cert_resolver(Arc::new(identity.clone()));
+        .with_cert_resolver(Arc::new(Resolver { site, identity: identity.clone() }));
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     // A session ticket would still be valid after the certificate has expired or was revoked.
     config.send_tls13_tickets = 0;
@@ -71,6 +76,15 @@ pub(crate) fn client(anchor: TrustAnchor, identity: Option<&Identity>) -> Arc<Cl
     config.alpn_protocols = vec![H2.to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
     Arc::new(config)
+}
+
+/// Builds the configuration of a client without a certificate that trusts these authorities.
+pub(crate) fn client_with_roots(roots: RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect(TLS13_SUPPORTED)
+        .with_root_certificates(roots)
+        .with_no_client_auth()
 }
 
 fn verifier(ca: &CaCertificate) -> Arc<WebPkiServerVerifier> {

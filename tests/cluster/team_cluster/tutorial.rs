@@ -18,17 +18,10 @@ fn apply_as_admin(cluster: &TeamCluster, object: &Value) {
     cluster.admin(&["apply", "-f", file]).ok();
 }
 
-/// Lets the nodes reach the HTTP API, and stores the kubeconfig of the steps.
-fn create_kubeconfig(cluster: &mut TeamCluster) {
+/// Stores the kubeconfig of the steps.
+fn create_kubeconfig(cluster: &TeamCluster) {
     let coordinator = TeamCluster::COORDINATOR;
-    let address = format!("{}:7451", Net::address(coordinator));
-    cluster.machines.kill(coordinator);
-    cluster.machines.coordinator_flags.push(format!("--http-listen={address}"));
-    cluster.machines.launch(coordinator);
-    cluster.machines.wait_for_ready_nodes();
-
-    let kubeconfig = format!("kubeconfig --server-address {address} |");
-    let commands = block("muster token create").replace("kubeconfig |", &kubeconfig);
+    let commands = block("muster token create");
     let data = cluster.machines.data(coordinator);
     let script = format!("export MUSTER_DATA_DIR={}; cd /tmp; {commands}", data.display());
     cluster.shell_on(coordinator, &script).ok();
@@ -93,8 +86,8 @@ fn the_tutorial_gives_the_results_of_one_machine_with_its_steps_on_different_nod
     let mut run = machine.muster(&["get", "pipelinerun", "first", "-o", "json"]).ok().json();
     drop(machine);
 
-    let Some(mut cluster) = TeamCluster::up_with(&[], &["--log=info"]) else { return };
-    create_kubeconfig(&mut cluster);
+    let Some(cluster) = TeamCluster::up_with(&[], &["--log=info"]) else { return };
+    create_kubeconfig(&cluster);
     start_mlflow(&cluster);
 
     let mut spec = run["spec"].take();

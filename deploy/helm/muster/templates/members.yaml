@@ -1,4 +1,5 @@
 {{- $members := .Values.members }}
+{{- $hasOidcFiles := or .Values.oidc.clientSecretName .Values.oidc.caConfigMapName }}
 {{- $domain := include "muster.domain" . }}
 {{- if gt (len .Release.Name) 30 }}
 {{- fail "the release's name is part of the pods' labels; choose one of at most 30 characters" }}
@@ -54,6 +55,21 @@ spec:
             - --advertise=$(POD_NAME).{{ .Release.Name }}-member.{{ $domain }}:7450
             - --join={{ .Release.Name }}-api.{{ $domain }}:7450
             - --join-secrets={{ .Release.Name }}-join
+            {{- with .Values.publicUrl }}
+            - --public-url={{ . }}
+            {{- end }}
+            {{- if .Values.publicGrpcUrl }}
+            - --public-grpc-url={{ .Values.publicGrpcUrl }}
+            {{- else if .Values.publicUrl }}
+            - --public-grpc-url={{ regexReplaceAll "(:[0-9]+)?/?$" .Values.publicUrl "" }}:7450
+            {{- end }}
+            {{- range $index, $_ := .Values.tlsSecrets }}
+            - --tls-cert=/etc/muster/tls/{{ $index }}/tls.crt
+            - --tls-key=/etc/muster/tls/{{ $index }}/tls.key
+            {{- end }}
+            {{- with include "muster.oidcFlags" . }}
+            {{- trim . | nindent 12 }}
+            {{- end }}
             {{- range $members.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -90,12 +106,31 @@ spec:
               mountPath: /var/lib/muster
             - name: tmp
               mountPath: /tmp
+            {{- range $index, $_ := .Values.tlsSecrets }}
+            - name: tls-{{ $index }}
+              mountPath: /etc/muster/tls/{{ $index }}
+              readOnly: true
+            {{- end }}
+            {{- if $hasOidcFiles }}
+            - name: oidc
+              mountPath: /etc/muster/oidc
+              readOnly: true
+            {{- end }}
             {{- range $members.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
+        {{- range $index, $secret := .Values.tlsSecrets }}
+        - name: tls-{{ $index }}
+          secret:
+            secretName: {{ quote $secret }}
+            defaultMode: 0440
+        {{- end }}
+        {{- if $hasOidcFiles }}
+        {{- include "muster.oidcVolume" .Values.oidc | trim | nindent 8 }}
+        {{- end }}
         {{- range $members.volumes }}
         - {{ toJson . }}
         {{- end }}

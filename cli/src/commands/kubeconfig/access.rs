@@ -1,0 +1,168 @@
+//! Finds the address, the authority and the credentials with which other programs reach a cluster.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use muster_client::{Client, Credentials};
+use muster_model::ErrorCode;
+use muster_trust::{CaCertificate, ClusterInfo, Fingerprint, Identity, ServerTrust, UserToken};
+
+use crate::args::Global;
+use crate::connect::{active_login, data_dir, read_token, unauthenticated};
+use crate::daemon::Endpoint;
+use crate::exit::Failure;
+use crate::last_member::preferred_order;
+use crate::login::Login;
+
+/// What a client of the HTTP APIs or the gateway needs.
+pub(crate) struct Access {
+    /// The `HOST:PORT` of the HTTP APIs.
+    pub(crate) address: String,
+    pub(crate) authority: CaCertificate,
+    /// The URL of the gateway. It is empty for a daemon of an older version.
+    pub(crate) gateway: String,
+    pub(crate) user: User,
+}
+
+/// Where the credentials come from.
+pub(crate) enum User {
+    /// A bearer token from a file.
+    Token(String),
+    /// The stored login, which may be renewed.
+    Login(Login),
+    /// The operator's certificate in this data directory.
+    Operator(PathBuf),
+}
+
+impl Access {
+    /// Selects the cluster as other commands do: by `--server`, the login, or the data directory.
+    pub(crate) async fn find(global: &Global) -> Result<Self, Failure> {
+        let login = active_login(global)?;
+        let server = global.server.clone().filter(|server| server.starts_with("https://"));
+        let server = server.or_else(|| login.as_ref().map(|login| login.server.clone()));
+
+        match (server, &global.token_file, login) {
+            (Some(server), Some(file), _) => {
+                let text = read_token(file)?;
+                check_credentials(&server, crate::login::user(&text)?).await?;
+                let token = user_token(&text)?;
+                Self::of_remote(&server, token.ca, User::Token(token.bearer())).await
+            }
+            (Some(server), None, Some(login)) => {
+                check_credentials(&server, login.credentials()?).await?;
+                Self::of_remote(&server, authority_of(&login)?, User::Login(login)).await
+            }
+            _ => Self::of_data_dir(global),
+        }
+    }
+
+    /// Uses the first member that answers. Its gRPC port also serves the HTTP APIs.
+    async fn of_remote(servers: &str, authority: Fingerprint, user: User) -> Result<Self, Failure> {
+        let mut failure = Failure::usage("no server is named");
+        for url in preferred_order(servers).split(',') {
+            match ClusterInfo::fetch(url, &ServerTrust::Pinned(authority)).await {
+                Ok(ClusterInfo { authority, gateway, .. }) => {
+                    return Ok(Self { address: address_of(url), authority, gateway, user });
+                }
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    fn of_data_dir(global: &Global) -> Result<Self, Failure> {
+        let data = data_dir(global)?;
+        let Some(endpoint) = Endpoint::find_running(&data) else {
+            return Err(Failure::unreachable(
+                ErrorCode::NO_COORDINATOR,
+                format!(
+                    "you are not logged in, and no coordinator is running on {}: log in with \
+                     `muster login`, start one with `muster up`, or, on a member's machine, set \
+                     its data directory with --data-dir",
+                    data.display()
+                ),
+            ));
+        };
+
+        let is_tls = endpoint.grpc.starts_with("https://");
+        let authority =
+            CaCertificate::read(&muster_coordinator::https_authority_path(&data, is_tls))
+                .map_err(|error| unauthenticated(&error))?;
+        let user = match (&global.token_file, is_tls) {
+            (Some(file), _) => User::Token(bearer_in(file, is_tls)?),
+            (None, false) => User::Token(bearer_in(&muster_coordinator::token_path(&data), false)?),
+            (None, true) => User::Operator(data),
+        };
+        let address = reachable_address(&endpoint.http, &endpoint.grpc);
+        Ok(Self { address, authority, gateway: endpoint.gateway, user })
+    }
+}
+
+/// With credentials that do not work, the user's team is unknown, and the configuration would
+/// silently name `default`.
+async fn check_credentials(servers: &str, credentials: Credentials) -> Result<(), Failure> {
+    Client::new(&preferred_order(servers), credentials)?.who_am_i().await?;
+    Ok(())
+}
+
+/// Returns the address of the HTTP listener, unless only that of the gRPC API works elsewhere.
+fn reachable_address(http: &str, grpc: &str) -> String {
+    let is_local = |url: &str| {
+        let address = address_of(url).parse::<SocketAddr>();
+        address.is_ok_and(|address| address.ip().is_loopback() || address.ip().is_unspecified())
+    };
+    let use_grpc = is_local(http) && !is_local(grpc) && grpc.starts_with("https://");
+    address_of(if use_grpc { grpc } else { http })
+}
+
+fn address_of(url: &str) -> String {
+    url.trim().trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned()
+}
+
+pub(crate) fn user_token(text: &str) -> Result<UserToken, Failure> {
+    UserToken::parse(text).map_err(|error| unauthenticated(&error))
+}
+
+/// Returns the fingerprint of the authority of a login's cluster.
+pub(super) fn authority_of(login: &Login) -> Result<Fingerprint, Failure> {
+    if !login.token.is_empty() {
+        return Ok(user_token(&login.token)?.ca);
+    }
+    match Identity::load(&Login::certificate_path()?) {
+        Ok(Some(identity)) => Ok(identity.ca().fingerprint()),
+        Ok(None) => Err(unauthenticated(&"your certificate is gone; log in with `muster login`")),
+        Err(error) => Err(unauthenticated(&error)),
+    }
+}
+
+fn bearer_in(file: &Path, is_tls: bool) -> Result<String, Failure> {
+    let token = read_token(file)?;
+    if UserToken::has_prefix(&token) {
+        return Ok(user_token(&token)?.bearer());
+    }
+    if is_tls {
+        return Err(Failure::usage(format!(
+            "{} has no user token; create one with `muster token create --user`",
+            file.display()
+        )));
+    }
+    Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kubeconfig_names_loopback_only_if_the_cluster_has_no_other_address() {
+        for (http, grpc, expected) in [
+            ("http://127.0.0.1:7451", "http://127.0.0.1:7450", "127.0.0.1:7451"),
+            ("http://127.0.0.1:7451", "https://127.0.0.1:7450", "127.0.0.1:7451"),
+            ("http://127.0.0.1:7451", "https://10.0.0.1:7450", "10.0.0.1:7450"),
+            ("https://0.0.0.0:7451", "https://gpu-1:7450", "gpu-1:7450"),
+            ("https://10.0.0.1:7451", "https://10.0.0.1:7450", "10.0.0.1:7451"),
+        ] {
+            assert_eq!(reachable_address(http, grpc), expected);
+        }
+    }
+}

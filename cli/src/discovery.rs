@@ -1,0 +1,77 @@
+//! Learns a cluster's addresses and authority from its URL.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_model::ErrorCode;
+use muster_trust::{ClusterInfo, DiscoveryError, Fingerprint, ServerTrust};
+
+use crate::exit::Failure;
+
+/// How to verify a server whose certificate the operating system does not trust.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct TrustArgs {
+    /// Trust the authorities in this PEM file, instead of those of the operating system.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Trust the cluster whose own authority has this SHA-256 fingerprint.
+    #[arg(long, value_name = "HEX", value_parser = fingerprint, conflicts_with = "ca_file")]
+    pub(crate) ca_fingerprint: Option<Fingerprint>,
+}
+
+/// Reads a fingerprint, also in upper case and with colons, as OpenSSL prints it.
+fn fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
+    Fingerprint::parse(&text.replace(':', "").to_ascii_lowercase())
+        .ok_or("a fingerprint has 64 hexadecimal digits")
+}
+
+/// Asks the server at `url`, on its HTTP or its gRPC port, about its cluster.
+pub(crate) async fn discover(url: &str, args: &TrustArgs) -> Result<ClusterInfo, Failure> {
+    let trust = match (&args.ca_file, args.ca_fingerprint) {
+        (Some(file), _) => ServerTrust::File(file.clone()),
+        (None, Some(fingerprint)) => ServerTrust::Pinned(fingerprint),
+        (None, None) => ServerTrust::System,
+    };
+    let mut info = ClusterInfo::fetch(url, &trust).await.map_err(|error| match error {
+        DiscoveryError::Untrusted { .. } => Failure::unreachable(
+            ErrorCode::UNAUTHENTICATED,
+            format!(
+                "{error}; ask an admin for the site's authority and name it with --ca-file, or \
+                 for the --ca-fingerprint of the cluster's own"
+            ),
+        ),
+        _ => Failure::from(error),
+    })?;
+
+    // The address that has just worked may be a forwarded port, which the members do not know.
+    if info.is_grpc_port {
+        url.clone_into(&mut info.server);
+    }
+    Ok(info)
+}
+
+impl From<DiscoveryError> for Failure {
+    fn from(error: DiscoveryError) -> Self {
+        let message = error.to_string();
+        match error {
+            DiscoveryError::Url(_) | DiscoveryError::CaFile { .. } => Self::usage(message),
+            DiscoveryError::Untrusted { .. } => {
+                Self::unreachable(ErrorCode::UNAUTHENTICATED, message)
+            }
+            DiscoveryError::Unreachable { .. } | DiscoveryError::NotDescribed { .. } => {
+                Self::unreachable(ErrorCode::NO_COORDINATOR, message)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_can_be_copied_from_openssl() {
+        assert_eq!(fingerprint(&["AB"; 32].join(":")).unwrap().bytes(), [0xab; 32]);
+        assert!(fingerprint("ab").is_err());
+    }
+}
