@@ -43,6 +43,29 @@ impl std::fmt::Debug for WatchAddress {
     }
 }
 
+/// What a replica needs to restrict its gang's rendezvous store to the gang.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreAccess {
+    /// The secret that the replicas of the job share.
+    pub key: Option<[u8; 32]>,
+    /// Whether every replica that starts in this generation gets the key and can use it. Set only
+    /// for the replica that holds the store, like `survivors`.
+    pub is_enforced: bool,
+    /// The node addresses of the ranks that survive from an earlier generation. Their shims may be
+    /// older than their agents.
+    pub survivors: BTreeMap<u32, String>,
+}
+
+/// Omits the key.
+impl std::fmt::Debug for StoreAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoreAccess")
+            .field("is_enforced", &self.is_enforced)
+            .finish_non_exhaustive()
+    }
+}
+
 /// What an agent needs to prepare a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchSpec {
@@ -73,6 +96,9 @@ pub struct LaunchSpec {
     pub replicas_on_node: u32,
     /// Whether this replica runs the gang's rendezvous store (rank 0 of a gang that has one).
     pub holds_store: bool,
+    /// What keeps others out of the gang's store. Empty if the coordinator is older than 0.4.
+    #[serde(default)]
+    pub store_access: StoreAccess,
     /// Whether the replica must reserve a port before it reports ready, so that other replicas
     /// learn about it.
     #[serde(default)]

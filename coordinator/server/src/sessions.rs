@@ -22,7 +22,7 @@ use muster_proto::v1::agent_message::Body as FromAgent;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::{
-    AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, convert,
+    AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, StoreKeys, convert,
 };
 use muster_state::{Accepted, Body, NodeMembers, NodeTopology, ReportReplicas, State, TaintNode};
 use muster_trust::{Issuance, Peer, Subject};
@@ -66,6 +66,7 @@ pub(crate) struct SessionContext {
     pub(crate) tasks: Tasks,
     /// The cluster's uid: an agent of another cluster is refused.
     pub(crate) cluster: Uid,
+    pub(crate) store_keys: Arc<StoreKeys>,
 }
 
 /// The gRPC service that agents connect to.
@@ -414,6 +415,7 @@ async fn run_writer(
     outbound: &Outbound,
 ) -> Result<Infallible, Status> {
     let logs = hello.log_jobs.clone();
+    let store_keys = Arc::clone(&context.store_keys);
     let (orders, forgotten) = context
         .driver
         .render(move |state| {
@@ -423,7 +425,7 @@ async fn run_writer(
             (
                 orders
                     .into_iter()
-                    .map(|order| convert::order_for_agent(state, order))
+                    .map(|order| convert::order_for_agent(state, &store_keys, order))
                     .collect::<Vec<_>>(),
                 forgotten,
             )
@@ -479,12 +481,13 @@ async fn send_changes(
 ) -> Result<(), Status> {
     let replicas = changes.replicas;
     if !replicas.is_empty() {
+        let store_keys = Arc::clone(&context.store_keys);
         let orders = context
             .driver
             .read_linearizable(move |state| {
                 let order = |id| match state.order(id) {
                     Some((assigned, ordered)) if assigned == node => {
-                        convert::order_for_agent(state, ordered)
+                        convert::order_for_agent(state, &store_keys, ordered)
                     }
                     // The replica has been deleted or moved to another node.
                     _ => convert::clear(id),

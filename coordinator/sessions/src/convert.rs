@@ -9,6 +9,8 @@ use muster_model::{
 use muster_proto::v1 as wire;
 use muster_state::{Order, RegisterNode, ReplicaOrder, ReplicaReport, Reported, State};
 
+use crate::StoreKeys;
+
 /// Converts a replica reference to its id and fence.
 pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     let wire = wire?;
@@ -140,12 +142,19 @@ pub fn silent_replicas(wire: &wire::Heartbeat) -> Vec<SilentReplica> {
 }
 
 /// Converts an order for sending to its agent. The launch spec gets all labels of the replica's
-/// pod, because the program may read them.
-pub fn order_for_agent(state: &State, mut replica_order: ReplicaOrder) -> wire::Order {
+/// pod, because the program may read them, and the key of its gang's store.
+pub fn order_for_agent(
+    state: &State,
+    store_keys: &StoreKeys,
+    mut replica_order: ReplicaOrder,
+) -> wire::Order {
     if let (Order::Prepare(spec), Some(job)) =
         (&mut replica_order.order, state.job(replica_order.id.job))
     {
         spec.role.pod.labels = replica_labels(&job.key, &job.gang, replica_order.id.rank);
+        if job.gang.rendezvous == muster_model::Rendezvous::TorchStore {
+            spec.store_access.key = Some(store_keys.key_of(&job.uid));
+        }
     }
     order(&replica_order)
 }

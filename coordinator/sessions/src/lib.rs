@@ -11,6 +11,7 @@ mod dial;
 mod hub;
 mod location;
 mod preparation;
+mod store_keys;
 mod tunnels;
 mod witness;
 
@@ -25,5 +26,6 @@ pub use hub::{
 };
 pub use location::{NotRunning, ReplicaLocation, locate_running};
 pub use preparation::PreparationProgress;
+pub use store_keys::StoreKeys;
 pub use tunnels::{Tunnel, TunnelError, Tunnels, UpstreamConnection};
 pub use witness::WitnessService;

@@ -7,7 +7,8 @@ use muster_model::ArrayIndexes;
 use muster_model::annotations::ARRAY;
 use muster_model::steps::RESTART_ATTEMPT;
 use muster_model::{
-    AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, VolumeSource, Watcher,
+    AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, StoreAccess, Template, VolumeSource,
+    Watcher,
 };
 use muster_model::{
     GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ReplicaId,
@@ -16,7 +17,7 @@ use muster_model::{
 
 use crate::array::{IndexPhase, IndexStop};
 use crate::contents::contents;
-use crate::level::Feature;
+use crate::level::{Feature, Level};
 use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
@@ -267,13 +268,18 @@ impl State {
             return Some(Order::Stop { grace });
         }
 
+        // A replica must not start without its Secrets. The leader evicts it if the key is lost.
+        let prepare = || {
+            let is_readable = !self.has_unreadable_contents(job);
+            is_readable.then(|| Order::Prepare(Box::new(self.launch_spec(id, replica, job))))
+        };
         Some(match gang.phase {
-            GangPhase::Preparing => Order::Prepare(Box::new(self.launch_spec(id, replica, job))),
+            GangPhase::Preparing => prepare()?,
             // With limited parallelism, replicas start while others run.
             GangPhase::Running
                 if job.gang.parallelism.is_some() && replica.phase == ReplicaPhase::Assigned =>
             {
-                Order::Prepare(Box::new(self.launch_spec(id, replica, job)))
+                prepare()?
             }
             GangPhase::Running if replica.index.is_some() => Order::Run(GenerationContext {
                 generation: replica.fence.generation,
@@ -287,6 +293,22 @@ impl State {
             }
             GangPhase::Waiting | GangPhase::Backoff { .. } | GangPhase::Released => Order::Clear,
         })
+    }
+
+    /// Returns how the store of a gang checks its clients. The key is added by the leader's
+    /// sessions, because it is not part of the state.
+    fn store_access(&self, job: JobId) -> StoreAccess {
+        let mut access =
+            StoreAccess { is_enforced: self.meta().level >= Level::V0_4, ..StoreAccess::default() };
+        let ranks = ReplicaId { job, rank: Rank(0) }..=ReplicaId { job, rank: Rank(u32::MAX) };
+        for (id, replica) in self.tables().replicas.range(ranks) {
+            let Some(node) = self.node(replica.node) else { continue };
+            access.is_enforced &= Level::of_version(&node.version) >= Level::V0_4;
+            if replica.adopted_fence.is_some() {
+                access.survivors.insert(id.rank.0, node.address.clone());
+            }
+        }
+        access
     }
 
     fn launch_spec(&self, id: ReplicaId, replica: &Replica, job: &Job) -> LaunchSpec {
@@ -348,6 +370,8 @@ impl State {
             launch_role.env.extend(slurm_array_variables(id.job, list));
         }
 
+        let holds_store =
+            id.rank == Rank(0) && spec.rendezvous == muster_model::Rendezvous::TorchStore;
         LaunchSpec {
             id,
             fence: replica.fence,
@@ -361,8 +385,12 @@ impl State {
             naming: spec.naming(),
             gang_size: spec.size(),
             replicas_on_node: neighbours.count() as u32,
-            holds_store: id.rank == Rank(0)
-                && spec.rendezvous == muster_model::Rendezvous::TorchStore,
+            holds_store,
+            store_access: if holds_store {
+                self.store_access(id.job)
+            } else {
+                StoreAccess::default()
+            },
             reserves_port: spec.reserves_ports(replica.role),
             witnesses: witness_nodes.map(peer_address).collect(),
             watcher: self.watcher(id.job, job, replica.node),

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 
+use crate::access::Refusal;
 use crate::options::EventSink;
 use crate::protocol::{Limit, Violation};
 
@@ -11,6 +12,13 @@ use crate::protocol::{Limit, Violation};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
+    /// A client that could not be shown to belong to the gang was refused.
+    Refused {
+        /// The client's address.
+        peer: IpAddr,
+        /// Why it was refused.
+        cause: Refusal,
+    },
     /// A client that is not torch was rejected.
     NotTorch {
         /// The client's address.
@@ -61,6 +69,9 @@ pub enum Event {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Refused { peer, cause } => {
+                write!(f, "the rendezvous store refused a connection from {peer}: {cause}")
+            }
             Self::NotTorch { peer, first_bytes } => write!(
                 f,
                 "the rendezvous store refused a connection from {peer} that is not \
@@ -116,6 +127,7 @@ pub(crate) struct Reporter {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
+    Refused(Refusal),
     NotTorch,
     UnknownOperation,
     Malformed,
@@ -162,6 +174,7 @@ impl Reporter {
 
 fn dedup_key(event: &Event) -> (Option<IpAddr>, Kind) {
     match event {
+        Event::Refused { peer, cause } => (Some(*peer), Kind::Refused(*cause)),
         Event::NotTorch { peer, .. } => (Some(*peer), Kind::NotTorch),
         Event::UnknownOperation { peer, .. } => (Some(*peer), Kind::UnknownOperation),
         Event::Malformed { peer } => (Some(*peer), Kind::Malformed),

@@ -14,6 +14,7 @@
 //! - **Bounded memory.** [`Options::memory_limit`] bounds everything that clients can make the
 //!   server hold: values, keys, partial requests and unread replies. A client that would exceed it
 //!   is disconnected. The server stops reading from a client that does not read its replies.
+//! - **Only the gang.** With [`Options::access`], no request of another machine or account is read.
 //! - **One copy.** A value is held once, however many replies carry it.
 //!
 //! # The protocol
@@ -37,6 +38,7 @@
 //! first call. Each such round gets its own namespace; the rules are at the top of
 //! `store/inits.rs`.
 
+mod access;
 mod error;
 mod event;
 mod ledger;
@@ -49,6 +51,7 @@ mod server;
 mod stats;
 mod store;
 
+pub use access::{Access, Key, OwnerCheck, Refusal, Verifier};
 pub use error::Error;
 pub use event::Event;
 pub use options::{EventSink, Options};

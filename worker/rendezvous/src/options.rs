@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::access::Access;
 use crate::event::Event;
 
 /// A callback for events. It runs on the server's thread, so it must return quickly.
@@ -23,6 +24,8 @@ pub struct Options {
     /// requests and unread replies. The kernel's socket buffers and less than a kilobyte per
     /// connection are not counted.
     pub memory_limit: usize,
+    /// Who may use the store. With `None`, anybody who reaches its port may.
+    pub access: Option<Access>,
     /// The callback for events that the user should see.
     pub events: Option<EventSink>,
 }
@@ -37,6 +40,7 @@ impl Default for Options {
             separate_inits: true,
             distinct_pids: true,
             memory_limit: DEFAULT_MEMORY_LIMIT,
+            access: None,
             events: None,
         }
     }
@@ -49,6 +53,7 @@ impl fmt::Debug for Options {
             .field("separate_inits", &self.separate_inits)
             .field("distinct_pids", &self.distinct_pids)
             .field("memory_limit", &self.memory_limit)
+            .field("access", &self.access)
             .field("events", &self.events.is_some())
             .finish()
     }

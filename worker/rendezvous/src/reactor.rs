@@ -10,6 +10,7 @@ mod connections;
 mod epoll;
 
 use std::mem;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ pub(crate) use connections::ConnectionId;
 use connections::Connections;
 pub(crate) use epoll::Epoll;
 
-use crate::event::Reporter;
+use crate::access::{Access, Gate, Verdict};
+use crate::event::{Event, Reporter};
 use crate::ledger::MemoryBudget;
 use crate::server::Shared;
 use crate::stats::Stats;
@@ -36,12 +38,14 @@ pub(crate) struct Setup {
     pub(crate) shared: Arc<Shared>,
     pub(crate) rules: Rules,
     pub(crate) memory_limit: usize,
+    pub(crate) access: Option<Access>,
 }
 
 /// The event loop and its state.
 pub(crate) struct Reactor<'a> {
     epoll: Epoll,
     listener: Listener,
+    gate: Option<Gate>,
     shared: Arc<Shared>,
     reporter: &'a mut Reporter,
     connections: Connections,
@@ -51,19 +55,27 @@ pub(crate) struct Reactor<'a> {
     refused: u64,
 }
 
-/// The epoll tokens of the listener and the wakeup eventfd. No connection ID has these values.
+/// The epoll tokens of the listener, the wakeup eventfd and the gate. No connection ID has these
+/// values.
 const LISTENER_TOKEN: u64 = u64::MAX;
 const WAKEUP_TOKEN: u64 = u64::MAX - 1;
+const GATE_TOKEN: u64 = u64::MAX - 2;
 
 impl<'a> Reactor<'a> {
     pub(crate) fn new(setup: Setup, reporter: &'a mut Reporter) -> Result<Self, Errno> {
-        let Setup { epoll, listener, shared, rules, memory_limit } = setup;
+        let Setup { epoll, listener, shared, rules, memory_limit, access } = setup;
         let ledger = MemoryBudget::new(memory_limit);
         epoll.add(shared.wakeup_fd(), WAKEUP_TOKEN, EventFlags::IN)?;
         let listener = Listener::new(listener, &epoll)?;
+        let gate = access.map(Gate::new).transpose()?;
+        if let Some(gate) = &gate {
+            epoll.add(gate.descriptor(), GATE_TOKEN, EventFlags::IN)?;
+        }
+
         Ok(Self {
             epoll,
             listener,
+            gate,
             shared,
             reporter,
             connections: Connections::default(),
@@ -78,15 +90,18 @@ impl<'a> Reactor<'a> {
     pub(crate) fn run(mut self) -> Result<(), Errno> {
         let mut events = Vec::with_capacity(Epoll::MAX_EVENTS);
         while !self.shared.should_stop() {
-            let timeout = self.listener.remaining_pause();
+            let gate_timeout = self.gate.as_ref().and_then(Gate::timeout);
+            let timeout = self.listener.remaining_pause().into_iter().chain(gate_timeout).min();
             self.epoll.wait(&mut events, timeout)?;
             for event in events.drain(..) {
                 match event.data.u64() {
                     LISTENER_TOKEN => self.accept(),
                     WAKEUP_TOKEN => self.answer_queries(),
+                    GATE_TOKEN => self.gate.as_mut().map_or(Ok(()), Gate::read_ready)?,
                     token => self.serve(ConnectionId::from(token)),
                 }
             }
+            self.apply_verdicts();
             self.listener.resume_if_due(&self.epoll)?;
             self.connections.end_iteration();
             self.publish();
@@ -98,17 +113,37 @@ impl<'a> Reactor<'a> {
         let connections = &mut self.connections;
         let epoll = &self.epoll;
         let ledger = &self.context.ledger;
-        let counts = self.listener.accept(epoll, |socket, peer| {
-            connections.insert(|id| {
-                epoll.add(&socket, id.into(), EventFlags::IN)?;
-                Ok(Connection::new(socket, id, peer, ledger))
-            })
+        let counts = self.listener.accept(epoll, |socket, peer| match &mut self.gate {
+            Some(gate) => gate.add(socket),
+            None => add_connection(connections, epoll, ledger, socket, peer),
         });
-        self.accepted += counts.accepted;
+        if self.gate.is_none() {
+            self.accepted += counts.accepted;
+        }
         self.refused += counts.refused;
         if counts.refused > 0 {
             let connections = self.connections.len();
-            self.reporter.report(crate::Event::NoDescriptors { connections });
+            self.reporter.report(Event::NoDescriptors { connections });
+        }
+    }
+
+    fn apply_verdicts(&mut self) {
+        let Some(gate) = &mut self.gate else { return };
+        for verdict in gate.take_verdicts() {
+            let refusal = match verdict {
+                Verdict::Admitted { socket, peer } => {
+                    let connections = &mut self.connections;
+                    let ledger = &self.context.ledger;
+                    if add_connection(connections, &self.epoll, ledger, socket, peer).is_ok() {
+                        self.accepted += 1;
+                        continue;
+                    }
+                    Event::NoDescriptors { connections: self.connections.len() }
+                }
+                Verdict::Refused { peer, cause } => Event::Refused { peer, cause },
+            };
+            self.refused += 1;
+            self.reporter.report(refusal);
         }
     }
 
@@ -179,4 +214,17 @@ impl<'a> Reactor<'a> {
             memory: self.context.ledger.used() as u64,
         });
     }
+}
+
+fn add_connection(
+    connections: &mut Connections,
+    epoll: &Epoll,
+    ledger: &MemoryBudget,
+    socket: OwnedFd,
+    peer: IpAddr,
+) -> Result<(), Errno> {
+    connections.insert(|id| {
+        epoll.add(&socket, id.into(), EventFlags::IN)?;
+        Ok(Connection::new(socket, id, peer, ledger))
+    })
 }

@@ -1,6 +1,6 @@
 //! A port that is bound ahead of being served.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
@@ -31,7 +31,10 @@ impl Reservation {
     }
 
     /// Binds a loopback port on `address`, or on ::1 if there is no IPv4.
-    pub fn bind_loopback(address: Ipv4Addr, prefer_port: Option<u16>) -> Result<Self, Error> {
+    pub fn bind_loopback(
+        address: impl Into<IpAddr>,
+        prefer_port: Option<u16>,
+    ) -> Result<Self, Error> {
         Self::bind_first([address.into(), Ipv6Addr::LOCALHOST.into()], prefer_port)
     }
 
@@ -45,10 +48,7 @@ impl Reservation {
     }
 
     /// Binds the first available address, on the preferred port if it is free.
-    fn bind_first(
-        addresses: [std::net::IpAddr; 2],
-        prefer_port: Option<u16>,
-    ) -> Result<Self, Error> {
+    fn bind_first(addresses: [IpAddr; 2], prefer_port: Option<u16>) -> Result<Self, Error> {
         let mut failure = Errno::ADDRNOTAVAIL;
         for port in prefer_port.into_iter().chain([0]) {
             for address in addresses {

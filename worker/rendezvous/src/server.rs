@@ -79,6 +79,7 @@ impl Server {
                 world_size: options.world_size,
             },
             memory_limit: options.memory_limit,
+            access: options.access,
         };
 
         let reporter = Reporter::new(options.events);

@@ -95,7 +95,7 @@ async fn accept(mut listener: TcpListener, groups: &Arc<Groups>, marker: &str) {
 fn admit(stream: &TcpStream, marker: &str) -> io::Result<()> {
     let socket = muster_trust::socket_of(stream.peer_addr()?, stream.local_addr()?)?;
     let user = socket.ok_or(io::ErrorKind::ConnectionReset)?.uid;
-    if user != rustix::process::geteuid().as_raw() && !processes::is_user_of(marker, user) {
+    if !processes::is_own_user(marker, user) {
         return Err(io::Error::other(format!("user {user} runs no process of this replica")));
     }
     stream.set_nodelay(true)

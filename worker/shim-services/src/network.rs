@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::ProgressEndpoint;
 use muster_model::{JobKey, LighthouseSettings};
+use muster_shim::machine::processes;
 use muster_shim::record::Launch;
 use muster_shim::{Network, NetworkError, PushedMetric};
 
@@ -55,6 +56,16 @@ impl Network for Clients {
         on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
     ) -> io::Result<()> {
         pushed_metrics::serve(listener, on_metrics)
+    }
+
+    fn is_own_connection(
+        &self,
+        client: SocketAddr,
+        server: SocketAddr,
+        marker: &str,
+    ) -> io::Result<bool> {
+        let socket = muster_trust::socket_of(client, server)?;
+        Ok(socket.is_some_and(|socket| processes::is_own_user(marker, socket.uid)))
     }
 
     fn serve_lighthouse(

@@ -44,6 +44,7 @@ mod signals;
 mod spawn;
 pub mod standby;
 mod store;
+mod store_access;
 mod supervisor;
 mod termination_log;
 mod terminations;

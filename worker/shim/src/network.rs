@@ -70,6 +70,18 @@ pub trait Network: Sync {
         on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
     ) -> io::Result<()>;
 
+    /// Returns whether this machine has a connection from `client` to `server` that belongs to the
+    /// shim's user, or to the user of a process with the replica's `marker`.
+    ///
+    /// # Errors
+    /// Fails if the kernel's tables of sockets cannot be read.
+    fn is_own_connection(
+        &self,
+        client: SocketAddr,
+        server: SocketAddr,
+        marker: &str,
+    ) -> io::Result<bool>;
+
     /// Serves torchft's lighthouse on loopback, from a thread of its own.
     ///
     /// # Errors

@@ -3,14 +3,16 @@
 //! replica.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-use muster_rendezvous::{Error, Options, Reservation, Server, ServerHandle};
+use muster_rendezvous::{Access, Error, Event, Options, Reservation, Server, ServerHandle};
 use rustix::event::{EventfdFlags, eventfd};
+
+use crate::store_access::OPEN_STORE_VARIABLE;
 
 /// How many notices are queued between two reads. Further notices are dropped.
 const MAX_NOTICES: usize = 16;
@@ -39,10 +41,9 @@ enum State {
 
 impl Store {
     /// Reserves a port. Clients that connect to it wait until the store is started. If the node's
-    /// address is a loopback address, only this machine can connect: the protocol has no
-    /// authentication.
+    /// address is a loopback address, only this machine can connect.
     pub(super) fn reserve(node_address: &str, preferred: Option<u16>) -> Result<Self, Error> {
-        let reservation = match node_address.parse::<Ipv4Addr>() {
+        let reservation = match node_address.parse::<IpAddr>() {
             Ok(address) if address.is_loopback() => Reservation::bind_loopback(address, preferred)?,
             _ => Reservation::bind(preferred)?,
         };
@@ -64,15 +65,16 @@ impl Store {
     }
 
     /// Starts serving a gang of this many processes.
-    pub(super) fn start(&mut self, world_size: u32) -> Result<(), Error> {
+    pub(super) fn start(&mut self, world_size: u32, access: Option<Access>) -> Result<(), Error> {
         match std::mem::replace(&mut self.state, State::Ended) {
             State::Reserved(reservation) => {
                 let sender = self.sender.clone();
                 let ready = Arc::clone(&self.ready);
                 let options = Options {
                     world_size: Some(world_size),
+                    access,
                     events: Some(Box::new(move |event| {
-                        let _ = sender.try_send(event.to_string());
+                        let _ = sender.try_send(notice_of(&event));
                         let _ = rustix::io::write(&*ready, &1u64.to_ne_bytes());
                     })),
                     ..Options::default()
@@ -123,6 +125,16 @@ impl Store {
     }
 }
 
+fn notice_of(event: &Event) -> String {
+    match event {
+        Event::Refused { .. } => format!(
+            "{event}; if it is a rank, for example behind NAT, set {OPEN_STORE_VARIABLE}=1 for the \
+             job or the agents"
+        ),
+        _ => event.to_string(),
+    }
+}
+
 pub(super) fn to_io_error(error: Error) -> io::Error {
     io::Error::other(error)
 }
@@ -138,7 +150,7 @@ mod tests {
         let later = Instant::now() + 2 * NO_CONNECTION_WARNING_DELAY;
         for (world_size, connects, expected) in [(2, false, 1), (2, true, 0), (1, false, 0)] {
             let mut store = Store::reserve("127.0.0.1", None).unwrap();
-            store.start(world_size).unwrap();
+            store.start(world_size, None).unwrap();
             assert!(store.take_notices(Instant::now()).is_empty());
             let _connection = connects.then(|| {
                 let connection = TcpStream::connect(("127.0.0.1", store.port())).unwrap();

@@ -136,6 +136,8 @@ pub(super) struct Supervisor {
     namespaces: Namespaces,
     free_port: Option<FreePort>,
     store: Option<Store>,
+    /// Set while the replica runs, if another replica holds the gang's store.
+    store_verifier: Option<muster_rendezvous::Verifier>,
     phase: Phase,
     /// The replica's exit status, once it is certain.
     exit_status: Option<ExitStatus>,
@@ -204,6 +206,7 @@ impl Supervisor {
             namespaces: Namespaces::default(),
             free_port: None,
             store: None,
+            store_verifier: None,
             phase: Phase::Preparing { started: 0 },
             exit_status: None,
             stop_requested: false,

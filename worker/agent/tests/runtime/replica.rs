@@ -84,6 +84,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         gang_size: 2,
         replicas_on_node: 1,
         holds_store: false,
+        store_access: muster_model::StoreAccess::default(),
         reserves_port: false,
         witnesses: Vec::new(),
         watcher: None,

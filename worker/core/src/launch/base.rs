@@ -7,9 +7,9 @@
 //!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS
 //!   GIT_SSL_CAINFO`), how ranks reach each other (`NCCL_* OFI_NCCL_* NVSHMEM_* OMPI_MCA_*
 //!   RCCL_* HSA_* FI_* UCX_* GLOO_SOCKET_IFNAME
-//!   TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all run in the machine's own network), and
-//!   where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME HF_HUB_CACHE
-//!   TRANSFORMERS_CACHE`);
+//!   TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE MUSTER_OPEN_STORE`: all run in the machine's
+//!   own network), and where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME
+//!   HF_HUB_CACHE TRANSFORMERS_CACHE`);
 //! * **host**, passed only to a container whose image is mapped to no environment and which
 //!   therefore runs in that of the machine: search paths (`LD_LIBRARY_PATH LIBRARY_PATH CPATH
 //!   PYTHONPATH PYTHONHOME VIRTUAL_ENV CONDA_* PYENV_*
@@ -56,6 +56,7 @@ const PORTABLE_VARIABLES: &[&str] = &[
     "HF_HOME",
     "HF_HUB_CACHE",
     "TRANSFORMERS_CACHE",
+    "MUSTER_OPEN_STORE",
     "NCCL_*",
     "OFI_NCCL_*",
     "NVSHMEM_*",

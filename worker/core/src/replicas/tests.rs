@@ -48,6 +48,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         gang_size: 1,
         replicas_on_node: 1,
         holds_store: true,
+        store_access: muster_model::StoreAccess::default(),
         reserves_port: false,
         witnesses: Vec::new(),
         watcher: None,

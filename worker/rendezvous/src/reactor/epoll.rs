@@ -1,6 +1,6 @@
 //! epoll, level-triggered.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
@@ -11,6 +11,12 @@ use rustix::io::Errno;
 /// A set of watched sockets. Closing a socket removes it from the set.
 #[derive(Debug)]
 pub(crate) struct Epoll(OwnedFd);
+
+impl AsFd for Epoll {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
 
 impl Epoll {
     /// The maximum number of events per iteration.
@@ -36,6 +42,11 @@ impl Epoll {
         flags: EventFlags,
     ) -> Result<(), Errno> {
         epoll::modify(&self.0, socket, EventData::new_u64(token), flags)
+    }
+
+    pub(crate) fn remove(&self, socket: impl AsFd) {
+        // This fails only if the socket is not in the set.
+        let _ = epoll::delete(&self.0, socket);
     }
 
     /// Waits for events or the timeout. `events` must be empty and have spare capacity.

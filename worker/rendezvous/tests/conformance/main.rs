@@ -8,6 +8,7 @@
 //! - `MUSTER_TEST_TORCH`: a comma-separated list of torch versions.
 //! - `MUSTER_TEST_CACHE`: the folder of the environments; `target/test-envs` otherwise.
 
+mod access;
 mod client;
 mod handshake;
 mod operations;

@@ -254,11 +254,16 @@ pub fn kill_marked(marker: &str) -> usize {
 }
 
 /// Whether a user runs a process with the marker in its environment.
-pub fn is_user_of(marker: &str, user: u32) -> bool {
+fn is_user_of(marker: &str, user: u32) -> bool {
     let wanted = format!("{MARKER_VARIABLE}={marker}");
     let is_theirs =
         |pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|metadata| metadata.uid() == user);
     pids().any(|pid| is_theirs(pid) && has_environment_entry(pid, wanted.as_bytes()))
+}
+
+/// Whether `user` runs this process, or a process of the replica with this marker.
+pub fn is_own_user(marker: &str, user: u32) -> bool {
+    user == rustix::process::geteuid().as_raw() || is_user_of(marker, user)
 }
 
 /// Kills the process `pid` if its start time is still `started`.

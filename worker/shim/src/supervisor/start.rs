@@ -29,6 +29,7 @@ use crate::signals::parse_signal;
 use crate::spawn::{self, Input, SpawnOptions, SpawnStage, Started};
 use crate::standby::{PortUse, preferred_port};
 use crate::store::{self, Store};
+use crate::store_access;
 use crate::training;
 
 impl Supervisor {
@@ -314,15 +315,21 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn start_store(&mut self) -> Result<(), Failure> {
-        let spec = &self.launch.spec;
-        let processes = spec.gang_size.saturating_mul(spec.role.processes.max(1));
-        if let Some(store) = &mut self.store {
-            store.start(processes).map_err(|error| {
-                Failure::transient(format!("cannot start the rendezvous store: {error}"))
-            })?;
-        }
-        Ok(())
+    /// Serves the generation's store, or confirms this replica's connections to it.
+    pub(super) fn start_store(&mut self, context: &GenerationContext) -> Result<(), Failure> {
+        let failure =
+            |error| Failure::transient(format!("cannot start the rendezvous store: {error}"));
+        let launch = &self.launch;
+        let Some(store) = &mut self.store else {
+            self.store_verifier =
+                store_access::start_verifier(launch, context, self.network).map_err(failure)?;
+            return Ok(());
+        };
+
+        let processes = launch.spec.gang_size.saturating_mul(launch.spec.role.processes.max(1));
+        let notice = |text| self.control.notice(text);
+        let access = store_access::rules(launch, context, self.network, notice);
+        store.start(processes, access).map_err(failure)
     }
 
     /// Writes the files that name the replicas of a generation.
@@ -338,7 +345,7 @@ impl Supervisor {
     }
 
     fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
-        self.start_store()?;
+        self.start_store(context)?;
         self.write_generation_files(context)?;
         self.close_other_gpus()?;
         if let Some(interpreters) = &mut self.interpreters {

@@ -23,12 +23,13 @@ impl Supervisor {
             // Use a new port, so that clients still waiting at the old one cannot reach the next
             // generation.
             let port = self.reserve_store()?;
+            self.store_verifier = None;
             self.training.trainers.report_paused(port, now);
         } else if self.training.trainers.pause_deadline().is_some_and(|at| at <= now) {
             self.control.notice("its processes did not pause in time, and are restarted".into());
             self.save_and_stop(PAUSE_FAILURE_GRACE);
         } else if let Some(context) = self.training.trainers.adopt() {
-            self.start_store()?;
+            self.start_store(&context)?;
             hosts::write_names(&self.launch, &self.directory, &context, self.metrics_address)?;
             log_file::extend(&self.launch.log.file, context.generation);
             self.training.adopted(environment(&context));

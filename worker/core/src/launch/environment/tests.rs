@@ -43,6 +43,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         gang_size: 4,
         replicas_on_node: 2,
         holds_store: false,
+        store_access: muster_model::StoreAccess::default(),
         reserves_port: false,
         witnesses: Vec::new(),
         watcher: None,
