@@ -48,9 +48,9 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     }
 }
 
-/// Starts the current binary on a copy of the data directory that `version` wrote.
-fn open_data_of(version: &str, flags: &[&str]) -> Instance {
-    let mut instance = Instance::new();
+/// Returns an instance with a copy of the data directory that `version` wrote.
+pub(crate) fn unpack_data_of(version: &str) -> Instance {
+    let instance = Instance::new();
     let unpack = Command::new("tar")
         .arg("-xzf")
         .arg(released_file(version, "data.tar.gz"))
@@ -58,6 +58,12 @@ fn open_data_of(version: &str, flags: &[&str]) -> Instance {
         .arg(instance.data())
         .status();
     assert!(unpack.expect("tar runs").success());
+    instance
+}
+
+/// Starts the current binary on a copy of the data directory that `version` wrote.
+fn open_data_of(version: &str, flags: &[&str]) -> Instance {
+    let mut instance = unpack_data_of(version);
     instance.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     instance.start(Role::Up);
     instance.wait_until_ready();
@@ -127,6 +133,18 @@ fn changed_team_data(instance: &Instance, version: &str) -> Vec<String> {
     ] {
         let shown = in_team(instance, &[command, &["-o", "json"]].concat()).json();
         differences(file, &read_json(&released_file(version, file)), &shown, &mut found);
+    }
+    for token in
+        read_json(&released_file(version, "tokens.json"))["items"].as_array().expect("a list")
+    {
+        let Some(name) = token["id"].as_str().and_then(|id| id.strip_prefix("user-")) else {
+            continue;
+        };
+        let person = in_team(instance, &["user", "describe", name, "-o", "json"]).json();
+        assert_eq!(
+            (&person["owner"], &person["credentials"][0]["id"]),
+            (&name.into(), &token["id"])
+        );
     }
     in_team(instance, &["delete", "running"]);
     found

@@ -4,6 +4,7 @@ mod adapters;
 mod admission;
 mod amd_gpus;
 mod artifacts;
+mod browser;
 mod clocks;
 mod closed_network;
 mod examples;
@@ -17,16 +18,22 @@ mod maintenance;
 mod model_pins;
 mod model_versions;
 mod node_health;
+mod notebook_owners;
+mod people;
 mod predictors;
 mod preemption;
 mod recovery;
 mod restarts;
 mod resuming;
 mod scratch_space;
+mod secrets;
+mod single_sign_on;
 mod storage;
+mod store_access;
 mod tables;
 mod tutorial;
 mod warm_restarts;
+mod workstation;
 
 use std::process::Command;
 
@@ -91,7 +98,7 @@ fn the_machines_share_no_files_or_processes() {
 fn the_member_uses_tls_is_no_admin_and_runs_unprivileged_on_both_nodes() {
     let Some(cluster) = TeamCluster::up() else { return };
     assert!(cluster.machines.servers().starts_with("https://"));
-    for forbidden in [&["token", "list"][..], &["get", "jobs", "-n", "default"]] {
+    for forbidden in [&["user", "list"][..], &["get", "jobs", "-n", "default"]] {
         let refused = cluster.muster(forbidden);
         assert!(refused.code != 0 && refused.stderr.contains("ada"), "{refused:?}");
     }

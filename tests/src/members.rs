@@ -35,6 +35,11 @@ impl Members {
         first.wait_until_ready();
         let mut agent = Instance::new();
         agent.binary = binary.map(Path::to_path_buf);
+        Self::around(first, agent, count)
+    }
+
+    /// Adds members to a running one until there are `count`, and starts the agent.
+    pub fn around(first: Instance, agent: Instance, count: usize) -> Self {
         let mut members = Self { instances: vec![first], agent, is_secure: false };
         for _ in 1..count {
             members.join();

@@ -94,6 +94,8 @@ macro_rules! call_until {
 }
 
 mod job_changes;
+mod people;
+mod sign_in;
 
 /// Sends a mutation with retries, on the stream that all changes of a client share.
 macro_rules! change {
@@ -157,7 +159,8 @@ impl Client {
 
     fn trust_service(&self) -> (String, TrustClient<Connection>) {
         let (address, connection) = self.channel.current();
-        (address, TrustClient::new(connection))
+        let limit = muster_proto::MAX_MESSAGE_BYTES;
+        (address, TrustClient::new(connection).max_decoding_message_size(limit))
     }
 
     /// Sets the retry policy.
@@ -680,6 +683,24 @@ impl Client {
             let chunks = service.backup(api::BackupRequest {}).await?;
             Ok(ServerStream::new(chunks, &address, &self.channel))
         })
+    }
+
+    /// Returns which Secrets are encrypted with which key.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn encryption_status(&self) -> Result<api::EncryptionStatus, Error> {
+        let request = api::GetEncryptionRequest {};
+        call!(self, members_service, get_encryption, request)
+    }
+
+    /// Replaces the key that encrypts Secrets, if its id is `replaces`. `None` turns encryption on.
+    ///
+    /// # Errors
+    /// If the call fails, or a majority of the members cannot store the new key.
+    pub async fn rotate_key(&self, replaces: Option<String>) -> Result<(), Error> {
+        let request = api::RotateKeyRequest { replaces };
+        call!(self, members_service, rotate_key, request).map(|_| ())
     }
 
     /// Removes a member from the cluster.

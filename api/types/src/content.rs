@@ -82,6 +82,15 @@ pub enum MissingRef {
         /// The entry.
         key: String,
     },
+    /// A Secret whose encryption key is missing. Even an optional reference waits for it.
+    Unreadable {
+        /// The Secret's namespace.
+        namespace: Namespace,
+        /// The Secret.
+        source: SourceRef,
+        /// The id of the encryption key.
+        encryption_key: String,
+    },
     /// The objects are too large.
     #[serde(rename = "Room")]
     TooLarge {
@@ -148,6 +157,11 @@ impl fmt::Display for MissingRef {
             Self::Key { namespace, source, key } => {
                 write!(f, "{source} in namespace {namespace} has no key {key:?}")
             }
+            Self::Unreadable { namespace, source, encryption_key } => write!(
+                f,
+                "{source} in namespace {namespace} cannot be read, because its encryption key \
+                 {encryption_key} is missing; put the key back, or create the Secret again"
+            ),
             Self::TooLarge { bytes, limit } => write!(
                 f,
                 "its ConfigMaps and Secrets have {bytes} bytes in total, and {limit} are allowed; \

@@ -51,6 +51,8 @@ error_codes! {
     PERMISSION_DENIED = 1014,
     /// TLS is off, or the certificate authority cannot be used.
     TLS_UNAVAILABLE = 1015,
+    /// A sign-in with the identity provider failed.
+    SIGN_IN_FAILED = 1045,
     /// This member is not the leader.
     NOT_LEADER = 2001,
     /// Conflict with another change.
@@ -83,6 +85,8 @@ error_codes! {
     DATA_REFUSED = 2015,
     /// A version of a model cannot be added or removed.
     MODEL_REFUSED = 2016,
+    /// An encryption key is missing.
+    ENCRYPTION_KEY_MISSING = 2017,
     /// The agent cannot start.
     AGENT_START_FAILED = 3001,
     /// The environment cannot be built.

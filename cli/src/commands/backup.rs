@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_coordinator::{RecoverError, RestoreOptions, Restored};
+use muster_client::api::BackupPiece;
+use muster_coordinator::{BackupEncryptor, BackupKey, RecoverError, RestoreOptions, Restored};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
@@ -22,6 +23,10 @@ pub(crate) struct Backup {
     /// The file to write. An existing file is replaced when the backup is complete.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Encrypt the backup with the key in this file: at least 32 random bytes, as from `openssl
+    /// rand -base64 32`. Without it, the backup holds Secrets in plain text.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
 }
 
 /// `muster restore`
@@ -31,6 +36,9 @@ pub(crate) struct Restore {
     /// s3://BUCKET/PATH, with the AWS_* variables.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// The file with the key of an encrypted backup.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
     /// Restore although members of the cluster are running.
     #[arg(long)]
     pub(crate) force: bool,
@@ -67,27 +75,75 @@ pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, F
         let message = format!("{} is a directory; specify a file in it", args.file.display());
         return Err(Failure::refused(ErrorCode::BACKUP_FAILED, message));
     }
+    let key = read_key(args.key_file.as_deref())?;
+    let identity = |path: &Path| path.canonicalize().ok();
+    if args
+        .key_file
+        .as_deref()
+        .and_then(identity)
+        .is_some_and(|key| Some(key) == identity(&args.file))
+    {
+        return Err(Failure::usage("the backup would replace its own key; name another file"));
+    }
+
     let client = connect(global)?;
     let temporary = args.file.with_extension("new");
     let spinner = Spinner::start("taking a backup");
-    let written = download(&client, &temporary).await;
-    let total = match written {
-        Ok(total) => total,
+    let written = download(&client, &temporary, key.as_ref()).await;
+    let last_piece = match written {
+        Ok(last_piece) => last_piece,
         Err(failure) => {
             let _ = std::fs::remove_file(&temporary);
             return Err(failure);
         }
     };
     std::fs::rename(&temporary, &args.file).map_err(|error| write_failure(&args.file, &error))?;
+    let total =
+        std::fs::metadata(&args.file).map_err(|error| write_failure(&args.file, &error))?.len();
     spinner.finish(&format!("wrote the state to {} ({total} bytes)", args.file.display()));
+    describe_secrets(&last_piece, args.key_file.as_deref());
     Ok(ExitCode::SUCCESS)
+}
+
+fn read_key(file: Option<&Path>) -> Result<Option<BackupKey>, Failure> {
+    let key = file.map(BackupKey::read).transpose();
+    key.map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))
+}
+
+/// Says what a reader of the backup would learn, and what a restore needs.
+fn describe_secrets(last_piece: &BackupPiece, key_file: Option<&Path>) {
+    let advice = "in plain text; keep it private, or encrypt it with --key-file";
+    match (key_file, last_piece.secrets) {
+        (Some(key_file), _) => print_message(format!(
+            "the backup is encrypted, and cannot be restored without {}; keep a copy of that key \
+             elsewhere",
+            key_file.display()
+        )),
+        (None, Some(0)) => {}
+        (None, Some(1)) => print_message(format!("the backup holds 1 Secret {advice}")),
+        (None, Some(count)) => print_message(format!("the backup holds {count} Secrets {advice}")),
+        (None, None) => print_message(format!("the backup holds all Secrets {advice}")),
+    }
+
+    if last_piece.unreadable_secrets > 0 {
+        print_message(format!(
+            "warning: Secrets whose encryption key is missing ({}) cannot be restored from this \
+             backup without that key; see `muster encryption`",
+            last_piece.unreadable_secrets
+        ));
+    }
 }
 
 fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::refused(ErrorCode::BACKUP_FAILED, format!("{}: {error}", path.display()))
 }
 
-async fn download(client: &muster_client::Client, path: &Path) -> Result<u64, Failure> {
+/// Writes the backup to `path`, and returns its last piece. The key never leaves this machine.
+async fn download(
+    client: &muster_client::Client,
+    path: &Path,
+    key: Option<&BackupKey>,
+) -> Result<BackupPiece, Failure> {
     let to_failure = |error: std::io::Error| write_failure(path, &error);
     let mut stream = client.backup().await?;
     let mut file = std::fs::OpenOptions::new()
@@ -97,13 +153,17 @@ async fn download(client: &muster_client::Client, path: &Path) -> Result<u64, Fa
         .mode(0o600)
         .open(path)
         .map_err(to_failure)?;
+
+    let mut encryptor = key.map(BackupEncryptor::new);
     let mut total = 0;
     while let Some(piece) = stream.next().await? {
-        file.write_all(&piece.data).map_err(to_failure)?;
+        let encrypted = encryptor.as_mut().map(|encryptor| encryptor.update(&piece.data));
+        file.write_all(encrypted.as_ref().unwrap_or(&piece.data)).map_err(to_failure)?;
         total += piece.data.len() as u64;
         if piece.total == Some(total) {
-            file.sync_all().map_err(to_failure)?;
-            return Ok(total);
+            let end = encryptor.map(BackupEncryptor::finish).unwrap_or_default();
+            file.write_all(&end).and_then(|()| file.sync_all()).map_err(to_failure)?;
+            return Ok(piece);
         }
     }
     Err(Failure::unreachable(
@@ -119,7 +179,8 @@ const MAX_NAMES_SHOWN: usize = 10;
 pub(super) async fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
     let after_epoch = args.epoch.after_epoch.unwrap_or(0);
-    let options = RestoreOptions { after_epoch, force: args.force };
+    let key = read_key(args.key_file.as_deref())?;
+    let options = RestoreOptions { after_epoch, force: args.force, key: key.as_ref() };
     let restored = muster_coordinator::restore(&args.file, &data, options).await;
     let restored =
         restored.map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
@@ -218,6 +279,7 @@ fn to_json(restored: &Restored, data: &Path) -> Value {
             "foldersOfExperiments": missing.experiments,
             "foldersOfJobs": missing.jobs,
             "data": restored.lost_data,
+            "secrets": restored.unreadable_secrets,
             "credentials": !restored.has_credentials,
         },
         "nodesWithData": restored.nodes_with_data,
@@ -242,6 +304,12 @@ fn print_missing(restored: &Restored, data: &Path) {
     print_names("data that was already lost", &restored.lost_data, check);
     let subject = "nodes with claims, homes, outputs or artifacts, which are in no backup";
     print_names(subject, &restored.nodes_with_data, check);
+
+    print_names(
+        "Secrets whose encryption key was missing",
+        &restored.unreadable_secrets,
+        "put that key into the key directory, or create them again",
+    );
 
     if !restored.has_credentials {
         print_message(format!(

@@ -14,6 +14,7 @@ mod describe;
 mod disk;
 mod doctor;
 mod down;
+mod encryption;
 mod env;
 mod examples;
 mod exec;
@@ -31,10 +32,12 @@ mod notebook;
 mod pipeline;
 mod queue;
 mod retention;
+mod role;
 mod rsh;
 mod run;
 mod scale;
 mod serve;
+mod shell_env;
 mod stacks;
 mod status;
 mod suspend;
@@ -43,6 +46,7 @@ mod token;
 mod top;
 mod up;
 mod usage;
+mod user;
 mod version;
 mod wait;
 mod web;
@@ -63,6 +67,7 @@ use self::coordinator::args::Coordinator;
 use self::cp::Copy;
 use self::debug::Debug;
 use self::delete::args::Delete;
+use self::encryption::Encryption;
 use self::env::Env;
 use self::examples::Examples;
 use self::exec::Exec;
@@ -80,15 +85,18 @@ use self::notebook::args::Notebook;
 use self::pipeline::args::PipelineCommand;
 use self::queue::args::{Queue, QueueCommand};
 use self::retention::Retention;
+use self::role::Role;
 use self::run::args::Run;
 use self::run::argument_order;
 use self::scale::Scale;
 use self::serve::args::Serve;
+use self::shell_env::ShellEnv;
 use self::team::args::Team;
 use self::token::Token;
 use self::top::Top;
 use self::up::Up;
 use self::usage::Usage;
+use self::user::User;
 use self::wait::Wait;
 use self::web::Web;
 use crate::args::{Global, NamedObject, Output};
@@ -121,6 +129,10 @@ impl Cli {
         }
         if let Command::Queue(queue) = &mut cli.command {
             queue.has_namespace = is_explicit("namespace");
+        }
+
+        if let Command::Login(login) = &mut cli.command {
+            login.namespace = is_explicit("namespace").then(|| cli.global.namespace.clone());
         }
 
         // These commands need both a server and a data directory.
@@ -159,6 +171,7 @@ impl Command {
         match self {
             Self::Queue(queue) => matches!(queue.command, None | Some(QueueCommand::List)),
             Self::Explain(args) => explain::page(&args.what).is_none(),
+            Self::Kubeconfig(args) => !args.credential,
             Self::Up(_)
             | Self::Down
             | Self::Coordinator(_)
@@ -170,14 +183,16 @@ impl Command {
             | Self::Nodes(_)
             | Self::Members(_)
             | Self::Team(_)
+            | Self::User(_)
+            | Self::Role(_)
             | Self::Account(_)
             | Self::Token(_)
-            | Self::Kubeconfig(_)
             | Self::Login(_)
             | Self::Logout
             | Self::Whoami(_)
             | Self::Usage(_)
             | Self::Backup(_)
+            | Self::Encryption(_)
             | Self::Restore(_)
             | Self::Recover(_)
             | Self::Status(_) => false,
@@ -278,20 +293,30 @@ pub(crate) enum Command {
     Members(Members),
     /// Create, list and delete teams, and add or remove their members.
     Team(Team),
+    /// Add, invite, list and remove users, and set their groups.
+    User(User),
+    /// Give users and groups roles in the whole cluster.
+    Role(Role),
     /// Map users to Unix accounts, and require isolation between them.
     Account(Account),
     /// Create, list and remove tokens for joining machines and for users.
     Token(Token),
     /// Print a kubeconfig for kubectl and the Kubeflow SDKs.
     Kubeconfig(Kubeconfig),
-    /// Save a coordinator's address and a user token for later commands.
+    /// Print the variables with which kubectl, the SDKs and HTTP clients use the cluster.
+    ///
+    /// Set them with: eval "$(muster shell-env)"
+    ShellEnv(ShellEnv),
+    /// Log in to a cluster with single sign-on, a token or an invitation.
     Login(Login),
-    /// Delete the credentials that `muster login` saved.
+    /// End the login, and delete it from this machine.
     Logout,
     /// Show your user name and roles.
     Whoami(Output),
     /// Show or set how long finished jobs, experiments and pipeline runs are kept.
     Retention(Retention),
+    /// Show how Secrets are encrypted, turn their encryption on, or rotate its key.
+    Encryption(Encryption),
     /// Write the coordinator's state to a file.
     Backup(Backup),
     /// Create the data directory of a new coordinator from a backup.
@@ -384,16 +409,20 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
             None => client(explain::run(&global, &args)),
         },
         Command::Retention(args) => client(retention::run(&global, &args)),
+        Command::Encryption(args) => client(encryption::run(&global, &args)),
         Command::Backup(args) => client(backup::backup(&global, &args)),
         Command::Restore(args) => client(backup::restore(&global, &args)),
         Command::Recover(args) => client(backup::recover(&global, &args)),
         Command::Notebook(args) => client(notebook::run(&global, &args)),
         Command::Team(args) => client(team::run(&global, &args)),
+        Command::User(args) => client(user::run(&global, &args)),
+        Command::Role(args) => client(role::run(&global, &args)),
         Command::Account(args) => client(account::run(&global, &args)),
         Command::Token(args) => client(token::run(&global, &args)),
-        Command::Kubeconfig(args) => kubeconfig::run(&global, &args),
+        Command::Kubeconfig(args) => client(kubeconfig::run(&global, &args)),
+        Command::ShellEnv(args) => client(shell_env::run(&global, &args)),
         Command::Login(args) => client(login::login(&global, &args)),
-        Command::Logout => login::logout(),
+        Command::Logout => client(login::logout()),
         Command::Whoami(output) => client(login::who_am_i(&global, output.output)),
         Command::Members(args) => client(members::run(&global, &args)),
         Command::Nodes(args) => client(nodes::run(&global, &args)),

@@ -33,6 +33,7 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
                 "nodes": status.nodes,
                 "sessions": sessions,
                 "jobs": status.jobs,
+                "unreadableSecrets": status.unreadable_secrets,
                 "clockOffsetSeconds": status.clock_offset_ms.map(|offset| offset / 1000),
             }),
             format,
@@ -55,6 +56,13 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
             let connected = sessions.map(|sessions| format!(" ({sessions} connected)"));
             line(format!("nodes        {}{}", status.nodes, connected.unwrap_or_default()));
             line(format!("jobs         {}", status.jobs));
+            if status.unreadable_secrets > 0 {
+                line(format!(
+                    "secrets      {} cannot be read, because their encryption key is missing; see \
+                     `muster encryption`",
+                    status.unreadable_secrets
+                ));
+            }
             if let Some(offset) = status.clock_offset_ms {
                 line(clock_warning(offset));
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use muster_coordinator::{Addresses, BackupSchedule, Config};
 use muster_model::ErrorCode;
+use muster_trust::PublicUrl;
 
 use super::gateway;
 use crate::args::duration::seconds;
@@ -24,6 +25,10 @@ pub(crate) struct Listeners {
     /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7451")]
     pub(crate) http_listen: SocketAddr,
+    /// Serve /metrics only over HTTPS, to viewers of the whole cluster. Metrics name the
+    /// namespaces, services and queues of all teams.
+    #[arg(long)]
+    pub(crate) metrics_require_token: bool,
     #[command(flatten)]
     pub(crate) gateway: gateway::Gateway,
     /// Mark a node as unreachable after this time without contact to its agent: seconds, or with
@@ -37,6 +42,23 @@ pub(crate) struct Listeners {
     /// --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
+    /// The URL at which people reach --http-listen, such as https://muster.example.org. It turns
+    /// TLS on.
+    #[arg(long, value_name = "URL")]
+    pub(crate) public_url: Option<PublicUrl>,
+    /// The URL at which people reach --listen, if that is through a load balancer. [default: the
+    /// members' advertised addresses]
+    #[arg(long, value_name = "URL")]
+    pub(crate) public_grpc_url: Option<PublicUrl>,
+    /// A certificate of the site with its chain, in PEM, for the HTTP API, the web page and the
+    /// gateway. It is reloaded when it changes. Repeat it for several certificates.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    pub(crate) tls_cert: Vec<PathBuf>,
+    /// The private key of the --tls-cert at the same position, in PEM.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    pub(crate) tls_key: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) oidc: super::oidc::Oidc,
     /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory on the nodes.
     /// [default: artifacts in the data directory]
     #[arg(long, value_name = "DIR")]
@@ -56,6 +78,13 @@ pub(crate) struct Listeners {
     /// How many backups to keep. The oldest are deleted first.
     #[arg(long, value_name = "COUNT", default_value = "48", requires = "backup_dir")]
     pub(crate) backup_keep: NonZeroUsize,
+    /// Encrypt the backups with the key in this file. Without it, they hold Secrets in plain text.
+    #[arg(long, value_name = "FILE", requires = "backup_dir")]
+    pub(crate) backup_key_file: Option<PathBuf>,
+    /// Where to keep the keys that encrypt Secrets, ideally on another disk than the data.
+    /// [default: keys in the data directory]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) encryption_key_dir: Option<PathBuf>,
 }
 
 /// Builds a coordinator's configuration from the flags.
@@ -65,15 +94,23 @@ pub(crate) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
         http: listeners.http_listen,
         gateway: listeners.gateway.config(),
         lease: listeners.lease,
+        metrics_require_token: listeners.metrics_require_token,
         tls: listeners.tls,
         advertise: listeners.advertise.clone(),
+        public_url: listeners.public_url.clone(),
+        public_grpc_url: listeners.public_grpc_url.clone(),
+        tls_certificates: listeners.tls_cert.clone(),
+        tls_keys: listeners.tls_key.clone(),
+        oidc: listeners.oidc.config(),
         pipeline_root: listeners.pipeline_root.clone(),
         artifact_limit: listeners.artifact_limit,
         backups: listeners.backup_dir.clone().map(|folder| BackupSchedule {
             folder,
             interval: listeners.backup_interval,
             keep: listeners.backup_keep,
+            key_file: listeners.backup_key_file.clone(),
         }),
+        key_directory: listeners.encryption_key_dir.clone(),
         on_idle: crate::allocator::release_unused_memory,
         ..Config::new(data)
     }

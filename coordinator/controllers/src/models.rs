@@ -46,6 +46,8 @@ pub enum ModelError {
     Uri(#[from] StorageUriError),
     #[error("{kind} {name} does not exist in namespace {namespace}")]
     Missing { kind: &'static str, name: String, namespace: Namespace },
+    #[error(transparent)]
+    Secret(muster_model::Reason),
     #[error("the Secret storage-config has no entry {0:?} that holds a JSON object")]
     StorageKey(String),
     #[error("storage needs the type s3 or gs and a bucket, in its parameters or in its Secret")]
@@ -102,6 +104,13 @@ impl Scope<'_> {
 
     fn object(&self, resource: &str, name: &str) -> Option<Value> {
         serde_json::from_str(&self.state.tables().objects.get(&self.key(resource, name))?.json).ok()
+    }
+
+    /// Returns a Secret, or an error if its values are unknown.
+    fn secret(&self, name: &str) -> Result<Option<Value>, ModelError> {
+        let key = self.key("secrets", name);
+        self.state.check_readable(&key).map_err(ModelError::Secret)?;
+        Ok(self.object(&key.resource, name))
     }
 
     fn missing(&self, kind: &'static str, name: &str) -> ModelError {

@@ -8,7 +8,7 @@ use muster_consensus::{
     SnapshotMeta, SnapshotOutcome, StepError,
 };
 use muster_model::{RequestId, Timestamp, seeded_bug};
-use muster_state::{Body, Changes, CodecError, Index, Policy, State, effects};
+use muster_state::{Body, Changes, CodecError, Index, Keys, Policy, State, effects};
 use thiserror::Error;
 
 use crate::batch::{Batch, QueuedCommand};
@@ -139,6 +139,14 @@ impl<R, W> Member<R, W> {
     /// Queues a linearizable read.
     pub fn read(&mut self, read: W) {
         self.reads.add(read);
+    }
+
+    /// Replaces the keys with which this member decrypts Secrets.
+    pub fn set_keys(&mut self, keys: Keys) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.before.set_keys(keys.clone());
+        }
+        self.state.set_keys(keys);
     }
 
     /// Advances consensus by one tick.

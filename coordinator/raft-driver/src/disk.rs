@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use muster_consensus as raft;
 use muster_coordinator_core::NoRoom;
-use muster_state::{Changes, CodecError, Index, State};
+use muster_state::{Changes, CodecError, Index, Keys, State};
 use muster_store::{
     Applied, Batch, ClusterId, Entry, Error as StoreError, LogRange, LogStore, Opened as Records,
     Position, RebuildTarget, RecordError, RecordStore, RecordWrite, SnapshotMeta,
@@ -16,7 +16,9 @@ use thiserror::Error;
 use tracing::{error, info, warn};
 
 use crate::convert::{to_entry, to_hard_state, to_position};
-use crate::recorder::Recorder;
+use crate::keys::KeyError;
+use crate::purge::Purge;
+use crate::recorder::{Recorder, rebuild};
 use crate::request_batches::RequestBatches;
 use crate::snapshot;
 
@@ -76,6 +78,9 @@ pub enum DiskError {
     /// A snapshot's membership does not decode.
     #[error("the snapshot's membership cannot be read: {0}")]
     Membership(#[from] raft::MembershipError),
+    /// The first key of a new cluster cannot be stored.
+    #[error("cannot store the key that encrypts Secrets: {0}")]
+    Key(#[from] KeyError),
     /// The cluster file, or another path in the data directory, is unusable.
     #[error("{path}: {problem}")]
     Cluster {
@@ -104,6 +109,7 @@ pub(crate) struct Disk {
     /// The size of the last snapshot that this process wrote, or 0.
     pub(crate) snapshot_bytes: u64,
     pub(crate) logged_disk_full: bool,
+    pub(crate) purge: Purge,
 }
 
 /// A snapshot that a background thread is writing.
@@ -142,11 +148,13 @@ impl Disk {
         &mut self,
         snapshot: &raft::Snapshot,
         write: &raft::Write,
+        keys: Keys,
     ) -> Result<State, DiskError> {
         let at = to_position(snapshot.meta.at);
         let bytes = self.log.snapshots().read(at)?.read_all()?;
-        let state = snapshot::from_snapshot(Index(at.index.0), &bytes)
+        let mut state = snapshot::from_snapshot(Index(at.index.0), &bytes)
             .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
+        state.set_keys(keys);
         self.append(write, Some(at))?;
 
         // A snapshot that is still being written is older, and therefore obsolete.
@@ -240,6 +248,7 @@ impl Disk {
         let last = self.snapshot_bytes;
         let has_many_entries = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
         has_many_entries
+            || self.purge_awaits_snapshot()
             || (entries > 0 && (bytes >= SNAPSHOT_BYTES.max(last) || self.is_idle_with_long_log()))
     }
 
@@ -262,9 +271,11 @@ impl Disk {
             return;
         }
 
-        let tail = if self.is_idle_with_long_log() { 0 } else { TAIL_ENTRIES };
+        let keeps_tail = !self.is_idle_with_long_log() && !self.purge.is_pending();
+        let tail = if keeps_tail { TAIL_ENTRIES } else { 0 };
         // Reset the counters now, so that a failed snapshot is not retried immediately.
         self.snapshot_at = self.applied.index.0;
+        self.purge.delay_retry();
         self.bytes_since_snapshot = 0;
         let meta = SnapshotMeta {
             at: to_position(raft_meta.at),
@@ -347,10 +358,7 @@ pub(crate) fn rebuild_records(
     target: RebuildTarget,
     state: &State,
 ) -> Result<Option<Recorder>, DiskError> {
-    let records = state.export().map(|(version, write)| snapshot::record(version, &write));
-    let index = muster_store::Index(state.applied().0);
-    let applied = Applied { index, digest: Bytes::from(state.digest().to_string()) };
-    let store = unless_disk_full(dir, target.rebuild(records, &applied))?;
+    let store = unless_disk_full(dir, rebuild(target, state))?;
     store.map(|store| start_recorder(dir, store, RequestBatches::default())).transpose()
 }
 

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use muster_consensus::{ElectionError, MemberId, SnapshotOutcome, Status};
 use muster_coordinator_core::{NoRoom, Outcome as CoreOutcome, Refused, RoleView, are_far_apart};
 use muster_model::{Reason, RequestId, Timestamp};
-use muster_state::{Accepted, Body, State};
+use muster_state::{Accepted, Body, Index, Keys, State};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, debug_span};
 
 use crate::clock::Clock;
+use crate::keys::Keyring;
 
 /// Capacity of the input queue. Callers wait when it is full, which applies backpressure to the
 /// streams of clients and agents.
@@ -34,6 +35,8 @@ pub(crate) enum Input {
     Command { request: Option<RequestId>, body: Box<Body>, reply: Reply },
     /// Read the state linearizably.
     Read(Reader),
+    /// Decrypt Secrets with these keys from now on.
+    Keys(Keys, oneshot::Sender<()>),
     /// Return the consensus status.
     Status(oneshot::Sender<Status>),
     /// Transfer leadership to the given voter, or to the most up-to-date one.
@@ -107,6 +110,7 @@ pub struct Driver {
     pub(crate) role: watch::Receiver<RoleView>,
     pub(crate) members: watch::Receiver<AddressBook>,
     pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) purged: watch::Receiver<Index>,
 }
 
 impl fmt::Debug for Driver {
@@ -243,6 +247,22 @@ impl Driver {
         let (reply, answer) = oneshot::channel();
         self.inputs.send(Input::Status(reply)).await.map_err(|_| DriverError::Stopping)?;
         answer.await.map_err(|_| DriverError::Stopping)
+    }
+
+    /// Replaces this member's keys. Returns once [`Driver::applied`] is decrypted with them.
+    ///
+    /// # Errors
+    /// The coordinator is stopping.
+    pub async fn set_keys(&self, keyring: &Keyring) -> Result<(), DriverError> {
+        let (reply, answer) = oneshot::channel();
+        let input = Input::Keys(keyring.to_keys(), reply);
+        self.inputs.send(input).await.map_err(|_| DriverError::Stopping)?;
+        answer.await.map_err(|_| DriverError::Stopping)
+    }
+
+    /// Returns the [`State::purge_index`] that this member's files have been purged up to.
+    pub fn purged(&self) -> Index {
+        *self.purged.borrow()
     }
 
     /// Subscribes to the member addresses.

@@ -37,6 +37,7 @@ pub(crate) struct Machine {
     pub(crate) members: watch::Sender<AddressBook>,
     pub(crate) join_addresses: AddressBook,
     pub(crate) state: watch::Sender<Arc<State>>,
+    pub(crate) purged: watch::Sender<muster_state::Index>,
     /// When the entry in flight was proposed.
     pub(crate) proposed: Option<Instant>,
     pub(crate) latency: DiskLatency,
@@ -47,6 +48,26 @@ impl Machine {
     fn publish_state(&mut self, changes: Option<&Changes>, state: &State) {
         self.state.send_replace(Arc::new(state.clone()));
         self.subscriber.applied(changes);
+    }
+
+    /// Publishes the committed state after the member has been given other keys.
+    pub(crate) fn keys_changed(&mut self, state: &State) {
+        let mut effects = vec![Effect::Plan];
+        for job in self.state.borrow().jobs_with_unreadable_contents() {
+            let replicas = state.replicas_of(job);
+            effects.extend(replicas.map(|(id, replica)| Effect::Order(replica.node, id)));
+        }
+        self.publish_state(Some(&Changes::default()), state);
+        self.subscriber.publish(&effects);
+    }
+
+    /// Continues to remove the earlier forms of Secrets from the disk.
+    pub(crate) fn advance_purge(&mut self, state: &State) -> Result<(), DiskError> {
+        self.disk.advance_purge(state)?;
+        if *self.purged.borrow() != self.disk.purge.done {
+            self.purged.send_replace(self.disk.purge.done);
+        }
+        Ok(())
     }
 
     /// Publishes the member addresses.
@@ -93,7 +114,8 @@ impl Host for Machine {
     }
 
     fn install(&mut self, snapshot: &Snapshot, write: &Write) -> Result<State, DiskError> {
-        let state = self.disk.install(snapshot, write)?;
+        let keys = self.state.borrow().keys().clone();
+        let state = self.disk.install(snapshot, write, keys)?;
         info!(index = %snapshot.meta.at.index, "took the state over from the leader's snapshot");
         self.publish_members(&state);
         self.publish_state(None, &state);

@@ -9,10 +9,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use muster_store::{Applied, RecordError, RecordStore, RecordWrite, TableId};
+use muster_state::State;
+use muster_store::{Applied, RebuildTarget, RecordError, RecordStore, RecordWrite, TableId};
 use tracing::warn;
 
 use crate::request_batches::{RequestBatches, is_batched};
+use crate::snapshot;
 
 /// Maximum number of queued entries. The Raft thread blocks when the queue is full.
 const QUEUE_CAPACITY: usize = 64;
@@ -27,7 +29,7 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct Recorder {
     jobs: SyncSender<RecorderTask>,
     /// Returns the record store when it ends.
-    thread: JoinHandle<RecordStore>,
+    thread: JoinHandle<Option<RecordStore>>,
 }
 
 enum RecorderTask {
@@ -38,10 +40,24 @@ enum RecorderTask {
 impl Recorder {
     /// Starts the thread.
     pub(crate) fn start(store: RecordStore, batches: RequestBatches) -> std::io::Result<Self> {
+        Self::spawn(move || Some(store), batches)
+    }
+
+    /// Starts the thread, which first writes the records of `state`. A leader must not wait for it.
+    pub(crate) fn start_rebuilding(target: RebuildTarget, state: State) -> std::io::Result<Self> {
+        let open = move || rebuild(target, &state).inspect_err(warn_unwritable).ok();
+        Self::spawn(open, RequestBatches::default())
+    }
+
+    fn spawn(
+        open: impl FnOnce() -> Option<RecordStore> + Send + 'static,
+        batches: RequestBatches,
+    ) -> std::io::Result<Self> {
         let (jobs, queue) = sync_channel(QUEUE_CAPACITY);
         let thread = std::thread::Builder::new().name("records".into()).spawn(move || {
+            let store = open()?;
             write(&store, batches, &queue);
-            store
+            Some(store)
         })?;
         Ok(Self { jobs, thread })
     }
@@ -57,11 +73,23 @@ impl Recorder {
         let _ = self.jobs.send(RecorderTask::Flush);
     }
 
-    /// Writes everything that is queued and returns the store, or `None` if the thread panicked.
+    /// Writes everything that is queued and returns the store, or `None` if the thread has none.
     pub(crate) fn finish(self) -> Option<RecordStore> {
         drop(self.jobs);
-        self.thread.join().ok()
+        self.thread.join().ok().flatten()
     }
+}
+
+/// Replaces the records in a folder with those of `state`.
+pub(crate) fn rebuild(target: RebuildTarget, state: &State) -> Result<RecordStore, RecordError> {
+    let records = state.export().map(|(version, write)| snapshot::record(version, &write));
+    let index = muster_store::Index(state.applied().0);
+    let applied = Applied { index, digest: Bytes::from(state.digest().to_string()) };
+    target.rebuild(records, &applied)
+}
+
+fn warn_unwritable(error: &RecordError) {
+    warn!(%error, "the applied records cannot be written; they are rebuilt at the next start");
 }
 
 fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<RecorderTask>) {
@@ -82,8 +110,7 @@ fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<Reco
             Err(_) => write_out(&mut buffer),
         };
         if let Err(error) = result {
-            warn!(%error, "the applied records cannot be written; they are rebuilt at the next \
-                start");
+            warn_unwritable(&error);
             return;
         }
         if is_closed {

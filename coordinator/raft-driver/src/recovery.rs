@@ -4,6 +4,7 @@
 //!   <data>/cluster      the cluster's uid and this member's id, written once
 //!   <data>/log/         write-ahead log and snapshots: the source of truth
 //!   <data>/records/     the applied records: a cache that is rebuilt when it is missing or damaged
+//!   <data>/purged       up to which index the earlier forms of Secrets have been removed
 //! ```
 
 use std::fs;
@@ -12,7 +13,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Instant;
 
 use muster_consensus as raft;
-use muster_state::{Changes, CodecError, Index, State};
+use muster_state::{Change, Changes, CodecError, Encryption, Index, State};
 use muster_store::{
     Applied, ClusterId, LogRange, LogStore, Opened as Records, Options, Rebuild, RebuildTarget,
     Record, RecordStore, Recovered, SnapshotMeta,
@@ -21,8 +22,11 @@ use thiserror::Error;
 use tracing::info;
 use uuid::Uuid;
 
+use crate::clock::Clock;
 use crate::convert::{from_entry, from_position, to_hard_state, to_position};
 use crate::disk::{Disk, DiskError, rebuild_records, start_recorder, unless_disk_full};
+use crate::keys::{Key, KeyDirectory};
+use crate::purge::Purge;
 use crate::recorder::Recorder;
 use crate::request_batches::{BATCH_TABLE, BatchReader, RequestBatches};
 use crate::snapshot;
@@ -57,13 +61,17 @@ pub enum Origin {
 }
 
 /// Opens a member's files, creating them for a new member.
-pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
+pub(crate) fn open(
+    dir: &Path,
+    origin: &Origin,
+    keys: &KeyDirectory,
+) -> Result<Recovery, DiskError> {
     let Identity { uuid, member } = load_or_create_identity(dir, origin)?;
     let cluster = ClusterId(uuid.into_bytes());
     let (mut log, recovered) = LogStore::open(&dir.join("log"), &Options::new(cluster))?;
     let recovered = match recovered {
         Some(recovered) => recovered,
-        None => bootstrap(&mut log, member)?,
+        None => bootstrap(&mut log, member, keys)?,
     };
     if let Some(cut) = &recovered.cut {
         info!(?cut, "a torn write was cut off the end of the log; it was never acknowledged");
@@ -71,7 +79,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
 
     let log_range = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
     let opened = RecordStore::open(&dir.join("records"), cluster, log_range);
-    let (records, state) = match unless_disk_full(dir, opened)? {
+    let (records, mut state) = match unless_disk_full(dir, opened)? {
         Some(Records::Ready(records, applied)) => match load(&records, &applied) {
             Ok((state, batches)) => (Some(start_recorder(dir, records, batches)?), state),
             Err(reason) => rebuild(dir, &log, &recovered, records.discard(), &reason.to_string())?,
@@ -91,6 +99,9 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         None => (None, read_snapshot(&log, &recovered)?),
     };
 
+    // Without its keys, the member starts all the same. The coordinator reports what is wrong.
+    state.set_keys(keys.load().0.to_keys());
+
     let boot = boot(recovered, &state)?;
     let applied = position_of(&boot, state.applied());
     let disk = Disk {
@@ -106,6 +117,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         writing: None,
         snapshot_bytes: 0,
         logged_disk_full: false,
+        purge: Purge::load(dir),
     };
 
     Ok(Recovery { disk, boot, state, cluster: uuid.to_string(), member, applied })
@@ -196,7 +208,7 @@ fn write_identity(dir: &Path, identity: &Identity) -> std::io::Result<()> {
 }
 
 /// Creates the log of a new member: as the only voter of a new cluster, or empty when joining.
-fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
+fn bootstrap(log: &mut LogStore, member: u64, keys: &KeyDirectory) -> Result<Recovered, DiskError> {
     let first = match member {
         1 => raft::Boot::first_start(raft::Membership::of_voters([raft::MemberId(1)])),
         _ => raft::Boot::joining(),
@@ -205,9 +217,19 @@ fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
         at: to_position(first.snapshot.at),
         meta: first.snapshot.membership.to_bytes().into(),
     };
-    let mut empty = State::new();
-    empty.apply(Index(first.applied.0), &Changes::default());
-    let state: Vec<u8> = snapshot::snapshot_chunks(&empty).flatten().collect();
+
+    // A new cluster has its key before it can accept a Secret.
+    let mut changes = Vec::new();
+    if member == 1 {
+        let key = Key::generate();
+        keys.store(&key)?;
+        let encryption = Encryption::initial(key.id(), Clock.now());
+        changes.push(Change::Encryption((), Some(encryption.into())));
+    }
+
+    let mut initial = State::new();
+    initial.apply(Index(first.applied.0), &Changes::new(changes));
+    let state: Vec<u8> = snapshot::snapshot_chunks(&initial).flatten().collect();
     let hard_state = to_hard_state(first.hard_state);
     log.bootstrap(&meta, &state, hard_state)?;
     Ok(Recovered { hard_state, base: log.base(), entries: Vec::new(), snapshot: meta, cut: None })

@@ -25,6 +25,7 @@ use crate::handle::{
     Reader, Reply,
 };
 use crate::join_addresses;
+use crate::keys::KeyDirectory;
 use crate::machine::{Machine, Subscriber};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
@@ -66,6 +67,8 @@ pub struct DriverConfig {
     pub origin: Origin,
     /// The addresses that a new member was given when it joined. Empty at later starts.
     pub known: AddressBook,
+    /// The directory of the keys that encrypt Secrets.
+    pub keys: KeyDirectory,
 }
 
 /// The Raft thread's connections to the rest of the coordinator.
@@ -120,7 +123,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     // These are stored before the identity, after which the member does not join again.
     let join_addresses = join_addresses::store_or_load(&config.data, &config.known)?;
     let Recovery { disk, boot, state, cluster, member, applied } =
-        recovery::open(&config.data, &config.origin)?;
+        recovery::open(&config.data, &config.origin, &config.keys)?;
     let Parts { subscriber, metrics, outbox, stop, ready, on_idle } = parts;
     let mut consensus = Config::new(MemberId(member));
     consensus.seed = seed(&cluster);
@@ -137,6 +140,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let (members, members_rx) = watch::channel(AddressBook::new());
 
     let (state_tx, states) = watch::channel(Arc::new(state.clone()));
+    let (purged_tx, purged) = watch::channel(disk.purge.done);
     let machine = Machine {
         disk,
         subscriber,
@@ -146,6 +150,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
         members,
         join_addresses,
         state: state_tx,
+        purged: purged_tx,
         proposed: None,
         latency: DiskLatency::default(),
     };
@@ -168,7 +173,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     std::thread::Builder::new().name("raft".into()).spawn(work).map_err(OpenError::Thread)?;
 
     Ok(Opened {
-        driver: Driver { inputs, role: roles, members: members_rx, state: states },
+        driver: Driver { inputs, role: roles, members: members_rx, state: states, purged },
         peers: PeerInbox { inputs: peer_inputs },
         cluster,
         member,
@@ -266,6 +271,8 @@ impl EventLoop {
     fn work(&mut self) -> Result<(), Fatal> {
         let clock = Clock.read();
         self.core.work(clock, &mut self.machine)?;
+        let purged = self.machine.advance_purge(self.core.committed_state());
+        purged.map_err(muster_coordinator_core::Fatal::Host)?;
         self.publish_time(clock);
 
         // The snapshot is retried when the peer answers the next heartbeat.
@@ -332,6 +339,11 @@ impl EventLoop {
             Input::Read(reader) => self.core.read(reader),
             Input::Transfer { to, reply } => {
                 let _ = reply.send(self.core.transfer(to));
+            }
+            Input::Keys(keys, reply) => {
+                self.core.set_keys(keys);
+                self.machine.keys_changed(self.core.committed_state());
+                let _ = reply.send(());
             }
             Input::Status(reply) => {
                 let _ = reply.send(self.core.status());

@@ -1,6 +1,7 @@
 //! Backups: the whole state in one file, from which a new single-member cluster can be created.
 
 mod agents;
+mod encryption;
 mod format;
 mod known_runs;
 mod old_members;
@@ -13,20 +14,21 @@ mod summary;
 use std::path::{Path, PathBuf};
 
 use muster_consensus::{Index as LogIndex, Position, Term};
-use muster_driver::{Clock, DiskError};
+use muster_driver::{Clock, DiskError, Key, KeyError, Keyring};
 use muster_model::Timestamp;
-use muster_state::{Body, Command, Index, Policy, Restore, State, decide};
+use muster_state::{Body, Command, Encryption, Index, Policy, Restore, State, decide};
 use thiserror::Error as ThisError;
 
 use self::format::Header;
 use self::source::Backup;
 
 pub(crate) use agents::{check_epoch, skip_used_accounts};
+pub use encryption::{BackupEncryptor, BackupKey, BackupKeyError};
 pub use format::Damage;
 pub(crate) use format::encode_chunks;
 pub(crate) use known_runs::KnownRuns;
-pub(crate) use recover::finish_interrupted as finish_interrupted_recovery;
 pub use recover::{Error as RecoverError, recover};
+pub(crate) use recover::{finish_interrupted as finish_interrupted_recovery, replaced_files};
 pub(crate) use schedule::BackupMetrics;
 pub use schedule::BackupSchedule;
 pub(crate) use storage::Storage;
@@ -51,7 +53,7 @@ pub enum Error {
     #[error(transparent)]
     Url(#[from] UrlError),
     /// The file is not a backup, or is incomplete or corrupt.
-    #[error("{path} {what}; nothing was restored, so name another backup")]
+    #[error("{path} {what}; nothing was restored, so {}", .what.advice())]
     Damaged {
         /// The path or the URL of the file.
         path: PathBuf,
@@ -92,11 +94,13 @@ pub enum Error {
 
 /// The options of [`restore`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RestoreOptions {
+pub struct RestoreOptions<'k> {
     /// An epoch that the new one must exceed, whatever the clock says.
     pub after_epoch: u64,
     /// Whether to restore although some members of the cluster still respond.
     pub force: bool,
+    /// The key of an encrypted backup.
+    pub key: Option<&'k BackupKey>,
 }
 
 /// Creates the data directory of a single-member cluster from a backup, or from the newest one in a
@@ -108,9 +112,10 @@ pub struct RestoreOptions {
 pub async fn restore(
     place: &Path,
     data: &Path,
-    options: RestoreOptions,
+    options: RestoreOptions<'_>,
 ) -> Result<Restored, Error> {
-    let Backup { path, header, mut state, highest_epoch } = source::read(place).await?;
+    let Backup { path, header, mut state, highest_epoch } =
+        source::read(place, options.key).await?;
     let data_error = |source| Error::File { path: data.to_owned(), source };
 
     let dir = data.join("coordinator");
@@ -131,6 +136,7 @@ pub async fn restore(
     }
 
     create_private_dir(data).map_err(data_error)?;
+    encrypt_secrets(&mut state, data).map_err(|error| Error::Store(error.to_string()))?;
     let after_epoch = options.after_epoch.max(highest_epoch);
     let member = create_member(&dir, &header, &mut state, after_epoch).map_err(|error| {
         // An incomplete log would block the next attempt.
@@ -138,7 +144,25 @@ pub async fn restore(
         Error::Store(error.to_string())
     })?;
     let restored = Restored::new(header, &state, member, data);
-    Ok(Restored { source: Some(path), running_members, ..restored })
+    let unreadable = state.unreadable_secrets();
+    let unreadable_secrets =
+        unreadable.map(|(key, _)| format!("{}/{}", key.namespace, key.name)).collect();
+    Ok(Restored { source: Some(path), running_members, unreadable_secrets, ..restored })
+}
+
+/// Encrypts the Secrets of a backup with a new key, if its cluster had them encrypted. The member
+/// moves the key to its `--encryption-key-dir` when it starts.
+fn encrypt_secrets(state: &mut State, data: &Path) -> Result<(), KeyError> {
+    let key = Key::generate();
+    let mut keyring = Keyring::default();
+    keyring.insert(key.clone());
+
+    let encryption = Encryption::initial(key.id(), Clock.now());
+    if let Some(encrypted) = state.encrypted_with(keyring.to_keys(), encryption) {
+        crate::encryption::default_directory(data).store(&key)?;
+        *state = encrypted;
+    }
+    Ok(())
 }
 
 /// Creates the files of a member that continues from `state` alone, and returns its id.

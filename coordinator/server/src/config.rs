@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use muster_trust::JoinToken;
+use muster_trust::{JoinToken, PublicUrl, SiteCertificates, SiteError, SiteFiles};
 use thiserror::Error;
 
-use crate::backup::{BackupSchedule, Storage, UrlError};
+use crate::backup::{BackupKeyError, BackupSchedule, Storage, UrlError};
 use crate::gateway::GatewayConfig;
 
 /// The default port of the gRPC API.
@@ -40,9 +40,29 @@ pub enum Error {
     /// Backups would be written without a pause.
     #[error("a --backup-interval of {0:?} is too short; use at least 1s")]
     BackupInterval(Duration),
+    /// The numbers of certificates and keys differ.
+    #[error(
+        "there are {certificates} of --tls-cert and {keys} of --tls-key; give one key for each \
+         certificate, in the same order"
+    )]
+    UnpairedCertificates {
+        /// The number of certificate files.
+        certificates: usize,
+        /// The number of key files.
+        keys: usize,
+    },
+    /// A certificate of the site cannot be used.
+    #[error(transparent)]
+    SiteCertificates(#[from] SiteError),
+    /// The settings of single sign-on are invalid.
+    #[error(transparent)]
+    Oidc(#[from] muster_oidc::ConfigError),
     /// The URL of the backups' bucket is invalid.
     #[error("--backup-dir: {0}")]
     BackupUrl(#[from] UrlError),
+    /// The key for backups cannot be used.
+    #[error("--backup-key-file: {0}")]
+    BackupKey(#[from] BackupKeyError),
 }
 
 /// The configuration of a coordinator member.
@@ -60,9 +80,21 @@ pub struct Config {
     pub lease: Duration,
     /// The `HOST:PORT` at which others reach the gRPC API, if it differs from the listen address.
     pub advertise: Option<String>,
+    /// The URL at which people reach the HTTP API and the web page.
+    pub public_url: Option<PublicUrl>,
+    /// The URL at which people reach the gRPC API, if not at the members' advertised addresses.
+    pub public_grpc_url: Option<PublicUrl>,
+    /// The files of the site's certificates, for the HTTP API and the gateway.
+    pub tls_certificates: Vec<PathBuf>,
+    /// The files of their keys, in the same order.
+    pub tls_keys: Vec<PathBuf>,
+    /// The identity provider, or `None` without single sign-on.
+    pub oidc: Option<muster_oidc::Config>,
     /// The cluster to join, or `None` for the first member of a new cluster. Ignored if the member
     /// already belongs to a cluster.
     pub join: Option<Join>,
+    /// Whether `/metrics` requires the role `viewer` in the whole cluster.
+    pub metrics_require_token: bool,
     /// Whether to use TLS on loopback too. Other addresses always use TLS.
     pub tls: bool,
     /// The root of pipeline artifacts, which all nodes must be able to access. Defaults to a folder
@@ -72,6 +104,8 @@ pub struct Config {
     pub artifact_limit: Option<u64>,
     /// The schedule of backups, or `None` for no backups.
     pub backups: Option<BackupSchedule>,
+    /// The directory of the keys that encrypt Secrets. Defaults to `keys` in the data directory.
+    pub key_directory: Option<PathBuf>,
     /// Called on the Raft thread before it waits. That thread allocates the state, and an allocator
     /// may return memory to the system only from the thread that allocated it.
     pub on_idle: fn(),
@@ -105,18 +139,29 @@ impl Config {
             gateway: GatewayConfig::default(),
             lease: Duration::from_secs(10),
             advertise: None,
+            public_url: None,
+            public_grpc_url: None,
+            tls_certificates: Vec::new(),
+            tls_keys: Vec::new(),
+            oidc: None,
             join: None,
+            metrics_require_token: false,
             tls: false,
             pipeline_root: None,
             artifact_limit: None,
             backups: None,
+            key_directory: None,
             on_idle: || (),
         }
     }
 
-    /// Returns whether the gRPC API uses TLS. It always does on a non-loopback address.
+    /// Returns whether the gRPC API uses TLS. It always does on a non-loopback address, and with a
+    /// public URL or a certificate of the site.
     pub fn is_tls(&self) -> bool {
-        self.tls || !self.grpc.ip().is_loopback()
+        let is_public = self.public_url.is_some()
+            || self.public_grpc_url.is_some()
+            || !self.tls_certificates.is_empty();
+        self.tls || is_public || !self.grpc.ip().is_loopback()
     }
 
     /// Returns the root of pipeline artifacts as an absolute path or a URI.
@@ -129,11 +174,25 @@ impl Config {
         }
     }
 
+    /// Reads and checks the site's certificates.
+    pub(crate) fn load_site_certificates(&self) -> Result<SiteCertificates, Error> {
+        let certificates = self.tls_certificates.len();
+        if certificates != self.tls_keys.len() {
+            return Err(Error::UnpairedCertificates { certificates, keys: self.tls_keys.len() });
+        }
+        let pairs = self.tls_certificates.iter().cloned().zip(self.tls_keys.iter().cloned());
+        let files: Vec<_> = pairs.map(|(chain, key)| SiteFiles { chain, key }).collect();
+        Ok(SiteCertificates::load(&files, SystemTime::now())?)
+    }
+
     /// Validates the configuration.
     ///
     /// # Errors
     /// Returns the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
+        if let Some(oidc) = &self.oidc {
+            oidc.validate(self.public_url.as_ref().map(PublicUrl::as_str))?;
+        }
         if !self.is_tls() && !self.http.ip().is_loopback() {
             return Err(Error::NotLoopback(self.http));
         }
@@ -148,6 +207,7 @@ impl Config {
                 return Err(Error::BackupInterval(backups.interval));
             }
             Storage::open(&backups.folder)?;
+            backups.key()?;
         }
         Ok(())
     }

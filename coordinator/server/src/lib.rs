@@ -12,6 +12,8 @@ mod config;
 mod controllers;
 mod coordinator;
 mod data;
+mod discovery;
+mod encryption;
 mod folders;
 mod gateway;
 mod grpc;
@@ -27,14 +29,15 @@ mod peers;
 mod retention;
 mod routes;
 mod sessions;
+mod sign_in;
 mod token;
 mod trust;
 mod tunnels;
 mod webhooks;
 
 pub use backup::{
-    BackupSchedule, Damage, Error as RestoreError, RecoverError, RestoreOptions, Restored,
-    UrlError as BackupUrlError, recover, restore,
+    BackupEncryptor, BackupKey, BackupKeyError, BackupSchedule, Damage, Error as RestoreError,
+    RecoverError, RestoreOptions, Restored, UrlError as BackupUrlError, recover, restore,
 };
 pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
@@ -42,7 +45,8 @@ pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started, is_memb
 pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
 pub use muster_coordinator_core::RoleView;
-pub use muster_gateway::AllowedHost;
+pub use muster_gateway::{AllowedHost, NotebookDomain};
+pub use muster_oidc::Config as OidcConfig;
 pub use peers::MEMBERSHIP_TASK;
 pub use token::token_path;
 pub use trust::{Error as TrustError, https_authority_path, operator_path};

@@ -78,6 +78,13 @@ pub(crate) fn missing_refs<'s>(
     for (source, references) in references(job) {
         let key = source.key(namespace);
         let found = object(&key);
+        if let Some(encryption_key) = found.and_then(Object::missing_key) {
+            let namespace = namespace.clone();
+            let encryption_key = encryption_key.to_string();
+            missing.push(MissingRef::Unreadable { namespace, source, encryption_key });
+            continue;
+        }
+
         let required = || references.iter().filter(|reference| !reference.optional);
         let keys = key_cache.entry(key).or_insert_with(|| found.map(keys));
         let namespace = namespace.clone();

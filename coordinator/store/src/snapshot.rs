@@ -28,7 +28,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use crate::error::Error;
-use crate::files::{list, make_dir};
+use crate::files::{list, make_dir, sync_dir};
 use crate::types::{ClusterId, Index, Position, Term};
 
 pub use reader::SnapshotReader;
@@ -68,6 +68,8 @@ struct Catalog {
     files: BTreeMap<Position, PathBuf>,
     /// The snapshot that the log continues from. It is never deleted.
     anchor: Option<Position>,
+    /// No snapshot before this index is kept, even if it is still being written or received.
+    floor: Index,
 }
 
 impl Snapshots {
@@ -146,6 +148,19 @@ impl Snapshots {
         self.prune();
     }
 
+    /// Deletes the snapshots before `index`, including damaged ones.
+    pub(crate) fn delete_before(&self, index: Index) -> Result<(), Error> {
+        let mut catalog = self.lock();
+        catalog.floor = index;
+        for path in list(&self.shared.dir)? {
+            if let Some(at) = position(&path).filter(|at| at.index < index) {
+                fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+                catalog.files.remove(&at);
+            }
+        }
+        sync_dir(&self.shared.dir)
+    }
+
     fn path(&self, at: Position) -> PathBuf {
         self.shared.dir.join(format!("{:020}-{:020}.{SUFFIX}", at.index.0, at.term.0))
     }
@@ -159,6 +174,8 @@ impl Snapshots {
     fn prune(&self) {
         let mut catalog = self.lock();
         let surplus = catalog.files.len().saturating_sub(RETAINED_SNAPSHOTS);
+        let below_floor = catalog.files.keys().filter(|at| at.index < catalog.floor).count();
+        let surplus = surplus.max(below_floor);
         let anchor = catalog.anchor;
         let old: Vec<_> =
             catalog.files.keys().copied().take(surplus).filter(|at| Some(*at) != anchor).collect();

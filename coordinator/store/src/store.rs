@@ -181,6 +181,28 @@ impl LogStore {
         }
     }
 
+    /// Continues the log in a new segment. Once it is compacted up to the current last entry, no
+    /// segment holds anything that was written before.
+    ///
+    /// # Errors
+    /// As [`LogStore::append`].
+    pub fn start_segment(&mut self) -> Result<(), Error> {
+        self.wal.start_segment()
+    }
+
+    /// Deletes the compacted segments, and the snapshots before `index`, to which the log must have
+    /// been compacted.
+    ///
+    /// # Errors
+    /// A file cannot be deleted. The call can be repeated.
+    pub fn delete_obsolete(&mut self, index: Index) -> Result<(), Error> {
+        if index > self.wal.base().index {
+            return Err(Error::Refused(format!("the log is not compacted up to {index}")));
+        }
+        self.wal.try_delete_compacted()?;
+        self.snapshots.delete_before(index)
+    }
+
     /// The snapshots, which can be read and written concurrently with the log.
     pub fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()

@@ -251,6 +251,20 @@ impl Wal {
         Ok(())
     }
 
+    /// Continues in a new segment, so that compaction can delete everything written so far.
+    pub(crate) fn start_segment(&mut self) -> Result<(), Error> {
+        if self.stopped {
+            return Err(Error::Stopped);
+        }
+        if self.active.offset > segment::HEAD_BYTES as u64 {
+            self.buffer.clear();
+            self.begin_segment(1)?;
+        }
+        // The old segments may go only once the new one has its checkpoint.
+        let batch = Batch { hard_state: Some(self.hard_state), ..Batch::default() };
+        self.write(&Content::Batch(batch), 0, true)
+    }
+
     fn check(&self, batch: &Batch<'_>) -> Result<(), Error> {
         let (base, last) = match batch.reset {
             Some(at) => (at.index, at.index),
@@ -407,21 +421,21 @@ impl Wal {
 
     /// Deletes segments that have only compacted entries, oldest first, so that there is never a
     /// gap.
-    fn delete_compacted(&mut self) {
+    pub(crate) fn try_delete_compacted(&mut self) -> Result<(), Error> {
         while let Some(oldest) = self.full.front() {
             if oldest.highest > self.base.index {
-                return;
+                break;
             }
-            let deleted = fs::remove_file(&oldest.path)
-                .map_err(Error::io("remove", &oldest.path))
-                .and_then(|()| sync_dir(&self.dir));
-            match deleted {
-                Ok(()) => drop(self.full.pop_front()),
-                Err(error) => {
-                    warn!(%error, "cannot delete a compacted log segment; trying again later");
-                    return;
-                }
-            }
+            fs::remove_file(&oldest.path).map_err(Error::io("remove", &oldest.path))?;
+            sync_dir(&self.dir)?;
+            self.full.pop_front();
+        }
+        Ok(())
+    }
+
+    fn delete_compacted(&mut self) {
+        if let Err(error) = self.try_delete_compacted() {
+            warn!(%error, "cannot delete a compacted log segment; trying again later");
         }
     }
 

@@ -97,7 +97,8 @@ pub async fn read(
 ) -> Result<Content> {
     let state = context.driver.applied();
     let content = if in_bucket(uri) {
-        let setting = |name: &str| Runs::storage_setting(&state, namespace.as_str(), name);
+        let setting = Runs::storage_settings(&state, namespace.as_str())
+            .map_err(|reason| ApiStatus::new(StatusReason::InternalError, reason.to_string()))?;
         let location = Location::new(uri, setting).map_err(|error| not_found(error.to_string()))?;
         read_bucket(location, uri).await
     } else {

@@ -23,7 +23,9 @@ pub(crate) use pod::{PlacedReplica, own_fields, owner_references, pod_uid};
 pub use pod::{has_pods, pod_name, pod_ranks, replica_pod};
 pub(crate) use pod_template::PodTemplate;
 pub use pod_template::PodTemplates;
-pub(crate) use stored::{implied_namespace, is_in_use, shipped_object, shipped_objects};
+pub(crate) use stored::{
+    implied_namespace, is_in_use, shipped_object, shipped_objects, unreadable_reason,
+};
 pub use stored::{object_key, objects_of, stored_object};
 pub use summary::{LeaderView, gang_phase, job_summary, replica_summaries};
 pub(crate) use version::{VERSIONS_PER_INDEX, index_of_version, set_version, with_version};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source, shown_status};
-use muster_model::{Namespace, ObjectKey, SourceKind, Timestamp, Uid};
-use muster_state::{OwnedIndex, State, limit_of};
+use muster_model::{Namespace, ObjectKey, Reason, SourceKind, Timestamp, Uid};
+use muster_state::{MISSING_KEY_ANNOTATION, OwnedIndex, State, UNREADABLE_TYPE, limit_of};
 use serde_json::{Value, json};
 
 use super::version::{set_version, with_version};
@@ -48,6 +48,22 @@ pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Opti
         shown["status"]["phase"] = "Lost".into();
     }
     Some(with_version(shown, state.tables().objects.version(key)))
+}
+
+/// Returns why a rendered object has no values, if it is a Secret whose key is missing. Lists show
+/// such a Secret, but a client that asks for it must not take it for an empty one.
+pub(crate) fn unreadable_reason(object: &Value) -> Option<Reason> {
+    if object["type"] != UNREADABLE_TYPE || object["kind"] != "Secret" {
+        return None;
+    }
+    let metadata = &object["metadata"];
+    let key = metadata["annotations"][MISSING_KEY_ANNOTATION].as_str()?.to_owned();
+    let object = ObjectKey {
+        resource: SourceKind::Secret.resource().to_owned(),
+        namespace: metadata["namespace"].as_str()?.to_owned(),
+        name: metadata["name"].as_str()?.to_owned(),
+    };
+    Some(Reason::SecretUnreadable { object, key })
 }
 
 /// Returns the objects that `owner` owns, least recently changed first.

@@ -250,6 +250,11 @@ pub(super) async fn get(
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
     let object = target_object(context, request).await?;
+    if let Some(reason) = crate::objects::unreadable_reason(&object) {
+        let status = ApiStatus::new(StatusReason::InternalError, reason.to_string());
+        return Err(status.about(request.target.info(), &request.target.name));
+    }
+
     let format = OutputFormat::negotiate(&request.headers, &request.query);
     if format == OutputFormat::Full {
         return Ok(response::json(200, &object));

@@ -66,6 +66,9 @@ pub(super) fn warn(response: &mut HttpResponse, warnings: &[String]) {
 /// `retry_after`.
 pub fn driver_status(error: &DriverError) -> ApiStatus {
     match error {
+        DriverError::Rejected(muster_model::Reason::EncryptionKeyMissing { .. }) => {
+            ApiStatus::unavailable(error.to_string(), 1)
+        }
         DriverError::Rejected(reason) => ApiStatus::new(StatusReason::Conflict, reason.to_string()),
         DriverError::Overloaded | DriverError::DiskFull(_) => {
             let mut status = ApiStatus::new(StatusReason::TooManyRequests, error.to_string());

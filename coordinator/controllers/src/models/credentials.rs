@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use super::{ModelError, ModelRequest, Scope};
 
-const SECRETS: &str = "secrets";
 const STORAGE_CONFIG: &str = "storage-config";
 const ANNOTATION_PREFIX: &str = "serving.kserve.io/";
 
@@ -40,8 +39,7 @@ pub(super) fn remote(
 
     let secret = match request.secret {
         Some(name) => {
-            let secret =
-                scope.object(SECRETS, name).ok_or_else(|| scope.missing("Secret", name))?;
+            let secret = scope.secret(name)?.ok_or_else(|| scope.missing("Secret", name))?;
             Some((name, secret))
         }
         None => account_secret(scope, &account, parsed)?,
@@ -70,7 +68,7 @@ fn account_secret<'a>(
     let mut absent = None;
     let references = account["secrets"].as_array().into_iter().flatten();
     for name in references.filter_map(|reference| reference["name"].as_str()) {
-        match scope.object(SECRETS, name) {
+        match scope.secret(name)? {
             Some(secret) if is_meant_for(&secret, uri) => return Ok(Some((name, secret))),
             Some(_) => {}
             None => absent = absent.or(Some(name)),
@@ -115,7 +113,7 @@ pub(super) fn from_storage_config(
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
     let named = storage["key"].as_str();
-    let secret = scope.object(SECRETS, STORAGE_CONFIG);
+    let secret = scope.secret(STORAGE_CONFIG)?;
     if named.is_some() && secret.is_none() {
         return Err(scope.missing("Secret", STORAGE_CONFIG));
     }

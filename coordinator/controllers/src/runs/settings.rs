@@ -1,21 +1,33 @@
 //! The settings with which a namespace reaches its bucket.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use muster_model::ObjectKey;
+use muster_model::{ObjectKey, Reason};
 use muster_state::State;
 use serde_json::Value;
 
 use super::Runs;
 
 impl Runs {
-    /// Returns a value of the Secret that holds a namespace's bucket endpoint and credentials.
-    pub fn storage_setting(state: &State, namespace: &str, name: &str) -> Option<String> {
+    /// Returns a look-up in the Secret that holds a namespace's bucket endpoint and credentials.
+    ///
+    /// # Errors
+    /// The Secret cannot be read. Without it, requests would go to the default endpoint.
+    pub fn storage_settings(
+        state: &State,
+        namespace: &str,
+    ) -> Result<impl Fn(&str) -> Option<String> + use<>, Reason> {
         let key = ObjectKey {
             resource: "secrets".into(),
             namespace: namespace.into(),
             name: Self::STORAGE.into(),
         };
-        let secret: Value = serde_json::from_str(&state.tables().objects.get(&key)?.json).ok()?;
-        String::from_utf8(BASE64_STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
+        state.check_readable(&key)?;
+
+        let secret = state.tables().objects.get(&key);
+        let secret: Value =
+            secret.and_then(|secret| serde_json::from_str(&secret.json).ok()).unwrap_or_default();
+        Ok(move |name: &str| {
+            String::from_utf8(BASE64_STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
+        })
     }
 }

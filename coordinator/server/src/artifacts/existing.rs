@@ -32,11 +32,8 @@ pub(crate) async fn all_exist(
     let _permit = LOOKUP_PERMITS.acquire().await;
     for uri in uris {
         let exists = if in_bucket(uri) {
-            let Ok(location) =
-                Location::new(uri, |name| Runs::storage_setting(state, namespace, name))
-            else {
-                return false;
-            };
+            let Ok(settings) = Runs::storage_settings(state, namespace) else { return false };
+            let Ok(location) = Location::new(uri, settings) else { return false };
             matches!(timeout(BUCKET_LOOKUP_TIMEOUT, location.exists()).await, Ok(Ok(true)))
         } else {
             is_on_nodes(agents, state, namespace, uri).await

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)
-//!   the state, as in a snapshot
+//!   the state, as in a snapshot, with its Secrets decrypted
 //! ```
 //!
 //! The header and the state each carry a digest, so that a file that was truncated or modified is
@@ -34,6 +34,24 @@ pub enum Damage {
     Checksum,
     #[error("is damaged or truncated: its state {0}")]
     State(#[from] muster_driver::SnapshotError),
+    #[error("is encrypted")]
+    Encrypted,
+    #[error("is not an encrypted backup")]
+    NotEncrypted,
+    #[error("was encrypted with another key, or its first bytes are damaged")]
+    WrongKey,
+    #[error("is damaged or truncated: its encrypted data fails authentication")]
+    Authentication,
+}
+
+impl Damage {
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Self::Encrypted | Self::WrongKey => "name its key with --key-file",
+            Self::NotEncrypted => "omit --key-file, or name another backup",
+            _ => "name another backup",
+        }
+    }
 }
 
 /// The header that precedes the state.
@@ -72,7 +90,8 @@ impl Header {
     }
 }
 
-/// Encodes a backup of `state` as a sequence of chunks.
+/// Encodes a backup of `state` as a sequence of chunks. The state must be
+/// [decrypted](State::decrypted), or the backup would need the keys of the cluster.
 pub(crate) fn encode_chunks(
     state: &State,
     cluster: &str,

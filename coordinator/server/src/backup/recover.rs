@@ -101,6 +101,11 @@ pub async fn recover(data: &Path, after_epoch: u64) -> Result<Restored, Error> {
     Ok(Restored::new(header, &state, id, data))
 }
 
+/// Returns the directory in which a recovery leaves the member's previous files.
+pub(crate) fn replaced_files(data: &Path) -> PathBuf {
+    data.join(OLD_DIR)
+}
+
 /// Whether the member has received the state. A restored state has no members until it is started.
 fn has_state(member: &StoppedMember) -> bool {
     member.state.epoch() > 0 || member.state.tables().members.iter().next().is_some()

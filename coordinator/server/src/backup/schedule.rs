@@ -14,9 +14,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tracing::{error, info, warn};
 
-use super::storage::{BackupName, Storage};
+use super::encryption::{BackupKey, BackupKeyError};
+use super::storage::{BackupName, BackupSource, Storage};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a backup waits for keys that the member may be about to get from the others.
+const KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where and how often a member writes backups.
 #[derive(Debug, Clone)]
@@ -27,6 +30,8 @@ pub struct BackupSchedule {
     pub interval: Duration,
     /// How many backups the member keeps.
     pub keep: NonZeroUsize,
+    /// The file with the key that backups are encrypted with. It is read for each backup.
+    pub key_file: Option<PathBuf>,
 }
 
 /// The metrics of scheduled backups. Both are 0 without a schedule.
@@ -64,6 +69,32 @@ fn whole_seconds(duration: Duration) -> i64 {
 }
 
 impl BackupSchedule {
+    pub(crate) fn key(&self) -> Result<Option<BackupKey>, BackupKeyError> {
+        self.key_file.as_deref().map(BackupKey::read).transpose()
+    }
+
+    async fn write(&self, series: &Series, driver: &Driver) -> io::Result<()> {
+        let key = self.key().map_err(io::Error::other)?;
+        let is_readable = |state: &Arc<State>| state.unreadable_secrets().next().is_none();
+        let _ = tokio::time::timeout(KEY_TIMEOUT, driver.states().wait_for(is_readable)).await;
+
+        let state = driver.applied();
+        let name = series.name(state.applied().0);
+        let secrets = state.secrets().count();
+        let unreadable = state.unreadable_secrets().count();
+        let is_encrypted = key.is_some();
+
+        let state = tokio::task::spawn_blocking(move || state.decrypted()).await?;
+        let source = BackupSource { state, term: driver.role().term, key };
+        series.storage.write(name.clone(), source).await?;
+
+        info!(%name, secrets, is_encrypted, "wrote a backup");
+        if unreadable > 0 {
+            warn!(%name, unreadable, "some Secrets in this backup need a key that is missing");
+        }
+        Ok(())
+    }
+
     /// Writes backups until the driver stops.
     pub(crate) async fn run(
         self,
@@ -93,8 +124,8 @@ impl BackupSchedule {
             driver.leader_known().await?;
 
             let folder = self.folder.display();
-            if let Err(error) = series.write(driver.applied(), driver.role().term).await {
-                error!(%folder, %error, "cannot write a backup; check --backup-dir");
+            if let Err(error) = self.write(&series, &driver).await {
+                error!(%folder, %error, "cannot write a backup; check --backup-dir and its key");
                 tokio::time::sleep(self.interval.min(RETRY_INTERVAL)).await;
                 continue;
             }
@@ -133,13 +164,6 @@ impl Series {
     async fn latest(&self) -> Option<SystemTime> {
         let newest = self.list().await.ok()?.pop()?;
         self.storage.modified(&newest).await.ok()
-    }
-
-    async fn write(&self, state: Arc<State>, term: u64) -> io::Result<()> {
-        let name = self.name(state.applied().0);
-        self.storage.write(name.clone(), state, term).await?;
-        info!(%name, "wrote a backup");
-        Ok(())
     }
 
     async fn delete_oldest(&self, keep: NonZeroUsize) -> io::Result<()> {

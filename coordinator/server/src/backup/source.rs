@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use muster_state::State;
 
 use super::Error;
+use super::encryption::{self, BackupKey};
 use super::format::{self, Header};
 use super::storage::{BackupName, Storage};
 
@@ -18,7 +19,7 @@ pub(super) struct Backup {
     pub(super) highest_epoch: u64,
 }
 
-pub(super) async fn read(place: &Path) -> Result<Backup, Error> {
+pub(super) async fn read(place: &Path, key: Option<&BackupKey>) -> Result<Backup, Error> {
     let path = resolve(place).await?;
     let file_error = |source| Error::File { path: path.clone(), source };
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
@@ -30,8 +31,8 @@ pub(super) async fn read(place: &Path) -> Result<Backup, Error> {
     };
 
     let bytes = storage.read(Path::new(name)).await.map_err(file_error)?;
-    let (header, state) =
-        format::decode(&bytes).map_err(|what| Error::Damaged { path: path.clone(), what })?;
+    let decoded = encryption::decrypt(bytes, key).and_then(|plain| format::decode(&plain));
+    let (header, state) = decoded.map_err(|what| Error::Damaged { path: path.clone(), what })?;
 
     // The file may be readable in a folder that is not.
     let others = storage.list().await.unwrap_or_default();

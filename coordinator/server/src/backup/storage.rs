@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::encryption::{BackupKey, encrypt_chunks};
 use super::{create_private_dir, encode_chunks};
 
 const EXTENSION: &str = ".backup";
@@ -69,6 +70,21 @@ pub enum UrlError {
     /// The URL or the variables are invalid.
     #[error("the bucket cannot be used: {0}")]
     Settings(String),
+}
+
+/// What a scheduled backup is made from.
+pub(super) struct BackupSource {
+    /// The [decrypted](State::decrypted) state.
+    pub(super) state: State,
+    pub(super) term: u64,
+    /// The key that the file is encrypted with, if any.
+    pub(super) key: Option<BackupKey>,
+}
+
+impl BackupSource {
+    fn chunks(&self, cluster: &str) -> impl Iterator<Item = Vec<u8>> {
+        encrypt_chunks(encode_chunks(&self.state, cluster, self.term), self.key.as_ref())
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -134,16 +150,11 @@ impl Storage {
     }
 
     /// Writes a backup, which appears only when it is complete.
-    pub(super) async fn write(
-        &self,
-        name: BackupName,
-        state: Arc<State>,
-        term: u64,
-    ) -> io::Result<()> {
+    pub(super) async fn write(&self, name: BackupName, source: BackupSource) -> io::Result<()> {
         match self.clone() {
-            Self::Bucket(bucket) => upload(&bucket, name, state, term).await.map_err(bucket_error),
+            Self::Bucket(bucket) => upload(&bucket, name, source).await.map_err(bucket_error),
             Self::Folder(folder) => {
-                spawn_blocking(move || write_file(&folder, &name, &state, term)).await?
+                spawn_blocking(move || write_file(&folder, &name, &source)).await?
             }
         }
     }
@@ -169,13 +180,12 @@ fn bucket_error(error: BucketError) -> io::Error {
 async fn upload(
     bucket: &Location,
     name: BackupName,
-    state: Arc<State>,
-    term: u64,
+    source: BackupSource,
 ) -> Result<(), BucketError> {
     let key = name.to_string();
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let encoder = spawn_blocking(move || {
-        for chunk in encode_chunks(&state, &name.cluster, term) {
+        for chunk in source.chunks(&name.cluster) {
             if sender.blocking_send(Ok(Bytes::from(chunk))).is_err() {
                 return;
             }
@@ -190,11 +200,11 @@ async fn upload(
     bucket.write(&key, 0, ReceiverStream::new(chunks).chain(end).boxed()).await
 }
 
-fn write_file(folder: &Path, name: &BackupName, state: &State, term: u64) -> io::Result<()> {
+fn write_file(folder: &Path, name: &BackupName, source: &BackupSource) -> io::Result<()> {
     create_private_dir(folder)?;
     let BackupName { cluster, epoch, member, .. } = name;
     let temporary = folder.join(format!(".{cluster}-epoch{epoch}-member{member}-new"));
-    write_private(&temporary, encode_chunks(state, cluster, term))
+    write_private(&temporary, source.chunks(cluster))
         .and_then(|()| fs::rename(&temporary, folder.join(name.to_string())))
         .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     File::open(folder)?.sync_all()

@@ -8,7 +8,7 @@ use muster_driver::Clock;
 use muster_folders::Store;
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::pipelines::RUNS;
-use muster_model::Timestamp;
+use muster_model::{Timestamp, TokenId};
 use muster_state::{DataKey, DataPhase, DataRecord, State, Token, TokenPurpose};
 
 use super::format::Header;
@@ -48,7 +48,10 @@ pub struct Restored {
     pub missing_folders: FolderUsers,
     /// The claims, homes, outputs and artifacts that were already lost in the restored state.
     pub lost_data: Vec<String>,
-    /// The nodes that have the others, which are in no backup.
+    /// The Secrets whose key was missing when the backup was taken, as `NAMESPACE/NAME`.
+    pub unreadable_secrets: Vec<String>,
+    /// The nodes that have the remaining claims, homes, outputs and artifacts, which are in no
+    /// backup.
     pub nodes_with_data: Vec<String>,
     /// Whether the data directory has the cluster's certificate authority or token.
     pub has_credentials: bool,
@@ -91,9 +94,10 @@ impl Restored {
             unfinished_experiments: unfinished_objects(state, EXPERIMENTS),
             unfinished_runs: unfinished_objects(state, RUNS),
             member,
-            tokens: tokens.map(|(id, _)| id.to_string()).collect(),
+            tokens: tokens.map(|(id, token)| describe_token(state, id, token)).collect(),
             missing_folders: FolderUsers::of(state, &missing),
             lost_data,
+            unreadable_secrets: Vec::new(),
             nodes_with_data: nodes_with_data.into_iter().collect(),
             has_credentials: crate::https_authority_path(data, true).exists()
                 || crate::token_path(data).exists(),
@@ -106,6 +110,17 @@ impl Restored {
 fn originals(state: &State) -> impl Iterator<Item = (&DataKey, &DataRecord)> {
     let records = state.tables().data.iter();
     records.filter(|(key, record)| key.kind.is_original() && record.has_files())
+}
+
+/// Returns a token's id, and its holder unless the id names them.
+fn describe_token(state: &State, id: &TokenId, token: &Token) -> String {
+    let holder = token.holder.as_ref().and_then(|holder| state.tables().people.get(&holder.person));
+    match holder {
+        Some(person) if id.user_token_name() != Some(person.name.as_str()) => {
+            format!("{id} ({})", person.name)
+        }
+        _ => id.to_string(),
+    }
 }
 
 fn is_valid(token: &Token, now: Timestamp) -> bool {

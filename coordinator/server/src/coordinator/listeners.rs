@@ -1,8 +1,10 @@
 //! The coordinator's gRPC and HTTP servers.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use muster_apiserver::AccessLayer;
 use muster_blobs::BlobService;
 use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
@@ -17,23 +19,27 @@ use muster_proto::v1::models_server::ModelsServer;
 use muster_proto::v1::muster_server::MusterServer;
 use muster_proto::v1::notebooks_server::NotebooksServer;
 use muster_proto::v1::peers_server::PeersServer;
+use muster_proto::v1::people_server::PeopleServer;
+use muster_proto::v1::sign_in_server::SignInServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::{Tunnels, WitnessService};
-use muster_trust::{Identity, Listener, ListenerLimits};
+use muster_trust::{Connection, Identity, Listener, ListenerLimits, SiteCertificates};
 use tokio::net::TcpListener;
+use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 use super::{Coordinator, Started};
+use crate::discovery::Discovery;
 use crate::folders::Evictor;
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi, ModelsApi};
-use crate::http::{HttpContext, router, serve_connections};
+use crate::http::{HttpContext, api_router, router, serve_connection, serve_connections};
 use crate::peers::PeerService;
 use crate::routes::HttpApis;
 use crate::sessions::{AgentService, SessionContext};
-use crate::trust::TrustApi;
+use crate::trust::{PeopleApi, TrustApi};
 use crate::tunnels::TunnelAcceptor;
 
 const GRPC_TASK: TaskKind =
@@ -43,6 +49,9 @@ const HTTP_TASK: TaskKind =
 
 /// The maximum number of concurrent streams per gRPC connection.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
+
+/// The limit for the requests of a sign-in, which anybody may send.
+const MAX_SIGN_IN_BYTES: usize = 128 << 10;
 
 /// The services that the listeners expose.
 pub(super) struct Apis {
@@ -81,7 +90,18 @@ impl Coordinator {
             gateway,
         } = apis;
 
-        let gateway = self.gateway.start(gateway, &https, &http.metrics);
+        let discovery = Discovery {
+            public_url: self.config.public_url.clone(),
+            public_grpc_url: self.config.public_grpc_url.clone(),
+            driver: started.driver.clone(),
+            authority: started.trust.as_ref().map(|trust| trust.identity().ca().clone()),
+            address: self.address.clone(),
+            grpc_port: self.grpc.local_addr().ok().map(|address| address.port()),
+            gateway: self.gateway.url.clone(),
+        };
+        let api_routes = api_router(rest.clone(), discovery);
+
+        let gateway = self.gateway.start(gateway, &https, &self.site_certificates, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
 
@@ -94,9 +114,19 @@ impl Coordinator {
         };
 
         let limit = muster_proto::MAX_MESSAGE_BYTES;
-        let members =
-            MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
+        let members = MembersApi::new(
+            started.driver.clone(),
+            native.cluster.clone(),
+            peers.disk_status(),
+            peers.keys(),
+        );
         let trust = TrustApi::new(started.driver.clone(), members.clone(), started.trust.clone());
+        let people = PeopleApi {
+            driver: started.driver.clone(),
+            guard: Arc::clone(&guard),
+            ca: trust.pinned_authority(),
+            public_url: self.config.public_url.clone(),
+        };
         let blobs = BlobService {
             folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
             ..BlobService::default()
@@ -133,11 +163,17 @@ impl Coordinator {
             .add_service(NotebooksServer::new(GatewayService(gateway)))
             .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
             .add_service(MembersServer::new(members))
+            .add_service(PeopleServer::new(people))
+            .add_service(
+                SignInServer::new(rest.sign_in.clone())
+                    .max_decoding_message_size(MAX_SIGN_IN_BYTES),
+            )
             .add_service(TrustServer::new(trust));
 
         let is_joining = self.config.join.is_some();
         let metrics = http.metrics.clone();
         let stop = tasks.token().clone();
+        let divert_http = divert_http(api_routes.clone(), tasks.clone());
         tasks.spawn(GRPC_TASK, async move {
             // A single member accepts connections only once it leads; until then they wait in the
             // backlog. A member of a larger cluster must accept them at once to take part
@@ -148,7 +184,7 @@ impl Coordinator {
                 return Ok(());
             }
 
-            let limits = ListenerLimits::grpc();
+            let limits = ListenerLimits::grpc_and_http1();
             let listener = match &identity {
                 Some(identity) => Listener::tls(self.grpc, identity, limits),
                 None => Listener::plain(self.grpc, limits),
@@ -156,7 +192,7 @@ impl Coordinator {
             let (incoming, accept_loop) = listener.open();
             metrics.track_listener("grpc", incoming.counts());
 
-            let incoming = acceptor.divert(incoming);
+            let incoming = acceptor.divert(incoming).filter_map(divert_http);
             tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
                 never = accept_loop => match never {},
@@ -164,15 +200,31 @@ impl Coordinator {
             }
         });
 
-        serve_http(self.http, https, http, rest, tasks);
+        serve_http(self.http, https, self.site_certificates, http, api_routes, tasks);
+    }
+}
+
+/// Returns a filter that serves the HTTP clients of the gRPC port, and passes on the others. With
+/// it, the address of a login also works for kubectl and the SDKs.
+fn divert_http(
+    routes: Router,
+    tasks: Tasks,
+) -> impl Fn(io::Result<Connection>) -> Option<io::Result<Connection>> {
+    move |connection| match connection {
+        Ok(connection) if connection.is_http1_with_tls() => {
+            serve_connection(connection, &routes, &tasks);
+            None
+        }
+        other => Some(other),
     }
 }
 
 fn serve_http(
     socket: TcpListener,
     https: Identity,
+    site: SiteCertificates,
     http: HttpContext,
-    rest: HttpApis,
+    api_routes: Router,
     tasks: &Tasks,
 ) {
     let connections = tasks.clone();
@@ -184,12 +236,12 @@ fn serve_http(
         } else {
             Listener::tls(socket, &https, ListenerLimits::http())
         };
-        let (incoming, accept_loop) = listener.open();
+        let (incoming, accept_loop) = listener.with_site_certificates(&site).open();
         http.metrics.track_listener("http", incoming.counts());
 
-        let routes = router(http, rest);
+        let routes = router(http, api_routes);
         tokio::select! {
-            () = serve_connections(incoming, routes, &connections) => Ok::<(), std::io::Error>(()),
+            () = serve_connections(incoming, routes, &connections) => Ok::<(), io::Error>(()),
             never = accept_loop => match never {},
         }
     });

@@ -10,6 +10,7 @@ use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Ou
 use muster_folders::{Arrivals, Store as FolderStore};
 use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler, Traffic};
 use muster_model::{MemberId, Uid};
+use muster_oidc::RelyingParty;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
 use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, Tunnels};
 use muster_trust::Credentials;
@@ -25,6 +26,7 @@ use crate::backup::Storage;
 use crate::commits::CommitSubscriber;
 use crate::config::{Error as ConfigError, JoinCredential};
 use crate::data::{DataContext, keep_records, run_moves};
+use crate::encryption::{self, KeyKeeper};
 use crate::grpc::ApiContext;
 use crate::http::HttpContext;
 use crate::leader::Leader;
@@ -32,6 +34,7 @@ use crate::metrics::Metrics;
 use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService};
 use crate::routes::HttpApis;
 use crate::sessions::SessionContext;
+use crate::sign_in::{SignInApi, report_provider};
 use crate::trust::{Error as TrustError, Trust};
 use crate::{caches, controllers, folders, notebooks, retention};
 
@@ -51,10 +54,14 @@ const UTILIZATION_TASK: TaskKind =
     TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const NOTEBOOKS_TASK: TaskKind =
     TaskKind { name: "notebooks", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const PROVIDER_TASK: TaskKind =
+    TaskKind { name: "identity-provider", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const FOLDERS_TASK: TaskKind =
     TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const BACKUPS_TASK: TaskKind =
     TaskKind { name: "backups", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const KEYS_TASK: TaskKind =
+    TaskKind { name: "keys", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const LEADER_TASK: TaskKind =
     TaskKind { name: "leader", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const PEERS_TASK: TaskKind =
@@ -79,6 +86,7 @@ struct Member {
     https: Trust,
     dialer: PeerDialer,
     peers: PeerContext,
+    keys: Arc<KeyKeeper>,
 }
 
 /// The values that the background loops share with the APIs.
@@ -180,8 +188,13 @@ impl Coordinator {
         }
         let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
         let is_only_member = is_only_member && self.config.join.is_none();
-        let opened =
-            Trust::open(&self.config.data, cluster, member, &self.gateway.hosts, is_only_member);
+        let opened = Trust::open(
+            &self.config.data,
+            cluster,
+            member,
+            &self.certificate_hosts(),
+            is_only_member,
+        );
         opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
     }
 
@@ -190,7 +203,9 @@ impl Coordinator {
         let (origin, known) = self.origin().await?;
         let hub = Arc::new(Hub::default());
         let metrics = Metrics::new();
-        let config = DriverConfig { data: member_dir(&self.config), origin, known };
+        let data = &self.config.data;
+        let keys = encryption::open_directory(data, self.config.key_directory.as_deref());
+        let config = DriverConfig { data: member_dir(&self.config), origin, known, keys };
         let outbox = Outbox::default();
 
         let (auth_changes, changes) = watch::channel(0);
@@ -232,6 +247,7 @@ impl Coordinator {
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
 
+        self.watch_site_certificates(tasks);
         let renewer = https.clone();
         tasks.spawn(RENEW_TASK, async move {
             let never: Result<(), Infallible> = Err(renewer.renew().await);
@@ -257,6 +273,15 @@ impl Coordinator {
         let announce = peers::announce(driver.clone(), peers.clone());
         tasks.spawn(ANNOUNCE_TASK, run_with_driver(announce));
 
+        let keys = KeyKeeper::new(
+            driver.clone(),
+            dialer.clone(),
+            cluster.clone(),
+            data.clone(),
+            config.keys,
+        );
+        tasks.spawn(KEYS_TASK, run_with_driver(Arc::clone(&keys).run()));
+
         Ok(Member {
             id: member,
             cluster,
@@ -269,6 +294,7 @@ impl Coordinator {
             https,
             dialer,
             peers,
+            keys,
         })
     }
 
@@ -391,9 +417,28 @@ impl Coordinator {
             hub: Arc::clone(hub),
             calls: Arc::clone(&shared.calls),
             guard: Arc::new(guard),
+            provider: self.start_provider(member, tasks)?,
             dial: dialer.clone(),
             tasks: tasks.clone(),
         })
+    }
+
+    /// Creates the client of the identity provider, if one is configured.
+    fn start_provider(
+        &self,
+        member: &Member,
+        tasks: &Tasks,
+    ) -> Result<Option<Arc<RelyingParty>>, Error> {
+        // `Config::validate` has refused a provider without a public URL.
+        let Some((config, url)) = self.config.oidc.as_ref().zip(self.config.public_url.as_ref())
+        else {
+            return Ok(None);
+        };
+        let secret = member.https.authority().key_pem();
+        let provider = RelyingParty::new(config.clone(), url.as_str(), secret);
+        let provider = Arc::new(provider.map_err(ConfigError::from)?);
+        tasks.spawn(PROVIDER_TASK, report_provider(Arc::clone(&provider)));
+        Ok(Some(provider))
     }
 
     /// Builds the services that the listeners expose, and starts their tasks.
@@ -437,6 +482,8 @@ impl Coordinator {
             cluster: cluster.clone(),
         };
 
+        // Only members have these secrets, and all of them have the same.
+        let secret = self.token.as_deref().unwrap_or(https.authority().key_pem());
         let sessions = SessionContext {
             driver: driver.clone(),
             authorities: authorities.clone(),
@@ -446,12 +493,11 @@ impl Coordinator {
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),
+            store_keys: Arc::new(muster_sessions::StoreKeys::new(secret)),
         };
 
-        // Only members have these secrets, and all of them have the same.
-        let secret = self.token.as_deref().unwrap_or(https.authority().key_pem());
         let used_links = self.config.data.join("notebook-links");
-        let links = NotebookLinks::new(secret, used_links, self.gateway.loopback_port);
+        let links = NotebookLinks::new(secret, used_links, self.gateway.site.clone());
         let (api_connections, notebook_connections) = mpsc::channel(1);
         let gateway = GatewayParts {
             member: MemberId(member.id),
@@ -466,13 +512,22 @@ impl Coordinator {
         };
 
         let browsers = Arc::clone(&self.browsers);
-        let web = WebService { context: context.clone(), browsers, streams, notebook_links: links };
+        let web = WebService {
+            context: context.clone(),
+            browsers,
+            streams,
+            notebook_links: links,
+            page_url: self.gateway.site.page_url.clone(),
+            authority: https.authority().certificate().fingerprint(),
+        };
         tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
-        let rest = HttpApis { context, web };
+        let sign_in = SignInApi { context: context.clone(), authority: web.authority };
+        let rest = HttpApis { context, web, sign_in };
         tasks.spawn(NOTEBOOKS_TASK, notebooks::serve_apis(rest.clone(), notebook_connections));
 
-        let peers = PeerService::new(member.peers.clone(), driver.clone(), rest.clone());
-        metrics.track_certificate(https.identity().clone());
+        let keys = Arc::clone(&member.keys);
+        let peers = PeerService::new(member.peers.clone(), driver.clone(), rest.clone(), keys);
+        metrics.track_certificates(https.identity().clone(), self.site_certificates.clone());
         metrics.track_disk(self.config.data.join("coordinator"));
         let http = HttpContext {
             readiness: readiness.clone(),
@@ -481,6 +536,7 @@ impl Coordinator {
             hub: Arc::clone(hub),
             calls,
             pending_reasons,
+            metrics_access: self.config.metrics_require_token.then(|| rest.context.clone()),
         };
 
         let https = https.identity().clone();

@@ -279,7 +279,9 @@ impl wire::muster_server::Muster for Api {
             let tables = state.tables();
             (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
         });
+        let unreadable_secrets = self.context.driver.applied().unreadable_secrets().count();
         Ok(Response::new(wire::StatusReply {
+            unreadable_secrets: u32::try_from(unreadable_secrets).unwrap_or(u32::MAX),
             has_only_amd_gpus: self.context.driver.read_applied(has_only_amd_gpus),
             clock_offset_ms: muster_driver::Clock.large_offset(),
             unoptimized: cfg!(debug_assertions),

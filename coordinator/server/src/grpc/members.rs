@@ -1,6 +1,8 @@
-//! The `Members` gRPC service: lists and removes members, transfers leadership and takes backups.
+//! The `Members` gRPC service: lists and removes members, transfers leadership, takes backups and
+//! rotates the key of Secrets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_apiserver::{audit, status_of, with_code};
@@ -8,13 +10,14 @@ use muster_consensus::{MemberId as RaftId, Role, Status as LeaseTracker};
 use muster_driver::Driver;
 use muster_model::{ErrorCode, MemberId, RequestId};
 use muster_proto::v1 as wire;
-use muster_state::{Body, Member, MemberPhase, RemoveMember, State};
+use muster_state::{Body, KeyId, Member, MemberPhase, RemoveMember, State};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::apply::request_id;
 use crate::backup;
+use crate::encryption::KeyKeeper;
 use crate::peers::DiskStatus;
 
 /// The implementation of the `Members` gRPC service.
@@ -23,11 +26,17 @@ pub(crate) struct MembersApi {
     driver: Driver,
     cluster: String,
     disk_status: DiskStatus,
+    keys: Arc<KeyKeeper>,
 }
 
 impl MembersApi {
-    pub(crate) fn new(driver: Driver, cluster: String, disk_status: DiskStatus) -> Self {
-        Self { driver, cluster, disk_status }
+    pub(crate) fn new(
+        driver: Driver,
+        cluster: String,
+        disk_status: DiskStatus,
+        keys: Arc<KeyKeeper>,
+    ) -> Self {
+        Self { driver, cluster, disk_status, keys }
     }
 
     /// Chooses the target of a leadership transfer. A member with a full disk is refused, because
@@ -155,17 +164,41 @@ impl wire::members_server::Members for MembersApi {
         let cluster = self.cluster.clone();
         tokio::task::spawn_blocking(move || {
             let mut total = 0;
-            for data in backup::encode_chunks(&state, &cluster, term) {
+            for data in backup::encode_chunks(&state.decrypted(), &cluster, term) {
                 total += data.len() as u64;
-                let piece = wire::BackupPiece { data, total: None };
+                let piece = wire::BackupPiece { data, ..wire::BackupPiece::default() };
                 if pieces.blocking_send(Ok(piece)).is_err() {
                     return;
                 }
             }
-            let last = wire::BackupPiece { data: Vec::new(), total: Some(total) };
+
+            let unreadable_secrets = state.unreadable_secrets().count() as u64;
+            let last = wire::BackupPiece {
+                data: Vec::new(),
+                total: Some(total),
+                secrets: Some(state.secrets().count() as u64 - unreadable_secrets),
+                unreadable_secrets,
+            };
             let _ = pieces.blocking_send(Ok(last));
         });
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn get_encryption(
+        &self,
+        _request: Request<wire::GetEncryptionRequest>,
+    ) -> Result<Response<wire::EncryptionStatus>, Status> {
+        self.keys.status().await.map(Response::new)
+    }
+
+    async fn rotate_key(
+        &self,
+        request: Request<wire::RotateKeyRequest>,
+    ) -> Result<Response<wire::RotateKeyReply>, Status> {
+        let replaces = request.into_inner().replaces;
+        audit::object("encryptionkeys", "", replaces.as_deref().unwrap_or_default());
+        self.keys.rotate(replaces.map(KeyId)).await?;
+        Ok(Response::new(wire::RotateKeyReply {}))
     }
 
     async fn reset_time(

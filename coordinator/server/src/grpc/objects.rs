@@ -194,6 +194,10 @@ impl ApiContext {
         let namespace = apply::namespace(&namespace)?;
         let not_found =
             with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{kind} {name:?} not found"));
+        let stored = match object_type {
+            ObjectType::One(resource) => Some(object_key(resource, namespace.as_str(), &name)),
+            ObjectType::AnyJob => None,
+        };
         let context = self.clone();
         let find = move |state: &State| match (object_type, source) {
             (_, Source::Pods) => context.pod(state, &namespace, &name),
@@ -222,7 +226,13 @@ impl ApiContext {
             (ObjectType::AnyJob, _) => None,
         };
 
-        self.render(find).await?.ok_or(not_found)
+        let read = move |state: &State| {
+            let checked = stored.as_ref().map_or(Ok(()), |key| state.check_readable(key));
+            checked.map(|()| find(state))
+        };
+        let found = self.render(read).await?;
+        let unreadable = |reason| muster_apiserver::status_of(&DriverError::Rejected(reason));
+        found.map_err(unreadable)?.ok_or(not_found)
     }
 
     /// Returns the objects that match a request.

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::disk_status::DiskStatus;
 use super::{PeerContext, known_epoch, probe, snapshot};
+use crate::encryption::KeyKeeper;
 use crate::grpc::request_id;
 use crate::routes::HttpApis;
 
@@ -26,14 +27,24 @@ pub(crate) struct PeerService {
     driver: Driver,
     /// Serves the HTTP requests that other members forward.
     rest: HttpApis,
+    keys: Arc<KeyKeeper>,
     /// Allows one snapshot at a time: a leader that has timed out may still be sending the
     /// same one.
     receiving: Arc<Mutex<()>>,
 }
 
 impl PeerService {
-    pub(crate) fn new(context: PeerContext, driver: Driver, rest: HttpApis) -> Self {
-        Self { context, driver, rest, receiving: Arc::default() }
+    pub(crate) fn new(
+        context: PeerContext,
+        driver: Driver,
+        rest: HttpApis,
+        keys: Arc<KeyKeeper>,
+    ) -> Self {
+        Self { context, driver, rest, keys, receiving: Arc::default() }
+    }
+
+    pub(crate) fn keys(&self) -> Arc<KeyKeeper> {
+        Arc::clone(&self.keys)
     }
 
     /// Returns the disk status of all members.
@@ -184,6 +195,22 @@ impl wire::peers_server::Peers for PeerService {
             member,
             members,
         }))
+    }
+
+    async fn report_keys(
+        &self,
+        request: Request<wire::KeyReportRequest>,
+    ) -> Result<Response<wire::KeyReport>, Status> {
+        self.check_cluster(&request.get_ref().cluster)?;
+        Ok(Response::new(self.keys.report()))
+    }
+
+    async fn exchange_keys(
+        &self,
+        request: Request<wire::ExchangeKeysRequest>,
+    ) -> Result<Response<wire::ExchangeKeysReply>, Status> {
+        self.check_cluster(&request.get_ref().cluster)?;
+        self.keys.exchange(request.into_inner()).await.map(Response::new)
     }
 
     async fn announce(

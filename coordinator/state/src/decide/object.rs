@@ -9,6 +9,7 @@ use super::delete_job::check_unchanged;
 use crate::accounts;
 use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
+use crate::encryption::protect_object;
 use crate::level::Feature;
 use crate::record::Object;
 use crate::table::Index;
@@ -70,6 +71,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
                 quota: put.quota.clone(),
                 status: None,
                 phase: String::new(),
+                encrypted: None,
                 owner,
             }
         }
@@ -83,7 +85,8 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     };
 
     let is_finalized = new.deleting.is_some() && !new.held;
-    draft.set_object(key.clone(), (!is_finalized).then_some(new));
+    let new = if is_finalized { None } else { Some(protect_object(draft, key, new)?) };
+    draft.set_object(key.clone(), new);
     Ok(Accepted::Done)
 }
 

@@ -4,7 +4,11 @@ use super::{Violation, violated};
 use crate::state::State;
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
-    match State::import(state.applied(), state.export()) {
+    let mut imported = State::import(state.applied(), state.export());
+    if let Ok(imported) = &mut imported {
+        imported.set_keys(state.keys().clone());
+    }
+    match imported {
         Ok(imported) if imported == *state => Ok(()),
         Ok(imported) => violated(
             "indexes follow from the tables",

@@ -8,9 +8,10 @@ use super::{placement, repair, set_gang_phase, stop};
 use crate::contents;
 use crate::data;
 use crate::draft::Draft;
+use crate::encryption::protect_contents;
 use crate::level::Feature;
 use crate::record::{
-    Contents, EarlierStarts, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
+    EarlierStarts, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
 };
 use crate::training;
 
@@ -28,7 +29,8 @@ pub(crate) fn next_contents(
 /// Orders every replica of a placed gang to prepare for the next generation.
 pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Vec<Content>) {
     if !contents.is_empty() {
-        draft.set_contents(job, Some(Contents { objects: contents }));
+        let contents = protect_contents(draft, job, contents);
+        draft.set_contents(job, Some(contents));
     }
 
     // A job that an older version created has reserved no id.

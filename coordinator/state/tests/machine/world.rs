@@ -41,7 +41,7 @@ pub(crate) struct Agent {
 
 pub(crate) struct World {
     pub(crate) state: State,
-    follower: State,
+    pub(crate) follower: State,
     pub(crate) policy: Policy,
     pub(crate) now: Timestamp,
     pub(crate) agents: BTreeMap<NodeId, Agent>,

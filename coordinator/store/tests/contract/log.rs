@@ -266,3 +266,33 @@ fn senseless_options_are_refused() {
     }
     assert_eq!(Options::new(CLUSTER).validate(), Ok(()));
 }
+
+#[test]
+fn a_new_segment_lets_compaction_delete_everything_older_and_survives_every_restart() {
+    let scratch = Scratch::new();
+    let mut store = scratch.begin();
+    append(&mut store, &entries(2..6, 1));
+    vote(&mut store, state(2, 1, 5));
+    let old_segments = scratch.segments();
+    store.start_segment().expect("there is room");
+    assert!(matches!(store.delete_obsolete(Index(5)), Err(Error::Refused(_))));
+    drop(store);
+
+    let (mut store, recovered) = scratch.open();
+    assert_eq!(recovered.entries, entries(2..6, 1));
+    store.start_segment().expect("there is room");
+    snapshot(&store, at(5, 1));
+    store.compact(Index(5)).expect("there is a snapshot");
+    store.delete_obsolete(Index(5)).expect("the files can be deleted");
+    // An older snapshot that was still being written does not stay either.
+    snapshot(&store, at(3, 1));
+    assert_eq!(store.snapshots().positions(), [at(5, 1)]);
+    assert!(old_segments.iter().all(|segment| !segment.exists()));
+    drop(store);
+
+    let (mut store, recovered) = scratch.open();
+    assert_eq!((recovered.base, recovered.hard_state), (at(5, 1), state(2, 1, 5)));
+    append(&mut store, &entries(6..8, 2));
+    drop(store);
+    assert_eq!(scratch.open().1.entries, entries(6..8, 2));
+}
