@@ -86,10 +86,9 @@ impl NamedObject {
     }
 }
 
-/// Parses a name that a token can have.
+/// Parses a name that a person can have.
 pub(crate) fn user(text: &str) -> Result<String, String> {
-    if muster_model::is_dns1035_label(text) {
-        return Ok(text.to_owned());
-    }
-    Err("a user's name has at most 63 of a-z, 0-9 and -, and begins with a letter".into())
+    muster_model::PersonName::new(text)
+        .map(|name| name.to_string())
+        .map_err(|rule| rule.to_string())
 }

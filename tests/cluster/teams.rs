@@ -85,9 +85,9 @@ fn a_team_gets_its_namespace_roles_and_queue_and_loses_them_again() {
     as_user(&instance, "ada", &["team", "add", "vision", "bob"]).ok();
     let members = admin(&["team", "members", "vision", "-o", "json"]).ok().json();
     let expected = json!([
-        {"name": "ada", "roles": ["owner"]},
-        {"name": "bob", "roles": ["editor"]},
-        {"name": "eve", "roles": ["viewer"]},
+        {"kind": "User", "name": "ada", "roles": ["owner"]},
+        {"kind": "User", "name": "bob", "roles": ["editor"]},
+        {"kind": "User", "name": "eve", "roles": ["viewer"]},
     ]);
     assert_eq!(members["items"], expected);
     wait_for_role(&instance, "bob", "editor");
@@ -147,7 +147,7 @@ fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
     let profile = json!({
         "apiVersion": "kubeflow.org/v1beta1", "kind": "Profile", "metadata": {"name": "vision"},
         "spec": {
-            "owner": {"kind": "User", "name": "ada@example.com"},
+            "owner": {"kind": "User", "name": "Ada Lovelace"},
             "resourceQuotaSpec": {"hard": {"cpu": "2", "persistentvolumeclaims": "1"}},
         },
     });
@@ -241,4 +241,22 @@ fn a_teammate_cannot_use_a_personal_account_and_isolation_can_be_required() {
     let exec = ["--as", "ada", "-n", "vision", "exec", "personal-master-0", "--", "true"];
     clients.assert_refused(&exec, refusal);
     as_user(instance, "ada", &["suspend", "personal"]).ok();
+}
+
+#[test]
+#[ignore = "verify: needs kubectl"]
+fn private_metrics_are_for_viewers_of_the_whole_cluster() {
+    let Some(clients) = Clients::of(Instance::up_with(&["--metrics-require-token"])) else {
+        return;
+    };
+    let instance = &clients.instance;
+    let scrape = |user: &str, grant: &str| {
+        let token = instance.muster(&["token", "create", "--user", user, "--grant", grant]).ok();
+        let (bearer, _fingerprint) = token.stdout.rsplit_once('.').unwrap();
+        clients.run_with(&clients.with_token(bearer), &["get", "--raw", "/metrics"])
+    };
+
+    assert!(!instance.get_http("/metrics").unwrap_or_default().contains("muster_"));
+    assert_fails(&scrape("ada", "admin:default"), "Forbidden");
+    assert!(scrape("prometheus", "viewer").ok().stdout.contains("muster_is_leader 1"));
 }

@@ -1,6 +1,7 @@
 //! Authentication and authorization.
 
 mod expiry;
+mod routes;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -155,7 +156,8 @@ fn a_user_may_do_what_was_granted_and_nothing_else() {
 
     may_not(&["nodes", "cordon", "any"]);
     may_not(&["nodes", "remove", "any"]);
-    may_not(&["token", "list"]);
+    may(&["token", "list"]);
+    may_not(&["user", "list"]);
     may_not(&["token", "create", "--user", "eve", "--grant", "admin"]);
     may_not(&["members", "transfer"]);
     may_not(&["backup", &data.join("stolen").to_string_lossy()]);

@@ -36,7 +36,7 @@ pub(crate) struct Account {
 pub(crate) enum AccountCommand {
     /// Run a user's future jobs as a Unix account, on nodes that isolate users.
     Map {
-        /// The name of the user, as in their token.
+        /// The name of the user.
         user: String,
         /// The name of the account on the nodes. [default: the name of the user]
         #[arg(long, value_name = "ACCOUNT")]

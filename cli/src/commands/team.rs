@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod members;
+pub(super) mod subjects;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -39,7 +40,8 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
             create(&client, team, owner, queue).await?;
             let summary = format!("team/{team} created");
             report(&client, request(PROFILES, team), &summary, output.output).await?;
-            members::explain_tokens(&client, std::slice::from_ref(owner)).await;
+            let owner = subjects::Subjects { users: vec![owner.clone()], groups: Vec::new() };
+            subjects::explain_missing(&client, &owner).await;
         }
         TeamCommand::Update { team, owner, queue, output } => {
             change(&client, team, owner.as_deref(), queue).await?;
@@ -229,7 +231,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
             cell(name),
             cell(&profile["spec"]["owner"]["name"]),
             gpus,
-            members::roles(of_team).len().to_string(),
+            subjects::roles(of_team).len().to_string(),
             state.to_owned(),
         ]);
     }

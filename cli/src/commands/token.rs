@@ -1,10 +1,11 @@
 //! `muster token`
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use muster_client::api;
+use muster_client::{Client, api};
 use serde_json::{Value, json};
 
 use crate::args::duration::seconds;
@@ -15,6 +16,8 @@ use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 /// How long a join token is valid by default.
 const JOIN_TTL: Duration = Duration::from_secs(3600);
+/// How far this machine's clock may be ahead of the coordinator's.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
 /// `muster token`
 #[derive(Debug, Args)]
@@ -27,8 +30,11 @@ pub(crate) struct Token {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token and print it. It cannot be shown again.
+    ///
+    /// Without --user or --role it is a token of your own, with the roles of the credential that
+    /// you use.
     Create(TokenCreate),
-    /// List all tokens, without their secrets.
+    /// List your tokens and sessions, or as an admin all tokens, without their secrets.
     List(Output),
     /// Remove tokens. Machines that have joined with them stay in the cluster; use `token revoke`
     /// for those.
@@ -54,19 +60,29 @@ pub(crate) enum TokenCommand {
 #[derive(Debug, Args)]
 pub(crate) struct TokenCreate {
     /// Create a join token for agents or members.
-    #[arg(long, value_parser = ["agent", "member"], required_unless_present = "user")]
+    #[arg(long, value_parser = ["agent", "member"])]
     pub(crate) role: Option<String>,
     /// How many machines can join with the token.
-    #[arg(long, default_value_t = 1, conflicts_with = "user", value_name = "COUNT")]
+    #[arg(
+        long,
+        default_value_t = 1,
+        conflicts_with = "user",
+        requires = "role",
+        value_name = "COUNT"
+    )]
     pub(crate) uses: u32,
-    /// Create a token for this user.
+    /// Create a token for this user, who is added if necessary.
     #[arg(long, conflicts_with = "role", value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// The user's role: viewer, editor or admin, in all namespaces or in one. Can be repeated.
     /// Without it, the user has only the roles that teams and role bindings give.
     #[arg(long, value_name = "ROLE[:NAMESPACE]", requires = "user", conflicts_with = "role")]
     pub(crate) grant: Vec<String>,
-    /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever for users]
+    /// A note that tells the token from the user's others.
+    #[arg(long, conflicts_with = "role", value_name = "TEXT")]
+    pub(crate) description: Option<String>,
+    /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever with
+    /// --user, 90d for your own]
     #[arg(long, value_parser = seconds, value_name = "TIME")]
     pub(crate) ttl: Option<Duration>,
     #[command(flatten)]
@@ -80,11 +96,7 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
             show(&connect(global)?.list_tokens().await?, output.output)?;
         }
         TokenCommand::Remove { ids } => {
-            let client = connect(global)?;
-            for id in ids {
-                client.remove_token(id).await?;
-                line(format!("token/{id} removed"));
-            }
+            remove(&connect(global)?, ids).await?;
         }
         TokenCommand::Revoke { subject } => {
             let api::RevokeReply { known, subject } = connect(global)?.revoke(subject).await?;
@@ -105,21 +117,51 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
     Ok(ExitCode::SUCCESS)
 }
 
+async fn remove(client: &Client, ids: &[String]) -> Result<(), Failure> {
+    let tokens = client.list_tokens().await.unwrap_or_default();
+    for id in ids {
+        client.remove_token(id).await?;
+        line(format!("token/{id} removed"));
+    }
+
+    // Up to version 0.3, removing a user's token ended their access.
+    let removed = tokens.iter().filter(|token| ids.contains(&token.id) && !token.user.is_empty());
+    let users: BTreeSet<&String> = removed.map(|token| &token.user).collect();
+    let Ok(caller) = client.who_am_i().await else { return Ok(()) };
+    for user in users.into_iter().filter(|user| **user != caller.who) {
+        if let Ok(person) = client.person(user).await
+            && (person.credential_count > 0 || !person.issuer.is_empty())
+        {
+            print_message(format!(
+                "{user} can still sign in: `muster user describe {user}` shows how, and `muster \
+                 user remove {user}` ends all access."
+            ));
+        }
+    }
+    Ok(())
+}
+
 async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failure> {
     use api::create_token_request::Purpose;
     let seconds = |ttl: Duration| ttl.as_secs();
-    let (purpose, ttl_s) = match (&create.user, &create.role) {
-        (Some(name), _) => {
+    if create.user.as_deref() == Some("") {
+        return Err(Failure::usage("--user is empty; name a user, or leave it out for yourself"));
+    }
+    let (purpose, ttl_s) = match &create.role {
+        None => {
             let grants = create.grant.iter().map(|text| {
                 let (role, namespace) = text.split_once(':').unwrap_or((text, ""));
                 api::Grant { role: role.to_owned(), namespace: namespace.to_owned() }
             });
-            let user = api::UserPurpose { name: name.clone(), grants: grants.collect() };
+            let user = api::UserPurpose {
+                name: create.user.clone().unwrap_or_default(),
+                grants: grants.collect(),
+                description: create.description.clone().unwrap_or_default(),
+            };
             (Purpose::User(user), create.ttl.map_or(0, seconds))
         }
-        (None, role) => {
-            let role = role.clone().unwrap_or_default();
-            let join = api::JoinPurpose { role, uses: create.uses };
+        Some(role) => {
+            let join = api::JoinPurpose { role: role.clone(), uses: create.uses };
             (Purpose::Join(join), seconds(create.ttl.unwrap_or(JOIN_TTL)))
         }
     };
@@ -127,9 +169,15 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
     let client = connect(global)?;
     let request = api::CreateTokenRequest { ttl_s, purpose: Some(purpose), seed: Vec::new() };
     let created = client.create_token(request).await?;
+    warn_of_early_expiry(&created, create.ttl);
+    let expires = created.expires.map(timestamp);
     match create.output.output {
         format @ (Format::Json | Format::Yaml) => {
-            print_value(&json!({ "id": created.id, "token": created.token }), format)
+            let mut value = json!({ "id": created.id, "token": created.token });
+            if create.role.is_none() {
+                value["expires"] = json!(expires);
+            }
+            print_value(&value, format)
         }
         Format::Name => {
             line(format!("token/{}", created.id));
@@ -138,6 +186,11 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
         Format::Table | Format::Wide => {
             line(&created.token);
             print_message(match (&create.user, create.role.as_deref()) {
+                (None, None) => format!(
+                    "this token is not shown again; its id is {}, and it expires at {}",
+                    created.id,
+                    expires.unwrap_or_default()
+                ),
                 (Some(_), _) => {
                     let server = client.address();
                     format!(
@@ -166,7 +219,20 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
     }
 }
 
-fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
+/// Warns if the credential with which a token was made has cut its life short.
+fn warn_of_early_expiry(created: &api::CreateTokenReply, ttl: Option<Duration>) {
+    let Some((expires, ttl)) = created.expires.zip(ttl) else { return };
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    if Duration::from_millis(expires) + CLOCK_TOLERANCE < now.saturating_add(ttl) {
+        print_message(format!(
+            "warning: the token expires at {}, earlier than --ttl asks: it cannot outlast the token \
+             that you use, or 90 days after a sign-in",
+            timestamp(expires)
+        ));
+    }
+}
+
+pub(super) fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
     match format {
         Format::Json | Format::Yaml => {
             let items: Vec<Value> = tokens.iter().map(to_json).collect();
@@ -179,6 +245,7 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
             Ok(())
         }
         Format::Table | Format::Wide => {
+            let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
             let rows = tokens.iter().map(|token| {
                 let (roles, used) = if token.purpose == "join" {
                     (token.role.clone(), format!("{} of {}", token.used, token.uses))
@@ -193,10 +260,23 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
                     used,
                     timestamp(token.created),
                     expires,
+                    or_dash(&token.user),
+                    or_dash(&token.kind),
+                    token.description.clone(),
                 ]
             });
 
-            let header = vec!["ID", "PURPOSE", "ROLE", "USED", "CREATED", "EXPIRES"];
+            let header = vec![
+                "ID",
+                "PURPOSE",
+                "ROLE",
+                "USED",
+                "CREATED",
+                "EXPIRES",
+                "USER",
+                "KIND",
+                "DESCRIPTION",
+            ];
             print_rows(&TextTable { header, rows: rows.collect() });
             Ok(())
         }
@@ -204,7 +284,7 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
 }
 
 /// Formats Unix milliseconds as RFC 3339.
-fn timestamp(millis: u64) -> String {
+pub(super) fn timestamp(millis: u64) -> String {
     let millis = i64::try_from(millis).unwrap_or(i64::MAX);
     let seconds = jiff::Timestamp::from_second(millis / 1000);
     seconds.map_or_else(|_| "-".into(), |at| at.to_string())
@@ -218,10 +298,13 @@ pub(super) fn grant(grant: &api::Grant) -> String {
     }
 }
 
-fn to_json(token: &api::TokenInfo) -> Value {
+pub(super) fn to_json(token: &api::TokenInfo) -> Value {
     json!({
         "id": token.id,
         "purpose": token.purpose,
+        "user": token.user,
+        "kind": token.kind,
+        "description": token.description,
         "role": token.role,
         "uses": token.uses,
         "used": token.used,

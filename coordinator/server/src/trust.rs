@@ -4,7 +4,10 @@
 mod api;
 mod expired;
 mod local;
+mod people;
+mod tokens;
 
 pub(crate) use api::TrustApi;
 pub(crate) use local::Trust;
 pub use local::{Error, https_authority_path, operator_path};
+pub(crate) use people::PeopleApi;

@@ -16,6 +16,8 @@ const SOURCES: &[&str] = &[
     "muster/v1/peers.proto",
     "muster/v1/members.proto",
     "muster/v1/trust.proto",
+    "muster/v1/people.proto",
+    "muster/v1/sign_in.proto",
     "muster/v1/folder.proto",
     "muster/v1/blobs.proto",
     "muster/v1/models.proto",

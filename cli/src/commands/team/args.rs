@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::subjects::Subjects;
 use crate::args::{Output, user};
 use crate::commands::queue::options::QueueOptions;
 
@@ -54,7 +55,7 @@ pub(crate) enum TeamCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Add members to a team, or change their role.
+    /// Add users or groups to a team, or change their role.
     Add {
         #[command(flatten)]
         members: TeamMembers,
@@ -62,18 +63,17 @@ pub(crate) enum TeamCommand {
         #[arg(long, value_parser = ["viewer", "editor", "admin"], default_value = "editor")]
         role: String,
     },
-    /// Remove members from a team. Their jobs go on.
+    /// Remove users or groups from a team. Their jobs go on.
     Remove(TeamMembers),
 }
 
-/// The users to add to a team or to remove from it.
+/// The users and groups to add to a team or to remove from it.
 #[derive(Debug, Args)]
 pub(crate) struct TeamMembers {
     /// The name of the team.
     pub(crate) team: String,
-    /// The names of the users, as in their tokens.
-    #[arg(required = true, value_name = "USER")]
-    pub(crate) users: Vec<String>,
+    #[command(flatten)]
+    pub(crate) subjects: Subjects,
     #[command(flatten)]
     pub(crate) output: Output,
 }

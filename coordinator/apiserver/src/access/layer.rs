@@ -86,7 +86,12 @@ where
             .extensions()
             .get::<Caller>()
             .filter(|caller| caller.person().is_some() || caller.notebook().is_some());
-        let ended = caller.map(|caller| self.guard.ended(caller));
+        // The stream of changes checks each message, and must deliver the results of earlier ones.
+        let is_revocable = request.uri().path() != CHANGE_STREAM_PATH;
+        let ended = match caller {
+            Some(caller) if is_revocable => Some(self.guard.ended(caller)),
+            _ => None,
+        };
         let response = admitted.map(|span| self.inner.call(request).instrument(span));
         Box::pin(entry.record(async move {
             let response = match response {

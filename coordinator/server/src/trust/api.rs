@@ -5,20 +5,20 @@ use std::sync::Arc;
 use muster_apiserver::{Caller, OPERATOR_USER, audit, caller, status_of, with_code};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{
-    AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason,
-    Timestamp, TokenId,
+    AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, NodeName, PersonName, Reason, TokenId,
 };
 use muster_proto::v1 as wire;
 use muster_state::{
-    Accepted, AddMember, Body, CreateToken, MemberPhase, RemoveToken, Revoke, State, Token,
-    TokenPurpose, UseToken,
+    Accepted, AddMember, Body, CreateToken, MemberPhase, RemoveToken, Revoke, State, TokenPurpose,
+    UseToken,
 };
-use muster_trust::{Fingerprint, JoinToken, Peer, RenewalProof, Seed, Subject, UserToken};
+use muster_trust::{Fingerprint, JoinToken, Peer, RenewalProof, Subject};
 use tonic::{Code, Request, Response, Status};
 use tracing::{info, warn};
 
 use super::expired;
 use super::local::Trust;
+use super::tokens::{self, UserTokenRequest};
 use crate::grpc::{MembersApi, request_id};
 
 /// The maximum lifetime of a join token. Creating a new token is safer than keeping an old
@@ -36,7 +36,7 @@ pub(crate) struct TrustApi {
     trust: Option<Arc<Trust>>,
 }
 
-fn invalid(message: impl Into<String>) -> Status {
+pub(super) fn invalid(message: impl Into<String>) -> Status {
     with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, message)
 }
 
@@ -47,6 +47,14 @@ fn unauthenticated(reason: &dyn std::error::Error) -> Status {
 impl TrustApi {
     pub(crate) fn new(driver: Driver, members: MembersApi, trust: Option<Trust>) -> Self {
         Self { driver, members, trust: trust.map(Arc::new) }
+    }
+
+    /// Returns the fingerprint that tokens pin. Without TLS there is nothing to pin.
+    pub(crate) fn pinned_authority(&self) -> Fingerprint {
+        match &self.trust {
+            Some(trust) => trust.authority().certificate().fingerprint(),
+            None => Fingerprint::of(&[]),
+        }
     }
 
     fn trust(&self) -> Result<&Trust, Status> {
@@ -87,6 +95,48 @@ impl TrustApi {
             self.members.remove(id, None).await?;
         }
         Ok(())
+    }
+
+    async fn create_join_token(
+        &self,
+        join: &wire::JoinPurpose,
+        ttl_s: u64,
+        token: JoinToken,
+    ) -> Result<wire::CreateTokenReply, Status> {
+        self.trust()?;
+        let role = match &*join.role {
+            "agent" => JoinRole::Agent,
+            "member" => JoinRole::Member,
+            other => return Err(invalid(format!("role: {other:?} is neither agent nor member"))),
+        };
+        if !(1..=MAX_JOIN_TTL_SECS).contains(&ttl_s) {
+            return Err(invalid(format!(
+                "ttl: a join token lives for one second to {} days",
+                MAX_JOIN_TTL_SECS / 86_400
+            )));
+        }
+        if !(1..=MAX_TOKEN_USES).contains(&join.uses) {
+            return Err(invalid(format!(
+                "uses: 1 to {MAX_TOKEN_USES} machines may join with a token"
+            )));
+        }
+
+        let id = format!("join-{}", token.id);
+        audit::object("tokens", "", &id);
+        audit::detail(&role.to_string());
+        let create = CreateToken {
+            id: TokenId(id.clone()),
+            hash: token.hash().0,
+            purpose: TokenPurpose::Join { role, uses: join.uses, used_by: Vec::new() },
+            ttl: Some(Millis::from_secs(ttl_s)),
+        };
+        self.submit(Body::CreateToken(create)).await?;
+        self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
+        Ok(wire::CreateTokenReply {
+            id,
+            token: token.expose(),
+            ..wire::CreateTokenReply::default()
+        })
     }
 
     /// Adds a joining member to the cluster, and returns its id.
@@ -157,13 +207,15 @@ impl wire::trust_server::Trust for TrustApi {
         &self,
         request: Request<wire::RenewRequest>,
     ) -> Result<Response<wire::RenewReply>, Status> {
-        let has_certificate =
-            request.extensions().get::<Peer>().is_some_and(|peer| peer.subject.is_some());
-        let subject = match caller(&request)? {
+        let caller = caller(&request)?;
+        let token_name = caller.credential().and_then(TokenId::user_token_name).map(str::to_owned);
+        let subject = match caller {
             Caller::Agent { node, agent } => Subject::Agent { node, agent },
             // Users must present their token. Otherwise a stolen certificate could be
             // renewed forever.
-            Caller::User { name, .. } if !has_certificate => Subject::User { name },
+            Caller::User { name, .. } if !has_certificate(&request) => {
+                Subject::User { name: token_name.unwrap_or(name) }
+            }
             _ => {
                 return Err(invalid(
                     "agents renew their certificates here, and users get one for their token: \
@@ -215,87 +267,35 @@ impl wire::trust_server::Trust for TrustApi {
         request: Request<wire::CreateTokenRequest>,
     ) -> Result<Response<wire::CreateTokenReply>, Status> {
         use wire::create_token_request::Purpose;
+        let caller = caller(&request)?;
+        let has_certificate = has_certificate(&request);
         let wire::CreateTokenRequest { ttl_s, purpose, seed } = request.into_inner();
-        let seed = match &*seed {
-            [] => Seed::random(),
-            bytes => {
-                Seed::from_bytes(bytes).ok_or_else(|| invalid("seed: it must have 32 bytes"))?
-            }
-        };
+        let seed = tokens::seed(&seed)?;
+        let ca = self.pinned_authority();
+        let ttl = (ttl_s > 0).then(|| Millis::from_secs(ttl_s));
 
-        // Without TLS there is nothing to pin.
-        let ca = match &self.trust {
-            Some(trust) => trust.authority().certificate().fingerprint(),
-            None => Fingerprint::of(&[]),
-        };
-        let life = (ttl_s > 0).then(|| Millis::from_secs(ttl_s));
-
-        let (id, hash, purpose, token) = match purpose {
+        let reply = match purpose {
             Some(Purpose::Join(join)) => {
-                self.trust()?;
-                let role = match &*join.role {
-                    "agent" => JoinRole::Agent,
-                    "member" => JoinRole::Member,
-                    other => {
-                        return Err(invalid(format!(
-                            "role: {other:?} is neither agent nor member"
-                        )));
-                    }
-                };
-
-                if !(1..=MAX_JOIN_TTL_SECS).contains(&ttl_s) {
-                    return Err(invalid(format!(
-                        "ttl: a join token lives for one second to {} days",
-                        MAX_JOIN_TTL_SECS / 86_400
-                    )));
-                }
-
-                if !(1..=MAX_TOKEN_USES).contains(&join.uses) {
-                    return Err(invalid(format!(
-                        "uses: 1 to {MAX_TOKEN_USES} machines may join with a token"
-                    )));
-                }
-
-                let token = JoinToken::new(&seed, ca);
-                let purpose = TokenPurpose::Join { role, uses: join.uses, used_by: Vec::new() };
-                (format!("join-{}", token.id), token.hash(), purpose, token.expose())
+                caller.require(AccessRole::Admin, None, "create join tokens")?;
+                self.create_join_token(&join, ttl_s, JoinToken::new(&seed, ca)).await?
             }
             Some(Purpose::User(user)) => {
-                let grants = grants(&user)?;
-                let token = UserToken::new(&user.name, &seed, ca);
-                let purpose = TokenPurpose::User { grants };
-                (format!("user-{}", user.name), token.hash(), purpose, token.expose())
+                let request = UserTokenRequest { caller, has_certificate, user, ttl, seed, ca };
+                tokens::create(&self.driver, request).await?
             }
             None => return Err(invalid("purpose: a token is for joining or for a user")),
         };
-        audit::object("tokens", "", &id);
-
-        audit::detail(&match &purpose {
-            TokenPurpose::Join { role, .. } => role.to_string(),
-            TokenPurpose::User { grants } => {
-                grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-            }
-        });
-
-        let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, ttl: life };
-        self.submit(Body::CreateToken(create)).await?;
-        self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
-        info!(token = %id, "created a token");
-        Ok(Response::new(wire::CreateTokenReply { id, token }))
+        info!(token = %reply.id, "created a token");
+        Ok(Response::new(reply))
     }
 
     async fn list_tokens(
         &self,
-        _request: Request<wire::ListTokensRequest>,
+        request: Request<wire::ListTokensRequest>,
     ) -> Result<Response<wire::ListTokensReply>, Status> {
-        let tokens = self
-            .driver
-            .read_linearizable(|state| {
-                let tokens = state.tables().tokens.iter();
-                tokens.map(|(id, token)| token_info(id, token)).collect()
-            })
-            .await
-            .map_err(|error| status_of(&error))?;
+        let caller = caller(&request)?;
+        let tokens = self.driver.read_linearizable(|state| tokens::list(state, &caller)).await;
+        let tokens = tokens.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::ListTokensReply { tokens }))
     }
 
@@ -303,12 +303,22 @@ impl wire::trust_server::Trust for TrustApi {
         &self,
         request: Request<wire::RemoveTokenRequest>,
     ) -> Result<Response<wire::RemoveTokenReply>, Status> {
+        let caller = caller(&request)?;
         let wire::RemoveTokenRequest { id, request_id: request } = request.into_inner();
+        let id = TokenId(id);
+        let people = self.driver.read_linearizable(State::people).await;
+        let people = people.map_err(|error| status_of(&error))?;
+        let token = people.token(&id);
         // A user may paste a whole token where its id belongs.
-        if self.driver.applied().tables().tokens.get(&TokenId(id.clone())).is_some() {
-            audit::object("tokens", "", &id);
+        if token.is_some() {
+            audit::object("tokens", "", &id.0);
         }
-        let body = Body::RemoveToken(RemoveToken { id: TokenId(id) });
+
+        let holder = token.and_then(|token| token.holder.as_ref()).map(|holder| holder.person);
+        if holder.is_none() || holder != caller.person().map(|person| person.id) {
+            caller.require(AccessRole::Admin, None, "remove tokens other than their own")?;
+        }
+        let body = Body::RemoveToken(RemoveToken { id });
         let result = self.driver.submit(request_id(&request)?, body).await;
         result.map_err(|error| status_of(&error))?;
         self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
@@ -324,14 +334,7 @@ impl wire::trust_server::Trust for TrustApi {
         if let Some(node) = node.map(ToOwned::to_owned) {
             subject = format!("agent/{node}/{}", self.agent_of(node.clone()).await?);
         }
-        let cluster = "any";
-        let parsed =
-            Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
-                invalid(format!(
-                    "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, \
-                 member/ID or user/NAME"
-                ))
-            })?;
+        let parsed = parse_subject(&subject)?;
         audit::object("certificates", "", &subject);
 
         let known = self.driver.read_linearizable(|state| is_known(state, &parsed)).await;
@@ -365,11 +368,35 @@ impl wire::trust_server::Trust for TrustApi {
             Caller::User { name, .. } => name.clone(),
             other => other.to_string(),
         };
+        let kind = caller
+            .credential()
+            .and_then(|id| self.driver.read_applied(|state| state.tables().tokens.get(id)?.kind()));
         Ok(Response::new(wire::WhoAmIReply {
             who,
-            grants: grants.iter().map(grant_to_wire).collect(),
+            grants: tokens::grants_to_wire(&grants),
+            groups: caller.groups().to_vec(),
+            credential: caller.credential().map(ToString::to_string).unwrap_or_default(),
+            credential_kind: kind.map(|kind| kind.name().to_owned()).unwrap_or_default(),
         }))
     }
+}
+
+fn has_certificate<T>(request: &Request<T>) -> bool {
+    request.extensions().get::<Peer>().is_some_and(|peer| peer.subject.is_some())
+}
+
+/// Parses the subject of a revocation. A person's name need not be valid in a certificate.
+fn parse_subject(subject: &str) -> Result<Subject, Status> {
+    if let Some(Ok(name)) = subject.strip_prefix("user/").map(PersonName::new) {
+        return Ok(Subject::User { name: name.to_string() });
+    }
+    let cluster = "any";
+    Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
+        invalid(format!(
+            "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, member/ID \
+             or user/NAME"
+        ))
+    })
 }
 
 /// Returns whether the subject exists in the state.
@@ -382,7 +409,8 @@ fn is_known(state: &State, subject: &Subject) -> bool {
         }
         Subject::User { name } => {
             name == OPERATOR_USER
-                || state.tables().tokens.get(&TokenId(format!("user-{name}"))).is_some()
+                || state.people().named(name).is_some()
+                || state.tables().tokens.get(&TokenId::of_user_token(name)).is_some()
         }
     }
 }
@@ -390,57 +418,4 @@ fn is_known(state: &State, subject: &Subject) -> bool {
 /// Returns the fingerprint that distinguishes one machine's request from another's.
 fn csr_fingerprint(csr: &[u8]) -> [u8; 32] {
     Fingerprint::of(csr).bytes()
-}
-
-/// Validates and converts the grants of a request.
-fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
-    if !muster_model::is_dns1035_label(&user.name) || user.name == OPERATOR_USER {
-        return Err(invalid(format!(
-            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with \
-             a letter, and not {OPERATOR_USER}",
-            user.name
-        )));
-    }
-    let mut grants = Vec::new();
-    for (index, grant) in user.grants.iter().enumerate() {
-        let role = AccessRole::named(&grant.role).ok_or_else(|| {
-            invalid(format!(
-                "grants[{index}].role: {:?} is not one of viewer, editor, admin",
-                grant.role
-            ))
-        })?;
-        let namespace = (!grant.namespace.is_empty())
-            .then(|| Namespace::new(grant.namespace.clone()))
-            .transpose()
-            .map_err(|error| invalid(format!("grants[{index}].namespace: {error}")))?;
-        grants.push(Grant { namespace, role });
-    }
-    Ok(grants)
-}
-
-fn grant_to_wire(grant: &Grant) -> wire::Grant {
-    let namespace = grant.namespace.as_ref().map(ToString::to_string).unwrap_or_default();
-    wire::Grant { role: grant.role.to_string(), namespace }
-}
-
-fn token_info(id: &TokenId, token: &Token) -> wire::TokenInfo {
-    let mut info = wire::TokenInfo {
-        id: id.to_string(),
-        created: token.created.0,
-        expires: token.expires.map(|Timestamp(at)| at),
-        ..wire::TokenInfo::default()
-    };
-    match &token.purpose {
-        TokenPurpose::Join { role, uses, used_by } => {
-            info.purpose = "join".into();
-            info.role = role.to_string();
-            info.uses = *uses;
-            info.used = u32::try_from(used_by.len()).unwrap_or(u32::MAX);
-        }
-        TokenPurpose::User { grants } => {
-            info.purpose = "user".into();
-            info.grants = grants.iter().map(grant_to_wire).collect();
-        }
-    }
-    info
 }
