@@ -6,6 +6,7 @@ mod pages;
 mod proxy;
 mod results;
 mod services;
+mod sign_in;
 mod speed;
 
 use std::io::{BufRead as _, BufReader, Write as _};

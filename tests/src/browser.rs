@@ -1,8 +1,10 @@
 //! Headless Chromium, driven through its pipe with NUL-terminated DevTools protocol messages.
 
 use std::cell::{Cell, RefCell};
+use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -11,9 +13,10 @@ use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::until;
+use crate::net::Net;
+use crate::{TeamCluster, until};
 
-const FLAGS: [&str; 15] = [
+const FLAGS: [&str; 14] = [
     "--headless",
     "--remote-debugging-pipe",
     "--disable-gpu",
@@ -29,10 +32,10 @@ const FLAGS: [&str; 15] = [
     "--disable-extensions",
     "--disable-component-extensions-with-background-pages",
     "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
-    // Resolve only loopback, with `other.test` as a second name for it.
-    "--host-resolver-rules=MAP other.test 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, \
-     EXCLUDE 127.0.0.1, EXCLUDE localhost",
 ];
+
+/// Makes Chromium trust an authority, on a machine whose files the test owns.
+const POLICY_FILE: &str = "/etc/chromium/policies/managed/muster.json";
 
 /// A browser with an empty profile. An error in its console fails the test.
 #[derive(Debug)]
@@ -42,7 +45,7 @@ pub struct Browser {
     last_id: Cell<u64>,
     errors: RefCell<Vec<String>>,
     expected: RefCell<Vec<&'static str>>,
-    _profile: TempDir,
+    _profile: Option<TempDir>,
 }
 
 /// A tab of a [`Browser`].
@@ -55,16 +58,44 @@ pub struct Tab<'b> {
 impl Browser {
     /// Starts `chromium`. Records a skip and returns `None` if it is not installed.
     pub fn start() -> Option<Self> {
+        Self::start_with(&[])
+    }
+
+    /// Like [`Browser::start`], with more flags. Names below `.test` lead to loopback.
+    pub fn start_with(flags: &[&str]) -> Option<Self> {
         if !crate::has_programs(&["chromium"]) {
             return None;
         }
         let profile = tempfile::tempdir().expect("a directory");
-        let mut command = Command::new("sh");
-        // The shell moves the pipes to descriptors 3 and 4, which safe Rust cannot.
-        command.args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#, "sh"]);
-        command.args(FLAGS).args(geteuid().is_root().then_some("--no-sandbox"));
-        command.arg(format!("--user-data-dir={}", profile.path().display()));
-        command.env("HOME", profile.path()).env("TMPDIR", profile.path()).process_group(0);
+        let mut command = chromium(profile.path(), "127.0.0.1");
+        command.args(flags).args(geteuid().is_root().then_some("--no-sandbox"));
+        command.env("HOME", profile.path()).env("TMPDIR", profile.path());
+        Some(Self::spawn(command, Some(profile)))
+    }
+
+    /// Starts the member's browser on the workstation. It trusts the cluster's authority, and names
+    /// below `.test` lead to the coordinator.
+    pub fn start_as_member(cluster: &TeamCluster) -> Option<Self> {
+        if !crate::has_programs(&["chromium"]) {
+            return None;
+        }
+        let authority = cluster.machines.data(TeamCluster::COORDINATOR).join("trust/ca.crt");
+        let authority = fs::read_to_string(cluster.path(TeamCluster::COORDINATOR, authority));
+        let authority = authority.expect("the coordinator has an authority");
+        let encoded: String = authority.lines().filter(|line| !line.starts_with('-')).collect();
+
+        let policy = cluster.path(TeamCluster::WORKSTATION, POLICY_FILE);
+        fs::create_dir_all(policy.parent().expect("a folder")).expect("root may");
+        fs::write(policy, json!({"CACertificates": [encoded]}).to_string()).expect("root may");
+
+        let profile = Path::new(TeamCluster::PROJECT).join("browser");
+        let mut command = chromium(&profile, &Net::address(TeamCluster::COORDINATOR));
+        command.arg("--no-sandbox");
+        Some(Self::spawn(cluster.as_member(&command), None))
+    }
+
+    fn spawn(mut command: Command, profile: Option<TempDir>) -> Self {
+        command.process_group(0);
         let mut process =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
         let output = BufReader::new(process.stdout.take().expect("a pipe"));
@@ -76,7 +107,7 @@ impl Browser {
             })
         });
         let (last_id, errors, expected) = Default::default();
-        Some(Self { process, messages, last_id, errors, expected, _profile: profile })
+        Self { process, messages, last_id, errors, expected, _profile: profile }
     }
 
     /// Opens a tab in the foreground.
@@ -122,6 +153,20 @@ impl Browser {
             }
         }
     }
+}
+
+/// Builds the command of a browser that resolves only loopback, and names below `.test` to
+/// `test_address`.
+fn chromium(profile: &Path, test_address: &str) -> Command {
+    let mut command = Command::new("sh");
+    // The shell moves the pipes to descriptors 3 and 4, which safe Rust cannot.
+    command.args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#, "sh"]);
+    command.args(FLAGS).arg(format!("--user-data-dir={}", profile.display()));
+    command.arg(format!(
+        "--host-resolver-rules=MAP *.test {test_address}, MAP *.localhost 127.0.0.1, \
+         MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"
+    ));
+    command
 }
 
 impl Drop for Browser {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use clap::Args;
 use hyper::Uri;
-use muster_coordinator::{AllowedHost, GatewayConfig};
+use muster_coordinator::{AllowedHost, GatewayConfig, NotebookDomain};
 
 /// The settings of the gateway.
 #[derive(Debug, Clone, Args)]
@@ -19,6 +19,10 @@ pub(crate) struct Gateway {
     /// Private hosts or networks that the loggers and graphs of all users may call.
     #[arg(long, value_name = "HOST|CIDR,..", value_delimiter = ',')]
     gateway_allow: Vec<AllowedHost>,
+    /// A domain whose subdomains all lead to the gateway, so that people can open notebooks with
+    /// only a browser. [default port: that of the gateway's URL]
+    #[arg(long, value_name = "DOMAIN[:PORT]")]
+    notebook_domain: Option<NotebookDomain>,
 }
 
 impl Gateway {
@@ -27,6 +31,7 @@ impl Gateway {
             listen: self.gateway_listen,
             url: self.gateway_url.clone(),
             allowed_hosts: self.gateway_allow.clone(),
+            notebook_domain: self.notebook_domain.clone(),
         }
     }
 }

@@ -44,6 +44,9 @@ pub use egress::{AdminClient, AllowedHost, InvalidHost};
 pub use gateway::{Gateway, Parts};
 pub use leader::Scaler;
 pub use metrics::Meters;
-pub use notebook::{NotebookLinks, NotebookProxy, link_url, notebook_of};
+pub use notebook::{
+    InvalidDomain, NotebookDomain, NotebookLinks, NotebookProxy, NotebookSite, is_notebook_host,
+    link_url, notebook_of,
+};
 pub use report::GatewayService;
 pub use traffic::{Figures, Point, Traffic};

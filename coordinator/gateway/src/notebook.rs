@@ -3,9 +3,11 @@
 //! A notebook runs anybody's JavaScript, so a browser sees each one under a host name of its own,
 //! and its cookie is good for that notebook only.
 
+mod domain;
 mod links;
 mod page;
 mod proxy;
+mod remote;
 mod service;
 
 use std::convert::Infallible;
@@ -20,7 +22,7 @@ use muster_driver::Clock;
 use muster_kinds::notebooks::{NOTEBOOKS, STOPPED_ANNOTATION};
 use muster_model::routes::NotebookRoute;
 use muster_model::routes::notebook::{ENDPOINT, PATH_PREFIX};
-use muster_model::{JobId, ObjectKey};
+use muster_model::{JobId, ObjectKey, TokenId};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_state::{Owned, ReadyReplica, State};
 use muster_trust::Peer;
@@ -29,8 +31,9 @@ use serde_json::json;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use self::links::{CODE_PARAMETER, Notebook};
-pub use self::links::{NotebookLinks, link_url};
+pub use self::domain::{InvalidDomain, NotebookDomain};
+use self::links::{CODE_LIFETIME, CODE_PARAMETER, Notebook};
+pub use self::links::{NotebookLinks, NotebookSite, is_notebook_host, link_url};
 pub use self::proxy::NotebookProxy;
 use crate::address::Address;
 use crate::body::Body;
@@ -53,15 +56,33 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) enum Credentials {
     Owner,
-    Presented { peer: Option<Peer>, bearer: Option<String> },
+    Presented {
+        peer: Option<Peer>,
+        bearer: Option<String>,
+    },
+    /// A session of the web page, which a notebook's cookie names.
+    Session(TokenId),
 }
 
 impl Credentials {
     fn caller(&self, gateway: &Gateway) -> Result<Caller, Refusal> {
-        let Self::Presented { peer, bearer } = self else { return Ok(Caller::Owner) };
-        let admitted = gateway.api.guard.admit(peer.as_ref(), bearer.as_deref(), GUARD_PATH);
+        let guard = &gateway.api.guard;
+        let admitted = match self {
+            Self::Owner => Ok(Caller::Owner),
+            Self::Presented { peer, bearer } => {
+                guard.admit(peer.as_ref(), bearer.as_deref(), GUARD_PATH)
+            }
+            Self::Session(session) => guard.credential_caller(session),
+        };
         admitted.map_err(|status| Refusal::Unauthenticated(status.message().to_owned()))
     }
+}
+
+/// The result of identifying the sender of a request.
+enum Admission {
+    Admitted(Credentials),
+    /// The request is a step of signing in, and does not go to the notebook.
+    Answered(Response<Body>),
 }
 
 /// The connection on which a request for a notebook has arrived.
@@ -109,56 +130,33 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> &'h str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
+/// Returns the host that a request is for, without its port.
+fn host_of(headers: &HeaderMap) -> &str {
+    text(headers, "host").split(':').next().unwrap_or_default()
+}
+
 async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call) -> Outcome {
     let target = call.target.clone();
     let (address, rest) = split_path(target.path())?;
     check_site(&call.method, &call.headers)?;
-    let login = || {
-        format!(
-            "run `muster notebook open -n {} {}` for a new link",
-            address.namespace, address.name
-        )
-    };
-
-    let notebook = Notebook::find(&gateway.state(), address);
     let prefix = muster_model::routes::notebook::path(address.namespace, address.name);
-    let credentials = match entrance {
+    let admission = match entrance {
         Entrance::Listener { peer, .. }
             if peer.subject.is_some() || bearer_of(&call.headers).is_some() =>
         {
             let bearer = bearer_of(&call.headers).map(String::from);
-            Credentials::Presented { peer: Some(peer.clone()), bearer }
+            Admission::Admitted(Credentials::Presented { peer: Some(peer.clone()), bearer })
         }
-        _ => {
-            let not_logged_in = || {
-                Refusal::Unauthenticated(format!(
-                    "you are not logged in to this notebook; {}",
-                    login()
-                ))
-            };
-
-            let credentials = browser_of(entrance).await.ok_or_else(not_logged_in)?;
-            let user = credentials.caller(gateway)?.to_string();
-            let host = text(&call.headers, "host").split(':').next().unwrap_or_default();
-            let notebook = notebook.as_ref().filter(|notebook| notebook.host() == host);
-            let notebook = notebook.ok_or_else(not_logged_in)?;
-            let now = Clock.now();
-            let mut cookies = cookies(&call.headers).filter_map(session_in);
-            let has_session =
-                cookies.any(|cookie| gateway.links.is_session(cookie, notebook, &user, now));
-
-            if let Some(code) = target.query().and_then(|query| query.strip_prefix(CODE_PARAMETER))
-            {
-                let session = gateway.links.redeem(code, notebook, &user, now);
-                if session.is_none() && !has_session {
-                    let message = format!("this link was used already, or is too old; {}", login());
-                    return Err(Refusal::Unauthenticated(message));
-                }
-                return Ok(logged_in(&prefix, session));
-            }
-
-            has_session.then_some(credentials).ok_or_else(not_logged_in)?
+        Entrance::Listener { peer, .. }
+            if peer.is_tls && !host_of(&call.headers).ends_with(links::LOCAL_SUFFIX) =>
+        {
+            remote::admit(gateway, address, call)?
         }
+        _ => admit_local(gateway, entrance, address, call).await?,
+    };
+    let credentials = match admission {
+        Admission::Admitted(credentials) => credentials,
+        Admission::Answered(response) => return Ok(response),
     };
 
     let caller = credentials.caller(gateway)?;
@@ -174,6 +172,9 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
 
     let wants_page = wants_page(&call.headers);
     prepare(call, &route, &format!("{rest}{query}"))?;
+    if matches!(credentials, Credentials::Session(_)) {
+        call.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+    }
     let Some(mut response) = send(gateway, address, call).await? else {
         let route = route_of(gateway, address)?;
         return if wants_page {
@@ -190,6 +191,43 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
     }
 
     Ok(response)
+}
+
+/// Identifies a browser on loopback, or behind its user's proxy, by its code or cookie.
+async fn admit_local(
+    gateway: &Gateway,
+    entrance: Entrance<'_>,
+    address: Address<'_>,
+    call: &mut Call,
+) -> Result<Admission, Refusal> {
+    let Address { namespace, name } = address;
+    let refuse = |problem: &str| {
+        Refusal::Unauthenticated(format!(
+            "{problem}; run `muster notebook open -n {namespace} {name}` for a new link"
+        ))
+    };
+    let not_logged_in = || refuse("you are not logged in to this notebook");
+
+    let credentials = browser_of(entrance).await.ok_or_else(not_logged_in)?;
+    let user = credentials.caller(gateway)?.to_string();
+    let notebook = Notebook::find(&gateway.state(), address);
+    let notebook = notebook.filter(|notebook| notebook.host() == host_of(&call.headers));
+    let notebook = notebook.ok_or_else(not_logged_in)?;
+
+    let now = Clock.now();
+    let mut cookies = cookies(&call.headers).filter_map(|cookie| value_of(cookie, SESSION_COOKIE));
+    let has_session = cookies.any(|cookie| gateway.links.is_session(cookie, &notebook, &user, now));
+
+    if let Some(code) = call.target.query().and_then(|query| query.strip_prefix(CODE_PARAMETER)) {
+        let session = gateway.links.redeem(code, CODE_LIFETIME, &notebook, &user, now);
+        if session.is_none() && !has_session {
+            return Err(refuse("this link was used already, or is too old"));
+        }
+        let prefix = muster_model::routes::notebook::path(namespace, name);
+        return Ok(Admission::Answered(logged_in(&prefix, session)));
+    }
+
+    has_session.then_some(Admission::Admitted(credentials)).ok_or_else(not_logged_in)
 }
 
 /// Returns the notebook in a path, and what follows the slash after its name.
@@ -246,8 +284,13 @@ fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
 }
 
-fn session_in(cookie: &[u8]) -> Option<&str> {
-    std::str::from_utf8(cookie).ok()?.strip_prefix(SESSION_COOKIE)?.strip_prefix('=')
+/// Returns the value of a cookie if it has this name.
+fn value_of<'c>(cookie: &'c [u8], name: &str) -> Option<&'c str> {
+    std::str::from_utf8(cookie).ok()?.strip_prefix(name)?.strip_prefix('=')
+}
+
+fn is_credential(cookie: &[u8]) -> bool {
+    value_of(cookie, SESSION_COOKIE).is_some() || value_of(cookie, remote::COOKIE).is_some()
 }
 
 fn redirect(location: &str) -> Response<Body> {
@@ -285,7 +328,7 @@ fn route_of(gateway: &Gateway, address: Address<'_>) -> Result<NotebookRoute, Re
 /// Removes the credentials from a call, and applies the notebook's settings.
 fn prepare(call: &mut Call, route: &NotebookRoute, rest: &str) -> Result<(), Refusal> {
     withhold_headers(call);
-    let others: Vec<&[u8]> = cookies(&call.headers).filter(|it| session_in(it).is_none()).collect();
+    let others: Vec<&[u8]> = cookies(&call.headers).filter(|it| !is_credential(it)).collect();
     match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
         Ok(others) if !others.is_empty() => call.headers.insert(header::COOKIE, others),
         _ => call.headers.remove(header::COOKIE),

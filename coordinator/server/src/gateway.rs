@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use muster_gateway::{AllowedHost, Gateway, Parts};
+use muster_gateway::{AllowedHost, Gateway, NotebookDomain, NotebookSite, Parts, is_notebook_host};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_trust::{Identity, Listener, ListenerLimits};
+use muster_trust::{Identity, Listener, ListenerLimits, SiteCertificates};
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 
@@ -37,21 +37,24 @@ pub struct GatewayConfig {
     pub url: Option<String>,
     /// The private hosts that loggers and graphs may call.
     pub allowed_hosts: Vec<AllowedHost>,
+    /// The domain under which browsers on other machines reach notebooks.
+    pub notebook_domain: Option<NotebookDomain>,
 }
 
 /// A gateway whose socket is bound.
 #[derive(Debug)]
 pub(crate) struct BoundGateway {
     socket: TcpListener,
-    /// The port, if the listener is on loopback.
-    pub(crate) loopback_port: Option<u16>,
-    /// The hosts by which clients reach the listener: its own, and that of `--gateway-url`.
+    pub(crate) site: NotebookSite,
+    /// The hosts by which clients reach the listener: its own, that of `--gateway-url`, and
+    /// those of notebooks.
     pub(crate) hosts: Vec<String>,
     pub(crate) url: String,
 }
 
 impl BoundGateway {
-    pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
+    /// Binds the listener. `http` is the address of the listener that serves the web page.
+    pub(crate) async fn bind(config: &Config, http: SocketAddr) -> Result<Self, Error> {
         let socket = match config.gateway.listen {
             Some(address) if address.port() != 0 => listen(address, "--gateway-listen").await?,
             requested => choose_port(config, requested).await?,
@@ -71,7 +74,15 @@ impl BoundGateway {
         let mut hosts = vec![host];
         hosts.extend(shown);
         hosts.dedup();
-        Ok(Self { socket, loopback_port: is_loopback.then_some(address.port()), hosts, url })
+
+        let domain = config.gateway.notebook_domain.clone();
+        hosts.extend(domain.as_ref().map(NotebookDomain::wildcard));
+        let site = NotebookSite {
+            local_port: is_loopback.then_some(address.port()),
+            domain: domain.map(|domain| domain.with_default_port(parsed.port_u16())),
+            page_url: page_url(config, http),
+        };
+        Ok(Self { socket, site, hosts, url })
     }
 
     /// Starts the gateway and the autoscaler. `identity` is the listener's certificate.
@@ -79,6 +90,7 @@ impl BoundGateway {
         self,
         parts: Parts,
         identity: &Identity,
+        site_certificates: &SiteCertificates,
         metrics: &Metrics,
     ) -> Arc<Gateway> {
         info!(url = %self.url, "the gateway is listening");
@@ -89,9 +101,11 @@ impl BoundGateway {
         let gateway = Gateway::new(parts);
         tasks.spawn(GATEWAY_TASK, run_with_driver(Arc::clone(&gateway).run()));
         let new_listener =
-            if self.loopback_port.is_some() { Listener::tls_or_plain } else { Listener::tls };
+            if self.site.local_port.is_some() { Listener::tls_or_plain } else { Listener::tls };
         let limits = ListenerLimits { anonymous: 16_384, ..ListenerLimits::http() };
-        let (incoming, accept_loop) = new_listener(self.socket, identity, limits).open();
+        let listener =
+            new_listener(self.socket, identity, limits).with_browser_hosts(is_notebook_host);
+        let (incoming, accept_loop) = listener.with_site_certificates(site_certificates).open();
         metrics.track_listener("gateway", incoming.counts());
         let serving = Arc::clone(&gateway);
         tasks.spawn(LISTENER_TASK, async move {
@@ -129,6 +143,19 @@ async fn choose_port(config: &Config, requested: Option<SocketAddr>) -> Result<T
         let _ = std::fs::write(&file, port.to_string());
     }
     Ok(socket)
+}
+
+/// Returns the URL at which a browser on another machine reaches this member's web page.
+fn page_url(config: &Config, http: SocketAddr) -> String {
+    if let Some(url) = &config.public_url {
+        return url.to_string();
+    }
+    let host = host_of(config, http.ip());
+    if host.contains(':') {
+        format!("https://[{host}]:{}", http.port())
+    } else {
+        format!("https://{host}:{}", http.port())
+    }
 }
 
 fn host_of(config: &Config, ip: IpAddr) -> String {

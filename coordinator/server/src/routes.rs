@@ -9,11 +9,14 @@ use muster_apiserver::{ReceivedRequest, RestContext};
 use muster_trust::Peer;
 use muster_web::WebService;
 
+use crate::sign_in::{SignInApi, is_callback};
+
 /// The APIs that share the HTTP port.
 #[derive(Debug, Clone)]
 pub(crate) struct HttpApis {
     pub(crate) context: RestContext,
     pub(crate) web: WebService,
+    pub(crate) sign_in: SignInApi,
 }
 
 impl HttpApis {
@@ -32,7 +35,10 @@ impl HttpApis {
 
     async fn route(&self, peer: &Peer, request: Request) -> HttpResponse {
         let path = request.uri().path();
-        if !peer.is_tls && muster_web::is_site_path(path) {
+        let target = request.uri().path_and_query().map_or(path, |target| target.as_str());
+        if peer.is_tls && is_callback(target) {
+            self.sign_in.serve(request).await
+        } else if muster_web::is_site_request(peer, &request) {
             self.web.serve(peer, request).await
         } else if muster_kfp_api::is_api_path(path) {
             muster_kfp_api::serve(&self.context, peer, request).await
@@ -46,7 +52,9 @@ impl HttpApis {
         &self,
         received: ReceivedRequest,
     ) -> Result<HttpResponse, ApiStatus> {
-        if muster_web::is_call_path(received.path()) {
+        if is_callback(&received.target) {
+            Ok(self.sign_in.respond(&received).await)
+        } else if muster_web::is_call_path(received.path()) {
             self.web.respond(received).await
         } else if muster_kfp_api::is_api_path(received.path()) {
             muster_kfp_api::respond(&self.context, received).await

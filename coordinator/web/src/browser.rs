@@ -1,4 +1,4 @@
-//! Decides which browser requests are served, on both the coordinator's port and `muster web`.
+//! Decides which browser requests are served on loopback, by the coordinator and by `muster web`.
 //!
 //! A login link contains a single-use code. The page exchanges it for a session, which it sends as
 //! a bearer token, because a cookie would also be sent to every other port on this machine. Codes
@@ -14,7 +14,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use http::request::Parts;
-use http::{HeaderMap, Method, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::{UntrustedOrigin, check_host, name_suffix, own_socket};
 use muster_driver::Clock;
@@ -131,9 +131,7 @@ impl BrowserGuard {
         if is_get && (path == "/" || path.starts_with("/assets/")) {
             return Ok(Admitted::File);
         }
-        let bearer = request.headers.get(header::AUTHORIZATION);
-        let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let bearer = bearer.unwrap_or_default();
+        let bearer = bearer_of(&request.headers);
         let now = Clock.now();
         if request.method == Method::POST && path == "/web/login" {
             // Check the user first, so that another user cannot consume a code.
@@ -187,12 +185,27 @@ impl BrowserGuard {
     }
 }
 
-/// Rejects cross-site requests. Links to the start page are allowed from anywhere, such as
-/// a notebook.
+/// Returns the bearer token of a request, or an empty text.
+pub(crate) fn bearer_of(headers: &HeaderMap) -> &str {
+    let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    value.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default()
+}
+
 fn check_site(headers: &HeaderMap, is_start_page: bool) -> Result<(), UntrustedOrigin> {
     let own_origin = format!("http://{}", check_host(headers)?);
+    check_origin(headers, &[&own_origin], is_start_page)
+}
+
+/// Rejects cross-site requests. Links to the start page are allowed from anywhere, such as
+/// a notebook.
+pub(crate) fn check_origin(
+    headers: &HeaderMap,
+    own_origins: &[&str],
+    is_start_page: bool,
+) -> Result<(), UntrustedOrigin> {
+    let is_own = |origin: &HeaderValue| own_origins.iter().any(|own| origin == own);
     let is_link = is_start_page && headers.get("sec-fetch-dest").is_some_and(|to| to == "document");
-    let is_same_origin = headers.get(header::ORIGIN).is_none_or(|origin| *origin == own_origin)
+    let is_same_origin = headers.get(header::ORIGIN).is_none_or(is_own)
         && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin" || site == "none");
     if is_same_origin || is_link { Ok(()) } else { Err(UntrustedOrigin::OtherPage) }
 }

@@ -1,7 +1,7 @@
 //! L2: the web page (`docs/web.md`): its static files and the API calls that it makes.
 //!
-//! A call arrives either from a browser at the HTTP port on loopback, or from the `muster web`
-//! proxy at the gRPC port, which is the only port that a login records. The leader handles it.
+//! A call arrives from the owner's browser on loopback, from a browser that has signed in over TLS,
+//! or from the `muster web` proxy at the gRPC port. The leader handles it.
 
 mod actions;
 mod artifact;
@@ -16,9 +16,11 @@ mod notebook;
 mod pages;
 mod pipelines;
 mod proxy;
+mod remote;
 mod routes;
 mod run;
 mod service;
+mod sign_in;
 mod site;
 mod streams;
 mod subject;
@@ -31,5 +33,5 @@ mod view;
 pub use artifact::{Content as ArtifactContent, read as read_artifact};
 pub use browser::BrowserGuard;
 pub use proxy::WebProxy;
-pub use routes::{WebService, is_call_path, is_site_path};
+pub use routes::{WebService, is_call_path, is_site_request};
 pub use streams::WebStreams;

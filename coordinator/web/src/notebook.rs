@@ -13,7 +13,7 @@ use muster_model::{GpuVendor, ObjectKey};
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
-use super::subject::{Result, Subject};
+use super::subject::{Result, Subject, not_found};
 use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
 use super::{jobs, log, submit};
 
@@ -89,7 +89,8 @@ pub(super) async fn create(
         serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
     let is_amd = context.driver.read_applied(has_only_amd_gpus);
     let vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
-    let manifest = request.manifest(query.get("namespace").unwrap_or("default"), vendor);
+    let default = caller.default_namespace();
+    let manifest = request.manifest(query.get("namespace").unwrap_or(default.as_str()), vendor);
     submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
 }
 
@@ -111,6 +112,25 @@ pub(super) async fn link(
             _ => ApiStatus::new(StatusReason::Forbidden, status.message()),
         })?;
     Ok(json!({"host": link.host, "target": link.target}))
+}
+
+/// Returns the URL that opens a notebook for the caller's session. The member that serves the
+/// browser makes it, from its applied state.
+pub(super) fn session_link(
+    context: &RestContext,
+    links: &NotebookLinks,
+    caller: &Caller,
+    query: &Query,
+) -> Result {
+    let session = caller.credential().ok_or_else(ApiStatus::no_such_resource)?;
+    let target = query.get("target").unwrap_or_default();
+    let url = links.create_for_session(&context.driver.applied(), caller, session, target);
+    let url = url.map_err(|status| match status.code() {
+        tonic::Code::NotFound => not_found(status.message()),
+        tonic::Code::PermissionDenied => ApiStatus::new(StatusReason::Forbidden, status.message()),
+        _ => ApiStatus::bad_request(status.message()),
+    })?;
+    Ok(json!({"url": url}))
 }
 
 /// Adds the port for links to notebooks, which only the process that serves the browser knows.

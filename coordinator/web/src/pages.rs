@@ -1,14 +1,16 @@
 //! Renders the page that a query names.
 
+use std::collections::BTreeSet;
+
 use muster_apiserver::{Caller, user};
-use muster_model::{AccessRole, Namespace};
+use muster_model::{AccessRole, Grant, Namespace};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, truncate_text};
 use super::{experiment, job, jobs, nodes, notebook, pipelines, run, service, usage};
 
-impl View<'_> {
+impl<'v> View<'v> {
     /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
     /// `problem` section, because that can change while the page is open.
     pub(super) fn render(self) -> Value {
@@ -19,6 +21,7 @@ impl View<'_> {
         });
         view["user"] = json!({
             "name": (*self.caller != Caller::Owner).then(|| user(self.caller)),
+            "roles": self.roles(),
             "seesNodes": is_allowed(self.caller, "list", "Node", None),
             "submitsTo": self.namespace_to_submit_to(),
             "seesExperiments": self.objects("Experiment").next().is_some(),
@@ -81,13 +84,24 @@ impl View<'_> {
         })
     }
 
-    fn namespace_to_submit_to(self) -> Option<Namespace> {
-        let grants = match self.caller {
-            Caller::User { grants, .. } => &grants[..],
-            _ => &[],
+    fn grants(self) -> impl Iterator<Item = &'v Grant> {
+        match self.caller {
+            Caller::User { grants, .. } => grants.iter(),
+            _ => [].iter(),
+        }
+    }
+
+    fn roles(self) -> BTreeSet<String> {
+        let describe = |grant: &Grant| match &grant.namespace {
+            Some(namespace) => format!("{} of {namespace}", grant.role),
+            None => format!("{} of the cluster", grant.role),
         };
-        let granted = grants.iter().filter_map(|grant| grant.namespace.clone());
-        let mut namespaces = [Namespace::default_namespace()].into_iter().chain(granted);
+        self.grants().map(describe).collect()
+    }
+
+    fn namespace_to_submit_to(self) -> Option<Namespace> {
+        let granted = self.grants().filter_map(|grant| grant.namespace.clone());
+        let mut namespaces = [self.caller.default_namespace()].into_iter().chain(granted);
         namespaces.find(|namespace| {
             self.caller.require(AccessRole::Editor, Some(namespace), "submit").is_ok()
         })

@@ -8,22 +8,34 @@ use axum::body::Body;
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use http::header;
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{Caller, ReceivedRequest, RestContext, audit, body, forward};
 use muster_driver::DriverError;
 use muster_gateway::NotebookLinks;
-use muster_trust::Peer;
+use muster_trust::{Fingerprint, Peer};
 
 use super::browser::{BrowserGuard, Call};
 use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
-use super::{actions, artifact, log, notebook, pipelines, site, submit};
+use super::{actions, artifact, log, notebook, pipelines, remote, sign_in, site, submit};
 
-/// Returns whether a path belongs to the page, its files or its calls.
-pub fn is_site_path(path: &str) -> bool {
-    path == "/" || path.starts_with("/assets/") || is_call_path(path)
+/// Returns whether a request is for the page, its files or its calls.
+pub fn is_site_request(peer: &Peer, request: &Request) -> bool {
+    match request.uri().path() {
+        // Over TLS, the clients of the APIs get their errors as JSON.
+        "/" if peer.is_tls => {
+            let accept = request.headers().get(header::ACCEPT);
+            accept
+                .and_then(|accept| accept.to_str().ok())
+                .is_some_and(|accept| accept.contains("text/html"))
+        }
+        "/" => true,
+        remote::RETURN_PATH => peer.is_tls,
+        path => path.starts_with("/assets/") || is_call_path(path),
+    }
 }
 
 /// Returns whether a path belongs to the page's calls.
@@ -39,12 +51,19 @@ pub struct WebService {
     pub browsers: Arc<BrowserGuard>,
     pub streams: Arc<WebStreams>,
     pub notebook_links: NotebookLinks,
+    /// The URL at which browsers on other machines reach the page, without a trailing slash.
+    pub page_url: String,
+    /// The fingerprint of the cluster's authority, which tokens contain.
+    pub authority: Fingerprint,
 }
 
 impl WebService {
-    /// Handles a browser's request. The caller is the owner of the data directory, because nobody
-    /// else can create a login link.
+    /// Handles a browser's request. Without TLS the caller is the owner of the data directory,
+    /// because nobody else can create a login link.
     pub async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
+        if peer.is_tls {
+            return remote::serve(self, request).await;
+        }
         let call = |request| self.receive(Caller::Owner, request);
         let response = site::serve(&self.browsers, peer.address, request, call).await;
         notebook::with_port(response, self.notebook_links.local_port())
@@ -58,7 +77,7 @@ impl WebService {
         self.streams.utilization.record(&self.context).await
     }
 
-    async fn receive(&self, caller: Caller, request: Request) -> Result<HttpResponse> {
+    pub(super) async fn receive(&self, caller: Caller, request: Request) -> Result<HttpResponse> {
         audit::caller(&caller);
         let call = Call::from_route(request.method(), request.uri().path())?;
         let response = self
@@ -84,6 +103,12 @@ impl WebService {
         }
         let ReceivedRequest { caller, method, target, bytes, .. } = received;
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+        match path {
+            sign_in::SIGN_IN_PATH => return sign_in::sign_in(self, &bytes).await,
+            sign_in::SIGN_OUT_PATH => return sign_in::sign_out(context, &caller).await,
+            _ => {}
+        }
+
         let query = Query::parse(query);
         let result = match Call::from_route(&method, path)? {
             Call::Stream => return streams::open(context, &self.streams, caller, query).await,

@@ -92,7 +92,7 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     call: impl FnOnce(Request) -> F,
 ) -> HttpResponse {
     let (head, body) = request.into_parts();
-    let is_frame = head.uri.path() == FRAME_PATH;
+    let path = head.uri.path().to_owned();
     let response = match guard.admit(from, &head).await {
         Ok(Admitted::File) => file(&head).await,
         Ok(Admitted::Session(session)) => {
@@ -103,11 +103,16 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
         Ok(Admitted::Call) => call(Request::from_parts(head, body)).await,
         Err(status) => Err(status),
     };
+    protect(&path, response)
+}
+
+/// Adds the security headers to the response for `path`.
+pub(super) fn protect(path: &str, response: Result<HttpResponse>) -> HttpResponse {
     let mut response = response.unwrap_or_else(|status| response::error(&status));
     for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    if is_frame {
+    if path == FRAME_PATH {
         let headers = response.headers_mut();
         headers.insert("content-security-policy", HeaderValue::from_static(FRAME_POLICY));
         headers.insert("x-frame-options", HeaderValue::from_static("SAMEORIGIN"));
@@ -115,7 +120,7 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     response
 }
 
-async fn file(request: &http::request::Parts) -> Result<HttpResponse> {
+pub(super) async fn file(request: &http::request::Parts) -> Result<HttpResponse> {
     let name = request.uri.path().strip_prefix("/assets/").unwrap_or("index.html");
     let (_, text) = FILES
         .iter()

@@ -57,7 +57,8 @@ pub(super) async fn submit(
         audit::refused("");
         Ok(json!({"problems": [Problem::new(None, "", message)]}))
     };
-    let namespace = match Namespace::new(query.get("namespace").unwrap_or("default")) {
+    let default = caller.default_namespace();
+    let namespace = match Namespace::new(query.get("namespace").unwrap_or(default.as_str())) {
         Ok(namespace) => namespace,
         Err(error) => return single_problem(format!("namespace: {error}")),
     };

@@ -6,7 +6,10 @@ import { route } from './route.js';
 
 /** A browser that returns this often in a row does not keep the notebook's cookie. */
 const MAX_RETURNS = 4;
-const RETURN_INTERVAL_MS = 5000;
+const RETURN_INTERVAL_MS = 10000;
+
+/** A tab that leaves becomes hidden, which makes the page look at its route again. */
+let isLeaving = false;
 
 /**
  * Returns a URL that works once. The server chooses its host, and refuses a foreign target.
@@ -34,13 +37,16 @@ function countReturn() {
 export async function returnToNotebook() {
   const { path, options } = route();
   if (!isRemote || path !== '/open' || !localStorage.session) return false;
+  if (isLeaving) return true;
 
+  isLeaving = true;
   try {
     const url = await notebookUrl(options.target ?? '');
     countReturn();
     location.replace(url);
     return true;
   } catch (error) {
+    isLeaving = false;
     // The route stays, so that it is followed after the sign-in.
     if (error.status === 401) return false;
     history.replaceState(null, '', '#/notebooks');

@@ -149,7 +149,7 @@ function newToken() {
     </p>
     <pre id="new-token">${state.newToken}</pre>
     <button @click=${() => navigator.clipboard.writeText(state.newToken)}>Copy the token</button>
-    <p>On your machine, run this command and paste the token:</p>
+    <p>On your machine, run this command, paste the token, and press Enter and Ctrl-D:</p>
     <pre>muster login ${location.origin} --token-file -</pre>
     <button class="primary" @click=${() => location.reload()}>Continue</button>`;
 }
@@ -185,13 +185,12 @@ export function signInPage() {
  */
 export function account({ name, roles = [] }) {
   if (!isRemote) return null;
-  const hasProvider = Boolean(state.options?.provider);
   return html`<button class="account" popovertarget="account">Account</button>
     <div id="account" popover>
       <h2>${name}</h2>
       <p>${roles.join(', ') || 'You have no role yet. Ask an admin to add you to a team.'}</p>
-      <p>To use the command line${hasProvider ? '' : ', run this and paste your token'}:</p>
-      <pre>muster login ${state.options?.url}${hasProvider ? '' : ' --token-file -'}</pre>
+      <p>To use the command line:</p>
+      <pre>muster login ${state.options?.url ?? location.origin}</pre>
       <button @click=${signOut}>Sign out</button>
     </div>`;
 }

@@ -17,11 +17,13 @@ use std::time::Duration;
 
 use muster_service::Backoff;
 use parking_lot::{Mutex, MutexGuard};
+use rustls::server::{Acceptor, ServerConfig};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use crate::connection::{Connection, Peer, Stream};
@@ -144,6 +146,7 @@ pub struct Listener {
     socket: TcpListener,
     identity: Option<Identity>,
     site: SiteCertificates,
+    is_browser_host: fn(&str) -> bool,
     allows_plain: bool,
     limits: ListenerLimits,
 }
@@ -165,8 +168,19 @@ struct Handshakes {
 }
 
 struct Tls {
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
+    browser_config: Arc<ServerConfig>,
+    is_browser_host: fn(&str) -> bool,
     cluster: String,
+}
+
+impl Tls {
+    async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let is_for_browser = start.client_hello().server_name().is_some_and(self.is_browser_host);
+        let config = if is_for_browser { &self.browser_config } else { &self.config };
+        start.into_stream(Arc::clone(config)).await
+    }
 }
 
 /// The first byte of a connection with TLS (RFC 8446, section 5.1): a record with a handshake
@@ -182,7 +196,14 @@ impl Listener {
     /// Accepts connections without TLS, for loopback.
     pub fn plain(socket: TcpListener, limits: ListenerLimits) -> Self {
         let site = SiteCertificates::default();
-        Self { socket, identity: None, site, allows_plain: true, limits }
+        Self {
+            socket,
+            identity: None,
+            site,
+            is_browser_host: |_| false,
+            allows_plain: true,
+            limits,
+        }
     }
 
     /// Accepts only TLS connections.
@@ -202,6 +223,14 @@ impl Listener {
         Self { site: site.clone(), ..self }
     }
 
+    /// Does not ask for a client certificate at the host names that `is_browser_host` selects.
+    /// Chromium cancels a WebSocket whose handshake asks for one, unless the same host has asked
+    /// before. It has not if the page came over the HTTP/2 connection of another host.
+    #[must_use]
+    pub fn with_browser_hosts(self, is_browser_host: fn(&str) -> bool) -> Self {
+        Self { is_browser_host, ..self }
+    }
+
     /// Starts to accept connections, as long as the returned future is polled.
     pub fn open(self) -> (Incoming, impl Future<Output = Infallible> + Send + use<>) {
         // Tokio's backlog of 128 overflows when many clients connect at once, as after a change of
@@ -214,7 +243,9 @@ impl Listener {
         let (accepted, connections) = mpsc::unbounded_channel();
         let counts = Arc::new(ConnectionCounts::new(&self.limits));
         let tls = self.identity.as_ref().map(|identity| Tls {
-            acceptor: TlsAcceptor::from(tls::server(identity, self.site, self.limits.protocols)),
+            config: tls::server(identity, self.site.clone(), self.limits.protocols),
+            browser_config: tls::server_for_browsers(identity, self.site, self.limits.protocols),
+            is_browser_host: self.is_browser_host,
             cluster: identity.cluster().to_owned(),
         });
         let handshakes = Arc::new(Handshakes {
@@ -352,8 +383,8 @@ impl Handshakes {
 
         let (mut stream, subject) = match tls {
             None => (Stream::Plain(stream), None),
-            Some(Tls { acceptor, cluster }) => {
-                let stream = match acceptor.accept(stream).await {
+            Some(tls @ Tls { cluster, .. }) => {
+                let stream = match tls.accept(stream).await {
                     Ok(stream) => stream,
                     Err(error) => {
                         count(&self.counts.failed);

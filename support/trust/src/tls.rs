@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ClientConfig, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -37,6 +38,24 @@ pub(crate) fn server(
         .allow_unauthenticated()
         .build()
         .expect("there is an authority");
+    server_with(clients, identity, site, protocols)
+}
+
+/// Like [`server`], but does not ask clients for a certificate.
+pub(crate) fn server_for_browsers(
+    identity: &Identity,
+    site: SiteCertificates,
+    protocols: &[&[u8]],
+) -> Arc<ServerConfig> {
+    server_with(WebPkiClientVerifier::no_client_auth(), identity, site, protocols)
+}
+
+fn server_with(
+    clients: Arc<dyn ClientCertVerifier>,
+    identity: &Identity,
+    site: SiteCertificates,
+    protocols: &[&[u8]],
+) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect(TLS13_SUPPORTED)

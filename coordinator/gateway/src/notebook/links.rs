@@ -17,13 +17,18 @@ use ring::{digest, hmac};
 use tonic::Status;
 use uuid::Uuid;
 
+use super::domain::NotebookDomain;
 use crate::address::Address;
 use crate::refusal::Refusal;
 
 /// The start of the query of a link.
 pub(super) const CODE_PARAMETER: &str = "muster-login=";
+const LABEL_PREFIX: &str = "nb-";
+/// How much of the hash of a notebook's uid its label shows.
+const LABEL_BYTES: usize = 8;
+pub(super) const LOCAL_SUFFIX: &str = ".localhost";
 pub(super) const SESSION_LIFETIME: Millis = Millis(7 * 24 * 60 * 60 * 1000);
-const CODE_LIFETIME: Millis = Millis(10 * 60 * 1000);
+pub(super) const CODE_LIFETIME: Millis = Millis(10 * 60 * 1000);
 
 pub(super) struct Notebook {
     pub(super) key: ObjectKey,
@@ -39,21 +44,32 @@ impl Notebook {
         Some(Self { key, uid })
     }
 
-    /// Returns the notebook's own host name, which browsers resolve to loopback.
-    pub(super) fn host(&self) -> String {
+    /// Returns the first label of the notebook's own host names.
+    pub(super) fn label(&self) -> String {
         let hash = digest::digest(&digest::SHA256, self.uid.0.as_bytes());
-        format!("nb-{}.localhost", hex(&hash.as_ref()[..8]))
+        format!("{LABEL_PREFIX}{}", hex(&hash.as_ref()[..LABEL_BYTES]))
+    }
+
+    /// Returns the notebook's host name that browsers resolve to loopback.
+    pub(super) fn host(&self) -> String {
+        format!("{}{LOCAL_SUFFIX}", self.label())
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Returns whether a host name has the form of a notebook's own, in any domain.
+pub fn is_notebook_host(host: &str) -> bool {
+    let hash = host.strip_prefix(LABEL_PREFIX).and_then(|rest| unhex(rest.split_once('.')?.0));
+    hash.is_some_and(|hash| hash.len() == LABEL_BYTES)
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })
 }
 
-fn unhex(text: &str) -> Option<Vec<u8>> {
+pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     (0..text.len()).step_by(2).map(byte).collect()
 }
@@ -81,9 +97,28 @@ pub(super) fn authorize(
     Ok(notebook)
 }
 
+/// Converts the reason why a link is refused.
+pub(super) fn status_of(refusal: &Refusal) -> Status {
+    match refusal {
+        Refusal::NoNotebook { .. } => Status::not_found(refusal.to_string()),
+        _ => Status::permission_denied(refusal.to_string()),
+    }
+}
+
 /// Returns the URL of a link, given a loopback port that leads to a gateway.
 pub fn link_url(link: &NotebookLink, port: u16) -> String {
     format!("http://{}:{port}{}", link.host, link.target)
+}
+
+/// Where browsers reach a member's notebooks and its web page.
+#[derive(Debug, Clone, Default)]
+pub struct NotebookSite {
+    /// The gateway's port, if that is on loopback.
+    pub local_port: Option<u16>,
+    /// The domain for browsers on other machines.
+    pub domain: Option<NotebookDomain>,
+    /// The URL of the page at which those browsers sign in, without a trailing slash.
+    pub page_url: String,
 }
 
 /// Makes the links to notebooks; cheap to clone.
@@ -92,21 +127,21 @@ pub struct NotebookLinks {
     key: hmac::Key,
     /// The file that lists the codes that were used and have not expired.
     used: Arc<Mutex<PathBuf>>,
-    local_port: Option<u16>,
+    pub(super) site: NotebookSite,
 }
 
 impl NotebookLinks {
     /// Creates links that every member with the same `secret` accepts. `used` is a file of this
-    /// member, and `local_port` its gateway's port if that is on loopback.
-    pub fn new(secret: &str, used: PathBuf, local_port: Option<u16>) -> Self {
+    /// member.
+    pub fn new(secret: &str, used: PathBuf, site: NotebookSite) -> Self {
         let master = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&master, b"notebooks").as_ref());
-        Self { key, used: Arc::new(Mutex::new(used)), local_port }
+        Self { key, used: Arc::new(Mutex::new(used)), site }
     }
 
     /// Returns the port at which the browser of this coordinator's own user needs no proxy.
     pub fn local_port(&self) -> Option<u16> {
-        self.local_port
+        self.site.local_port
     }
 
     /// Returns a link that logs the caller's browser in to a notebook, once.
@@ -120,12 +155,8 @@ impl NotebookLinks {
         namespace: &str,
         name: &str,
     ) -> Result<NotebookLink, Status> {
-        let notebook = authorize(state, caller, Address { namespace, name }).map_err(
-            |refusal| match refusal {
-                Refusal::NoNotebook { .. } => Status::not_found(refusal.to_string()),
-                _ => Status::permission_denied(refusal.to_string()),
-            },
-        )?;
+        let notebook = authorize(state, caller, Address { namespace, name })
+            .map_err(|refusal| status_of(&refusal))?;
         let code = self.sign(CODE_LIFETIME, &notebook, &caller.to_string(), Clock.now());
         let target = format!("{}/?{CODE_PARAMETER}{code}", path(namespace, name));
         Ok(NotebookLink { host: notebook.host(), target })
@@ -135,11 +166,12 @@ impl NotebookLinks {
     pub(super) fn redeem(
         &self,
         code: &str,
+        lifetime: Millis,
         notebook: &Notebook,
         user: &str,
         now: Timestamp,
     ) -> Option<String> {
-        let claim = self.verify(code, CODE_LIFETIME, notebook, user, now)?;
+        let claim = self.verify(code, lifetime, notebook, user, now)?;
         let file = self.used.lock();
         let listed = std::fs::read_to_string(&*file).unwrap_or_default();
         let mut used: Vec<&str> = listed.lines().filter(|old| is_current(old, now)).collect();
@@ -162,7 +194,13 @@ impl NotebookLinks {
     }
 
     /// The lifetime is signed too, which keeps a code from passing as a session.
-    fn sign(&self, lifetime: Millis, notebook: &Notebook, user: &str, now: Timestamp) -> String {
+    pub(super) fn sign(
+        &self,
+        lifetime: Millis,
+        notebook: &Notebook,
+        user: &str,
+        now: Timestamp,
+    ) -> String {
         let claim = format!("{}.{}", now.plus(lifetime).0, Uuid::new_v4().simple());
         let signature = hmac::sign(&self.key, message(&claim, lifetime, notebook, user).as_bytes());
         format!("{claim}.{}", hex(signature.as_ref()))
@@ -194,28 +232,42 @@ fn is_current(claim: &str, now: Timestamp) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn notebook(uid: &str) -> Notebook {
+    pub(in crate::notebook) fn links_in(folder: &std::path::Path) -> NotebookLinks {
+        NotebookLinks::new("secret", folder.join("used"), NotebookSite::default())
+    }
+
+    pub(in crate::notebook) fn notebook(uid: &str) -> Notebook {
         let key = ObjectKey { resource: NOTEBOOKS.into(), namespace: "a".into(), name: "b".into() };
         Notebook { key, uid: Uid(uid.into()) }
     }
 
     #[test]
+    fn the_host_of_a_notebook_is_told_from_others() {
+        assert!(is_notebook_host(&notebook("1").host()));
+        assert!(!is_notebook_host("nb-01.example.org"));
+        assert!(!is_notebook_host("gateway.example.org"));
+    }
+
+    #[test]
     fn a_code_works_once_in_time_for_its_user_and_notebook_even_across_a_restart() {
         let folder = tempfile::tempdir().unwrap();
-        let links = || NotebookLinks::new("secret", folder.path().join("used"), None);
+        let links = || links_in(folder.path());
         let lab = notebook("1");
         let now = Timestamp(5);
         let code = links().sign(CODE_LIFETIME, &lab, "ada", now);
         assert!(!links().is_session(&code, &lab, "ada", now));
-        assert_eq!(links().redeem(&code, &lab, "bob", now), None);
-        assert_eq!(links().redeem(&code, &notebook("2"), "ada", now), None);
-        assert_eq!(links().redeem(&code, &lab, "ada", now.plus(CODE_LIFETIME)), None);
-        let session = links().redeem(&code, &lab, "ada", now).unwrap();
-        assert_eq!(links().redeem(&code, &lab, "ada", now), None);
-        assert_eq!(links().redeem(&session, &lab, "ada", now), None);
+        assert_eq!(links().redeem(&code, CODE_LIFETIME, &lab, "bob", now), None);
+        assert_eq!(links().redeem(&code, CODE_LIFETIME, &notebook("2"), "ada", now), None);
+        assert_eq!(
+            links().redeem(&code, CODE_LIFETIME, &lab, "ada", now.plus(CODE_LIFETIME)),
+            None
+        );
+        let session = links().redeem(&code, CODE_LIFETIME, &lab, "ada", now).unwrap();
+        assert_eq!(links().redeem(&code, CODE_LIFETIME, &lab, "ada", now), None);
+        assert_eq!(links().redeem(&session, CODE_LIFETIME, &lab, "ada", now), None);
         assert!(links().is_session(&session, &lab, "ada", now.plus(CODE_LIFETIME)));
         assert!(!links().is_session(&session, &lab, "ada", now.plus(SESSION_LIFETIME)));
         assert!(!links().is_session(&session, &notebook("2"), "ada", now));
