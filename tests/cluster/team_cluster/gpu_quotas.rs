@@ -201,7 +201,7 @@ fn the_coordinator_matches_the_models_of_manifests_and_of_nodes_that_get_them_la
         let shown = member(&cluster, "explain later").ok().stdout;
         shown.contains("without the GPU model B200").then_some(())
     });
-    admin(&cluster, "nodes label node-1 nvidia.com/gpu.product=NVIDIA-B200").ok();
+    admin(&cluster, "nodes label node-1 nvidia.com/gpu.product=NVIDIA-B200 --overwrite").ok();
     assert_eq!(node_of("later"), "node-1");
 }
 
