@@ -222,7 +222,7 @@ fn each_sign_in_checks_the_account_and_replaces_the_groups() {
     assert_fails(&log_in("eve", &person("ada", &[])), "is not linked");
 
     assert!(log_in("ada", &person("ada", &[])).ok().stdout.contains("no role yet"));
-    assert_fails(&earlier.muster(&["get", "-n", "vision"]), "not allowed");
+    assert_fails(&earlier.muster(&["get", "-n", "vision"]), "M1014");
 
     instance.muster(&["user", "remove", "ada@example.org"]).ok();
     assert_fails(&laptop.muster(&["whoami"]), "M1009");

@@ -17,7 +17,8 @@ use crate::net::Net;
 use crate::port::free_port;
 use crate::wait::until_within;
 
-const MOCK_PACKAGE: &str = "oidc-provider-mock==0.3.4";
+/// The mock uses attributes that newer versions of Authlib have removed.
+const MOCK_PACKAGES: [&str; 2] = ["oidc-provider-mock==0.3.4", "authlib==1.6.5"];
 const KEYCLOAK_VERSION: &str = "26.4.7";
 const CLIENT_ID: &str = "muster";
 /// Keycloak needs about a minute of CPU time to start.
@@ -58,7 +59,7 @@ impl OidcProvider {
         let environment = install("oidc-provider-mock-0.3.4", |folder| {
             run(Command::new("python3").args(["-m", "venv"]).arg(folder));
             let mut pip = Command::new(folder.join("bin/pip"));
-            run(pip.args(["install", "--quiet", MOCK_PACKAGE]).envs([download_cache()]));
+            run(pip.args(["install", "--quiet"]).args(MOCK_PACKAGES).envs([download_cache()]));
         });
 
         let port = free_port();

@@ -41,7 +41,7 @@ fn a_member_of_a_group_logs_in_without_a_local_browser_and_runs_a_job() {
 
     drop(provider);
     cluster.write("hello.py", "print('signed in')");
-    assert!(run(&cluster, "run --image python hello.py").stdout.contains("signed in"));
+    assert!(run(&cluster, "run --image python -- python hello.py").stdout.contains("signed in"));
     cluster.muster(&["logout"]).ok();
     assert_ne!(cluster.muster(&["get"]).code, 0);
 }

@@ -30,6 +30,8 @@ pub struct RestContext {
     pub calls: Arc<AgentCalls>,
     /// Authenticates callers.
     pub guard: Arc<Guard>,
+    /// The identity provider, if single sign-on is configured.
+    pub provider: Option<Arc<muster_oidc::RelyingParty>>,
     /// Connects to other members.
     pub dial: PeerDialer,
     /// Runs the background tasks of streaming responses.
