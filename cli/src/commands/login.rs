@@ -197,7 +197,8 @@ pub(super) async fn logout() -> Result<ExitCode, Failure> {
             error.code().unwrap_or(ErrorCode::NO_COORDINATOR),
             format!(
                 "the login was deleted from this machine, but the coordinator has not ended it: \
-                 {error}. A copy would work until it expires, or until `muster token remove` ends it"
+                 {error}. A copy would work until it expires, or until `muster token remove` ends \
+                 it"
             ),
         ));
     }
@@ -218,7 +219,9 @@ pub(super) async fn who_am_i(global: &Global, format: Format) -> Result<ExitCode
     let grants: Vec<String> = me.grants.iter().map(grant).collect();
     match format {
         Format::Json | Format::Yaml => print_value(
-            &json!({ "who": me.who, "grants": grants, "groups": me.groups, "server": client.address() }),
+            &json!({
+                "who": me.who, "grants": grants, "groups": me.groups, "server": client.address(),
+            }),
             format,
         )?,
         Format::Name => line(&me.who),
