@@ -1,6 +1,7 @@
 //! Coordinator startup: binds the sockets, recovers the state, then starts all tasks under
 //! a supervisor.
 
+mod certificates;
 mod listeners;
 mod startup;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 use muster_apiserver::Activity;
 use muster_driver::{Driver, DriverError};
 use muster_sessions::Hub;
-use muster_trust::{Identity, Subject};
+use muster_trust::{Identity, SiteCertificates, Subject};
 use muster_web::BrowserGuard;
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -84,6 +85,7 @@ pub struct Coordinator {
     grpc: TcpListener,
     http: TcpListener,
     gateway: BoundGateway,
+    site_certificates: SiteCertificates,
     /// The token from the data directory, or `None` with TLS.
     token: Option<String>,
     /// The advertised `HOST:PORT`.
@@ -162,6 +164,7 @@ impl Coordinator {
     /// Validates the configuration, creates the data directory and binds the sockets.
     pub async fn bind(config: Config) -> Result<Self, Error> {
         config.validate()?;
+        let site_certificates = config.load_site_certificates()?;
         let grpc = listen(config.grpc, "--listen").await?;
         let http = listen(config.http, "--http-listen").await?;
         let data_error = |source| Error::Data { path: config.data.display().to_string(), source };
@@ -182,10 +185,11 @@ impl Coordinator {
 
         let local_address = grpc.local_addr().map_err(data_error)?;
         let address = config.advertise.clone().unwrap_or_else(|| local_address.to_string());
-        let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data_error)?);
+        let http_address = http.local_addr().map_err(data_error)?;
+        let browsers = BrowserGuard::open(&config.data, http_address);
         let browsers = Arc::new(browsers.map_err(data_error)?);
-        let gateway = BoundGateway::bind(&config).await?;
-        Ok(Self { config, grpc, http, gateway, token, address, browsers })
+        let gateway = BoundGateway::bind(&config, http_address).await?;
+        Ok(Self { config, grpc, http, gateway, site_certificates, token, address, browsers })
     }
 
     /// Returns the bound addresses.
