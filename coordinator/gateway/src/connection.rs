@@ -80,7 +80,7 @@ impl Gateway {
             }
             let client = if upstream.route == GATEWAY_ROUTE {
                 let Some(notebook) = notebook_of(&self.state(), upstream.job) else { continue };
-                let peer = notebook_peer(&notebook_user(&notebook.namespace, &notebook.name));
+                let peer = notebook_peer(&notebook_user(&notebook, upstream.job));
                 Client::Notebook(Peer { is_tls: false, ..peer })
             } else {
                 Client::Replica { namespace: upstream.namespace, route: upstream.route }

@@ -42,7 +42,7 @@ pub(crate) async fn serve_apis(
         let Some(notebook) = owner else { continue };
         let handler = Handler {
             apis: apis.clone(),
-            user: notebook_user(&notebook.namespace, &notebook.name),
+            user: notebook_user(&notebook, connection.job),
             namespace: notebook.namespace,
             is_grpc: connection.route == GRPC_API_ROUTE,
             leader: std::sync::Arc::default(),

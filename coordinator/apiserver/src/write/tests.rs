@@ -471,11 +471,27 @@ fn whoever_changes_what_runs_becomes_the_owner() {
 }
 
 #[test]
+fn a_label_that_reaches_its_pod_takes_over_a_notebook() {
+    let spec = json!({"template": {"spec": {"containers": [{"name": "lab", "image": "host"}]}}});
+    let notebook = json!({"kind": "Notebook", "metadata": {"name": "lab"}, "spec": spec});
+    for (metadata, expected) in [
+        (json!({"annotations": {"kubeflow-resource-stopped": "now"}}), false),
+        (json!({"labels": {muster_kinds::QUEUE_LABEL: "other"}}), false),
+        (json!({"labels": {"selects-a-pod-default": "true"}}), true),
+    ] {
+        let mut new = notebook.clone();
+        muster_apimachinery::merge_patch(&mut new, &json!({"metadata": metadata}));
+        assert_eq!(owner::changes_work(&notebook, &new), expected, "{metadata}");
+    }
+}
+
+#[test]
 fn only_a_change_of_its_work_takes_over_an_object() {
     let run = json!({"metadata": {}, "spec": {"parameters": {"a": 1}, "disabled": false}});
     for (patch, expected) in [
         (json!({"spec": {"disabled": true}, "metadata": {"labels": {"a": "b"}}}), false),
         (json!({"spec": {"parameters": {"a": 2}}}), true),
+        (json!({"spec": {"displayName": "$(id)"}}), true),
         (json!({"metadata": {"annotations": {"muster.dev/submit-dir": "/tmp"}}}), true),
     ] {
         let mut new = run.clone();

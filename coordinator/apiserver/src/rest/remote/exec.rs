@@ -115,6 +115,7 @@ pub(super) async fn connect_port(
             .map(port_from_member);
     }
     let replica = locate_pod(context, &request.caller, &target).await?;
+    require_port_access(context, &request.caller, &replica)?;
     let outputs = context.calls.open(replica.node, Call::Port { replica, port, inputs }).await;
     outputs.map_err(|error| ApiStatus::unavailable(error.to_string(), 1))
 }
@@ -194,14 +195,23 @@ async fn connect_locally(
             context.calls.exec(location, inputs).await
         }
         port => {
-            // The server of a notebook runs any program for whoever reaches its port.
-            if is_notebook(&context.driver.applied(), location.id.job) {
-                require_account(context, caller, &location)?;
-            }
+            require_port_access(context, caller, &location)?;
             context.calls.port_for_member(location, port, inputs).await
         }
     };
     outputs.map_err(|status| ApiStatus::unavailable(status.message(), 1))
+}
+
+/// Treats a notebook's ports like `exec`, because its server runs any program for its clients.
+fn require_port_access(
+    context: &RestContext,
+    caller: &Caller,
+    location: &ReplicaLocation,
+) -> Result<(), ApiStatus> {
+    if is_notebook(&context.driver.applied(), location.id.job) {
+        return require_account(context, caller, location);
+    }
+    Ok(())
 }
 
 fn is_notebook(state: &State, job: JobId) -> bool {
