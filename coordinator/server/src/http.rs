@@ -16,15 +16,18 @@ use axum::routing::get;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use muster_apiserver::PendingReasons;
+use muster_apimachinery::{ApiStatus, StatusReason};
+use muster_apiserver::{PendingReasons, RestContext};
 use muster_driver::Driver;
+use muster_model::AccessRole;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
 use muster_sessions::{AgentCalls, Hub};
-use muster_trust::{Connection, Incoming, Peer};
+use muster_trust::{Connection, DISCOVERY_PATH, Incoming, Peer};
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 use tracing::debug;
 
+use crate::discovery::{Discovery, describe};
 use crate::metrics::Metrics;
 use crate::routes::HttpApis;
 
@@ -46,6 +49,8 @@ pub(crate) struct HttpContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) pending_reasons: Arc<PendingReasons>,
+    /// Authenticates the readers of metrics. With `None`, anybody may read them.
+    pub(crate) metrics_access: Option<RestContext>,
 }
 
 /// Serves connections until the daemon stops. axum's own server is not used because it has no
@@ -53,8 +58,13 @@ pub(crate) struct HttpContext {
 pub(crate) async fn serve_connections(mut incoming: Incoming, routes: Router, tasks: &Tasks) {
     let stop = tasks.token();
     while let Some(Some(connection)) = stop.run_until_cancelled(incoming.next()).await {
-        tasks.spawn(CONNECTION, handle_connection(connection, routes.clone(), stop.clone()));
+        serve_connection(connection, &routes, tasks);
     }
+}
+
+/// Serves one connection in a task of its own.
+pub(crate) fn serve_connection(connection: Connection, routes: &Router, tasks: &Tasks) {
+    tasks.spawn(CONNECTION, handle_connection(connection, routes.clone(), tasks.token().clone()));
 }
 
 async fn handle_connection(
@@ -102,9 +112,14 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     Ok(())
 }
 
+/// Builds the routes that the HTTP listener and the gRPC listener have in common.
+pub(crate) fn api_router(apis: HttpApis, discovery: Discovery) -> Router {
+    let discovery = Router::new().route(DISCOVERY_PATH, get(describe)).with_state(discovery);
+    discovery.fallback_service(Router::new().fallback(serve_api).with_state(apis))
+}
+
 /// Builds the router of the HTTP listener.
-pub(crate) fn router(context: HttpContext, apis: HttpApis) -> Router {
-    let apis = Router::new().fallback(serve_api).with_state(apis);
+pub(crate) fn router(context: HttpContext, apis: Router) -> Router {
     Router::new()
         .route("/healthz", get(healthz))
         .route("/livez", get(healthz))
@@ -117,8 +132,11 @@ pub(crate) fn router(context: HttpContext, apis: HttpApis) -> Router {
 async fn serve_api(
     State(apis): State<HttpApis>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    request: axum::extract::Request,
+    mut request: axum::extract::Request,
 ) -> impl IntoResponse {
+    if let Some(target) = muster_kfp_api::proxied_target(request.uri()) {
+        *request.uri_mut() = target;
+    }
     apis.serve(&peer, request).await
 }
 
@@ -138,7 +156,34 @@ async fn readyz(State(context): State<HttpContext>) -> impl IntoResponse {
     }
 }
 
-async fn metrics(State(context): State<HttpContext>) -> impl IntoResponse {
+async fn metrics(
+    State(context): State<HttpContext>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: axum::extract::Request,
+) -> axum::response::Response {
+    if let Some(access) = &context.metrics_access
+        && let Err(refusal) = require_viewer(access, &peer, &request)
+    {
+        let status = match refusal.reason {
+            StatusReason::Unauthorized => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::FORBIDDEN,
+        };
+        return (status, refusal.message).into_response();
+    }
+    encode_metrics(&context).into_response()
+}
+
+fn require_viewer(
+    access: &RestContext,
+    peer: &Peer,
+    request: &axum::extract::Request,
+) -> Result<(), ApiStatus> {
+    let caller = muster_apiserver::authenticate(access, peer, request)?;
+    let allowed = caller.require(AccessRole::Viewer, None, "read metrics");
+    allowed.map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
+}
+
+fn encode_metrics(context: &HttpContext) -> impl IntoResponse + use<> {
     let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
     context.metrics.sessions.set(gauge(context.hub.session_count()));
     context.metrics.watchers.set(gauge(context.hub.watcher_count()));
