@@ -20,7 +20,7 @@ struct Section {
     variables: &'static [(&'static str, &'static str)],
 }
 
-const SECTIONS: [Section; 4] = [
+const SECTIONS: [Section; 5] = [
     Section {
         heading: "Other settings",
         variables: &[
@@ -46,6 +46,11 @@ const SECTIONS: [Section; 4] = [
                 "MUSTER_STANDBY_AFTER",
                 "The seconds after which the agent prepares a job's [standby](warm-starts.md), or \
                  `never`; 10 by default",
+            ),
+            (
+                "MUSTER_OPEN_STORE",
+                "`1` lets anybody use the [rendezvous store](security.md#the-rendezvous-store) of \
+                 a job. The job's own value takes precedence",
             ),
             (
                 "MUSTER_SYSFS",
@@ -81,6 +86,13 @@ const SECTIONS: [Section; 4] = [
                 "Turns on the export of [traces](operations.md); the other standard `OTEL_` \
                  variables apply too",
             ),
+        ],
+    },
+    Section {
+        heading: "Printed by `muster shell-env`",
+        variables: &[
+            ("MUSTER_CA_FILE", "A file with the authorities of the system and of the cluster"),
+            ("MUSTER_GATEWAY_TOKEN", "Your bearer token, for requests to `MUSTER_GATEWAY`"),
         ],
     },
     Section {
@@ -153,7 +165,7 @@ const SECTIONS: [Section; 4] = [
             (
                 "MUSTER_GATEWAY",
                 "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls \
-                 services",
+                 services. [`muster shell-env`](workstation.md) prints it too",
             ),
             ("MUSTER_GIT_COMMIT", "With `muster run -- PROGRAM` in a git repository: its commit"),
             ("MUSTER_GIT_DIRTY", "`true` if tracked files differed from that commit, else `false`"),
