@@ -8,7 +8,7 @@ use crate::jobs::training_runtime;
 use crate::jobs::trainjob::{Runtimes, runtimes};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Access, Definition};
 use crate::schema::Field;
 
 pub(crate) struct ClusterTrainingRuntime;
@@ -23,6 +23,11 @@ impl Definition for ClusterTrainingRuntime {
             singular: "clustertrainingruntime",
             ..ResourceInfo::CLUSTER
         }
+    }
+
+    /// `TrainerClient` reads the runtime before it creates a job.
+    fn access(&self) -> Access {
+        Access::Public
     }
 
     fn fields(&self) -> &'static [Field] {
