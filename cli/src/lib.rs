@@ -10,6 +10,7 @@ mod cluster;
 mod commands;
 mod connect;
 mod daemon;
+mod discovery;
 mod exit;
 mod files;
 #[cfg(test)]

@@ -28,7 +28,10 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     let texts = files.map(|file| {
         std::fs::read_to_string(format!("{folder}/{file}")).expect("it is a file of the project")
     });
-    let wanted: BTreeSet<&str> = texts.iter().flat_map(|text| metric_names(text)).collect();
+    let mut wanted: BTreeSet<&str> = texts.iter().flat_map(|text| metric_names(text)).collect();
+    // Only a member with site certificates has these. The test of those certificates reads them.
+    wanted.remove("muster_site_certificate_expiry_timestamp_seconds");
+    wanted.remove("muster_site_certificate_reload_failed");
     assert!(wanted.len() > 10, "{wanted:?}");
 
     let mut last_report = String::new();
@@ -40,11 +43,10 @@ fn rules_and_dashboard_name_metrics_that_exist() {
             .filter_map(|line| line.split(['{', ' ']).next())
             .collect();
 
-        // The metrics of services and site certificates have no series while there are none.
+        // The metrics of services have no series while there are none.
         let is_declared = |name: &str| {
             let family = name.trim_end_matches("_total").trim_end_matches("_bucket");
-            let optional = ["muster_gateway_", "muster_service_", "muster_site_certificate_"];
-            optional.iter().any(|prefix| name.starts_with(prefix))
+            (name.starts_with("muster_gateway_") || name.starts_with("muster_service_"))
                 && metrics.contains(&format!("# TYPE {family} "))
         };
 

@@ -91,6 +91,7 @@ fn the_site_certificates_are_served_and_reloaded_while_logins_and_agents_keep_wo
     change("issue new muster.lab.test rsa:2048; cp new/tls.crt old/");
     until("the mismatch is reported", || {
         let metrics = cluster.shell(&format!("{curl}/metrics")).ok().stdout;
+        assert!(metrics.contains("muster_site_certificate_expiry_timestamp_seconds{"), "{metrics}");
         metrics
             .contains(r#"muster_site_certificate_reload_failed{certificate="2"} 1"#)
             .then_some(())
