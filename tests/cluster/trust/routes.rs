@@ -18,7 +18,7 @@ const PERMISSION_DENIED: &str = "7";
 const SELF_AUTHENTICATING: [&str; 4] =
     ["People/RedeemInvitation", "SignIn/BeginLogin", "SignIn/FinishLogin", "Trust/RenewExpired"];
 /// The services and methods that users reach. Their handlers check the role in a namespace.
-const FOR_USERS: [&str; 10] = [
+const FOR_USERS: [&str; 11] = [
     "Folders/",
     "ImageParts/",
     "Models/",
@@ -27,6 +27,7 @@ const FOR_USERS: [&str; 10] = [
     "Members/ListMembers",
     "Trust/CreateToken",
     "Trust/ListTokens",
+    "Trust/RemoveToken",
     "Trust/Renew",
     "Trust/WhoAmI",
 ];
@@ -77,17 +78,14 @@ impl TlsInstance {
         self.curl(bearer, &["-o", "/dev/null", "-w", "%{http_code}", &self.url(path)])
     }
 
-    /// Calls each method with an empty message, and returns the status in its headers.
+    /// Calls each method, and returns the status in its headers. The requests have no body, because
+    /// curl fails if the refusal arrives while it is sending one.
     fn grpc_statuses(&self, bearer: &str, methods: &[String]) -> BTreeMap<String, String> {
-        let message = self.instance.data().join("empty-message");
-        fs::write(&message, [0; 5]).expect("the directory is writable");
-        let message = format!("@{}", message.display());
-
         let mut statuses = BTreeMap::new();
         for method in methods {
             let url = format!("{}/muster.v1.{method}", self.instance.server());
             let protocol = ["--no-alpn", "--http2-prior-knowledge"];
-            let call = ["-H", "Content-Type: application/grpc", "--data-binary", &message];
+            let call = ["-H", "Content-Type: application/grpc", "-X", "POST"];
             let output = ["-o", "/dev/null", "-w", "%header{grpc-status}", &url];
             statuses.insert(
                 method.clone(),
