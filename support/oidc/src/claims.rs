@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::config::Config;
+use crate::config::{Config, GOOGLE};
 use crate::error::{Error, printable};
 
 const EMAIL: &str = "email";
@@ -83,6 +83,11 @@ impl Claims {
             if !config.allowed_domains.iter().any(|allowed| allowed.eq_ignore_ascii_case(domain)) {
                 return Err(Error::Domain(printable(&email)));
             }
+            // Whoever once received mail in a domain can have a personal Google account with that
+            // address. It stays verified after they leave, and the site cannot disable it.
+            if config.issuer == GOOGLE && domain != "gmail.com" && self.get("hd").is_none() {
+                return Err(Error::PersonalAccount(printable(&email)));
+            }
         }
 
         let groups = self.groups(config.groups_claim())?;
@@ -105,8 +110,11 @@ impl Claims {
 
     fn verified_email(&self) -> Result<String, Error> {
         let email = self.text(EMAIL)?;
+        let Some(flag) = self.get(EMAIL_VERIFIED) else {
+            return Err(Error::NoEmailVerification(printable(email)));
+        };
         // Amazon Cognito sends the flag as text.
-        if self.get(EMAIL_VERIFIED).is_some_and(|flag| *flag == true || *flag == "true") {
+        if *flag == true || *flag == "true" {
             // Unicode's lower case would map some other addresses to ASCII ones.
             return Ok(email.to_ascii_lowercase());
         }
@@ -160,9 +168,10 @@ mod tests {
             let identity = admit(flag).unwrap();
             assert_eq!((&*identity.name, identity.is_name_verified), ("ada@example.org", true));
         }
-        for flag in [json!(false), json!("false"), json!(1), Value::Null] {
+        for flag in [json!(false), json!("false"), json!(1)] {
             assert_eq!(admit(flag), Err(Error::UnverifiedEmail("Ada@Example.org".into())));
         }
+        assert_eq!(admit(Value::Null), Err(Error::NoEmailVerification("Ada@Example.org".into())));
     }
 
     #[test]
@@ -179,11 +188,11 @@ mod tests {
     fn userinfo_cannot_verify_another_address() {
         let mut token = claims(json!({"email": "ada@a.org"}));
         token.complete(claims(json!({"email": "eve@a.org", "email_verified": true})));
-        assert_eq!(token.verified_email(), Err(Error::UnverifiedEmail("ada@a.org".into())));
+        assert_eq!(token.verified_email(), Err(Error::NoEmailVerification("ada@a.org".into())));
 
         let mut token = claims(json!({"email_verified": true}));
         token.complete(claims(json!({"email": "ada@a.org"})));
-        assert_eq!(token.verified_email(), Err(Error::UnverifiedEmail("ada@a.org".into())));
+        assert_eq!(token.verified_email(), Err(Error::NoEmailVerification("ada@a.org".into())));
     }
 
     #[test]
@@ -202,6 +211,23 @@ mod tests {
         for email in ["ada@aa.org", "ada@x.a.org", "ada@a.org@b.org", "a.org"] {
             assert_eq!(admit(email, "ml"), Err(Error::Domain(email.into())));
         }
+    }
+
+    #[test]
+    fn a_personal_google_account_is_not_in_the_domain_of_its_address() {
+        let config = Config {
+            issuer: GOOGLE.into(),
+            allowed_domains: vec!["a.org".into(), "gmail.com".into()],
+            ..Config::default()
+        };
+        let admit = |email: &str, organization: Option<&str>| {
+            claims(json!({"email": email, "email_verified": true, "hd": organization}))
+                .admit(&config)
+        };
+
+        assert_eq!(admit("ada@a.org", None), Err(Error::PersonalAccount("ada@a.org".into())));
+        admit("ada@a.org", Some("a.org")).unwrap();
+        admit("ada@gmail.com", None).unwrap();
     }
 
     #[test]

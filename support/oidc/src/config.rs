@@ -12,10 +12,18 @@ use thiserror::Error;
 pub const CALLBACK_PATH: &str = "/sign-in";
 /// How long a sign-in is valid by default.
 pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// The longest lifetime. The provider is asked only at sign-in, so this also limits how long a
-/// person whom it has removed keeps access.
+/// The longest lifetime. The provider is asked only at sign-in, so a login outlasts its account.
 const MAX_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const MAX_SECRET_BYTES: u64 = 64 << 10;
+
+pub(crate) const GOOGLE: &str = "https://accounts.google.com";
+/// Well-known issuers that sign in anybody who registers. The last has Microsoft's personal
+/// accounts.
+const PUBLIC_ISSUERS: [&str; 3] = [
+    GOOGLE,
+    "https://gitlab.com",
+    "https://login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
+];
 
 /// The settings of single sign-on. Each field has an `--oidc-*` flag.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -90,6 +98,14 @@ impl Config {
                     "--oidc-allowed-domain: {domain:?} is not a domain such as example.org"
                 ));
             }
+        }
+        let admits_everybody = self.allowed_domains.is_empty() && self.allowed_groups.is_empty();
+        if admits_everybody && PUBLIC_ISSUERS.contains(&self.issuer.as_str()) {
+            problems.push(format!(
+                "anybody can register at {}: say who may sign in with --oidc-allowed-domain or \
+                 --oidc-allowed-group",
+                self.issuer
+            ));
         }
         if !(Duration::from_secs(1)..=MAX_LIFETIME).contains(&self.lifetime()) {
             problems.push("--oidc-login-ttl must be between 1s and 30d".into());

@@ -53,6 +53,19 @@ pub enum Error {
          it at the identity provider, and sign in again"
     )]
     UnverifiedEmail(String),
+    /// The provider does not say whether it vouches for the e-mail address.
+    #[error(
+        "the e-mail address {0:?} is not verified: the identity provider sent no claim \
+         email_verified. If it never does, an admin must choose another --oidc-name-claim, and \
+         use --oidc-allowed-group in place of --oidc-allowed-domain"
+    )]
+    NoEmailVerification(String),
+    /// The address is in an allowed domain, but the domain's owner does not manage the account.
+    #[error(
+        "{0:?} is a personal Google account, which no organization manages (it has no claim hd); \
+         use your Google Workspace account"
+    )]
+    PersonalAccount(String),
     /// The e-mail address is in none of the allowed domains.
     #[error("{0:?} is not in a domain that may sign in here; use your work account")]
     Domain(String),
