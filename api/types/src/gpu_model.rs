@@ -11,10 +11,17 @@ pub fn names_gpu_model(model: &str, product: &str) -> bool {
     words(product).contains(&words(model))
 }
 
+/// Whether a request for `model` may use a product. The product name of a MIG slice begins with
+/// that of its card, so a slice is used only if `model` has the word MIG too.
+pub fn selects_gpu_product(model: &str, product: &str) -> bool {
+    let is_slice = |name: &str| names_gpu_model("MIG", name);
+    names_gpu_model(model, product) && is_slice(model) == is_slice(product)
+}
+
 /// Whether the labels of a node or a flavor name a product of one of these models.
 pub fn has_gpu_model(labels: &BTreeMap<String, String>, models: &[String]) -> bool {
     let mut products = GpuVendor::ALL.iter().filter_map(|vendor| labels.get(vendor.model_label()));
-    products.any(|product| models.iter().any(|model| names_gpu_model(model, product)))
+    products.any(|product| models.iter().any(|model| selects_gpu_product(model, product)))
 }
 
 #[cfg(test)]
@@ -40,6 +47,23 @@ mod tests {
         for product in ["NVIDIA-A100-SXM4-80GB", "NVIDIA-H100-80GB-HBM3", ""] {
             let message = obstacle(&pod, GpuVendor::Nvidia, product).unwrap().to_string();
             assert_eq!(message, "without the GPU model a10 or h100 pcie or MI300X");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_card_does_not_select_its_slices() {
+        let accepts = |model: &str, product: &str| {
+            let mut pod = PodSpec::default();
+            pod.annotations.insert(GPU_MODEL.into(), model.into());
+            obstacle(&pod, GpuVendor::Nvidia, product).is_none()
+        };
+
+        let slice = "NVIDIA-H200-MIG-1g.18gb";
+        for model in ["H200", "NVIDIA-H200"] {
+            assert!(accepts(model, "NVIDIA-H200") && !accepts(model, slice), "{model}");
+        }
+        for model in ["mig", "H200-MIG", "MIG 1g.18gb", slice] {
+            assert!(accepts(model, slice) && !accepts(model, "NVIDIA-H200"), "{model}");
         }
     }
 

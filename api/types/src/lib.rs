@@ -98,7 +98,7 @@ pub use field_error::{FieldError, FieldPath, Problem};
 pub use gang::{
     GangSpec, Naming, Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
 };
-pub use gpu_model::{has_gpu_model, names_gpu_model};
+pub use gpu_model::{has_gpu_model, names_gpu_model, selects_gpu_product};
 pub use ids::{
     Attempt, EventId, Fence, Generation, JobId, MemberId, NodeId, ObjectKey, ProcessRank, QuorumId,
     Rank, ReplicaId, RequestId, SaveId, TrainingStep, Uid,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::GPU_MODEL;
-use muster_model::{GpuVendor, LabelChange, is_label_value, names_gpu_model};
+use muster_model::{GpuVendor, LabelChange, is_label_value, names_gpu_model, selects_gpu_product};
 use serde_json::{Value, json};
 
 use crate::nodes::{LabelledNode, Node};
@@ -16,7 +16,7 @@ pub struct Selection {
     labels: BTreeMap<String, String>,
     /// The product names of today's nodes that `--gpu-model` accepts; any if empty.
     gpu_models: BTreeSet<String>,
-    /// The models as the user wrote them, if the coordinator matches them itself.
+    /// The value of the annotation, if the coordinator matches the models itself.
     model_annotation: Option<String>,
     /// Whose GPUs the training requests: AMD's if the selected nodes have no others.
     pub(crate) gpu_vendor: GpuVendor,
@@ -58,9 +58,18 @@ impl Selection {
         let mut known: BTreeSet<String> = nodes.iter().filter_map(model_of).cloned().collect();
         known.extend(cluster.gpu_models.iter().flat_map(BTreeMap::keys).cloned());
         let are_models_known = are_labels_known || cluster.gpu_models.is_some();
+        let mut annotated = Vec::new();
         for model in &flags.gpu_model {
-            let matching: Vec<String> =
-                known.iter().filter(|label| names_gpu_model(model, label)).cloned().collect();
+            let mut matching = known.clone();
+            matching.retain(|product| names_gpu_model(model, product));
+            if matching.iter().any(|product| selects_gpu_product(model, product)) {
+                matching.retain(|product| selects_gpu_product(model, product));
+                annotated.push(model.clone());
+            } else {
+                // The nodes have this model only as MIG slices, which need their own names.
+                annotated.extend(matching.iter().cloned());
+            }
+
             if !matching.is_empty() {
                 selection.gpu_models.extend(matching);
             } else if !are_models_known && !model.is_empty() && is_label_value(model) {
@@ -71,8 +80,8 @@ impl Selection {
             }
         }
 
-        if cluster.matches_gpu_models && !flags.gpu_model.is_empty() {
-            selection.model_annotation = Some(flags.gpu_model.join(","));
+        if cluster.matches_gpu_models && !annotated.is_empty() {
+            selection.model_annotation = Some(annotated.join(","));
         }
 
         let has_gpus_of = |vendor: GpuVendor| {
@@ -250,6 +259,24 @@ mod tests {
         let older = template(false);
         assert!(older["metadata"].is_null());
         assert!(older["spec"]["affinity"].to_string().contains("NVIDIA-H100-80GB"), "{older}");
+    }
+
+    #[test]
+    fn the_name_of_a_card_selects_slices_only_if_no_node_has_whole_cards() {
+        let read = |products: &[&str]| {
+            let products = products.iter().map(|name| ((*name).to_owned(), GpuVendor::Nvidia));
+            let gpu_models = Some(products.collect());
+            let cluster =
+                KnownNames { gpu_models, matches_gpu_models: true, ..KnownNames::default() };
+            let flags = Program { gpu_model: vec!["H200".to_owned()], ..Program::default() };
+            Selection::read(&flags, &[], &cluster, &mut Vec::new())
+        };
+        let slice = "NVIDIA-H200-MIG-1g.18gb";
+
+        let cards = read(&["NVIDIA-H200", slice]);
+        assert_eq!(cards.gpu_models, ["NVIDIA-H200".to_owned()].into());
+        assert_eq!(cards.model_annotation.as_deref(), Some("H200"));
+        assert_eq!(read(&[slice]).model_annotation.as_deref(), Some(slice));
     }
 
     #[test]

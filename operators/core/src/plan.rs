@@ -78,6 +78,16 @@ pub struct Plan {
     ranks: BTreeMap<String, Rank>,
 }
 
+/// Warns if a role names GPU models, which only Muster's own scheduler matches.
+fn gpu_model_warning(gang: &GangSpec) -> Option<String> {
+    gang.roles.iter().any(|role| !role.pod.options().gpu_models().is_empty()).then(|| {
+        format!(
+            "the annotation {} has no effect on Kubernetes; name the product in a nodeSelector",
+            annotations::GPU_MODEL
+        )
+    })
+}
+
 impl Plan {
     /// Validates and expands a job. `runtime` is the object at [`Job::runtime_path`].
     ///
@@ -111,6 +121,11 @@ impl Plan {
         };
         let admitted = expanded.admitted.clone();
         let mut plan = Self::of_gang(job, expanded, runtime_spec, settings, may_have_sidecar)?;
+        // The job as one gang lacks the annotations of the steps that run before the training.
+        let of_step = workflow.gangs.iter().find_map(|step| gpu_model_warning(&step.gang));
+        if let Some(warning) = of_step.filter(|warning| !plan.warnings.contains(warning)) {
+            plan.warnings.push(warning);
+        }
         plan.steps = Some(Arc::new(StepPlans::new(&plan, &admitted, workflow)?));
         Ok(plan)
     }
@@ -148,12 +163,7 @@ impl Plan {
             applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
         warnings.extend(placement.unused_fields(job));
         warnings.extend(job_set::unused_fields(&runtime_spec));
-        if gang.roles.iter().any(|role| !role.pod.options().gpu_models().is_empty()) {
-            warnings.push(format!(
-                "the annotation {} has no effect on Kubernetes; name the product in a nodeSelector",
-                annotations::GPU_MODEL
-            ));
-        }
+        warnings.extend(gpu_model_warning(&gang));
         let has_sidecar = may_have_sidecar && transport.is_none();
         if choice.as_deref() == Some("true") && !has_sidecar {
             let reason = match transport {

@@ -2,7 +2,7 @@
 
 use muster_model::annotations::GPU_MODEL;
 use muster_model::queues::{ClusterQueue, FlavorName, QueueName, SchedulerConfig};
-use muster_model::{GangSpec, GpuVendor, Namespace, RoleSpec, Rule, names_gpu_model};
+use muster_model::{GangSpec, GpuVendor, Namespace, RoleSpec, Rule, selects_gpu_product};
 use muster_state::{Feature, State};
 
 use crate::queues::gpu_models;
@@ -72,7 +72,7 @@ fn unavailable(
 
     let known = product_names(state);
     let mut matching = known.clone();
-    matching.retain(|product| models.iter().any(|model| names_gpu_model(model, product)));
+    matching.retain(|product| models.iter().any(|model| selects_gpu_product(model, product)));
     if matching.is_empty() {
         let advice = if known.is_empty() {
             NO_MODELS.to_owned()

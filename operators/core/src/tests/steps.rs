@@ -403,6 +403,19 @@ fn a_coordinator_that_names_no_pod_and_a_gpu_model_annotation_get_warnings() {
 }
 
 #[test]
+fn a_gpu_model_annotation_of_an_earlier_step_gets_a_warning() {
+    let mut data = step("data", &[]);
+    data["template"]["spec"]["template"]["metadata"]["annotations"]["muster.dev/gpu-model"] =
+        "H100".into();
+    let runtime = runtime(&[data, step("node", &["data:Complete"])]);
+    let (cluster, _) = started(runtime.clone());
+    let job = Job::clone(&cluster.current().jobs["j"]);
+
+    let warnings = Plan::new(&job, Some(runtime), &Settings::default()).unwrap().warnings;
+    assert!(warnings.join("\n").contains("gpu-model has no effect on Kubernetes"), "{warnings:?}");
+}
+
+#[test]
 fn pods_have_the_metadata_subdomain_and_variables_of_a_job_set() {
     let mut node = step("node", &["data:Complete"]);
     node["template"]["spec"]["template"]["spec"]["initContainers"] =
