@@ -132,6 +132,28 @@ fn each_ending_reaches_its_webhooks_although_another_one_hangs() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_job_may_name_a_webhook_of_the_same_file() {
+    let instance = Instance::up();
+    let chat = Receiver::start(200);
+    let webhook = json!({
+        "apiVersion": "muster.dev/v1", "kind": "Webhook",
+        "metadata": {"name": "chat"}, "spec": {"url": chat.url},
+    });
+    let container = json!({"name": "main", "image": "busybox", "command": ["true"]});
+    let job = json!({
+        "apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"name": "train", "annotations": {"muster.dev/notify": "chat"}},
+        "spec": {"template": {"spec": {"containers": [container], "restartPolicy": "Never"}}},
+    });
+    let path = instance.data().join("both.json");
+    std::fs::write(&path, format!("{webhook}\n{job}\n")).unwrap();
+
+    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    wait_for_event(&instance, "train", "Notified the webhook chat");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_notification_outlives_its_job_and_a_killed_coordinator() {
     let mut instance = Instance::up();
     let chat = Receiver::start(503);

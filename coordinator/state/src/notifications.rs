@@ -36,13 +36,19 @@ fn named_in(manifest: &str) -> Vec<String> {
     items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
+fn webhook_key(name: &str) -> ObjectKey {
+    ObjectKey { resource: WEBHOOKS.to_owned(), namespace: String::new(), name: name.to_owned() }
+}
+
+fn spec_if_allowed(webhook: Option<&Object>, namespace: &str) -> Option<WebhookSpec> {
+    let spec: WebhookSpec = webhook?.spec()?;
+    spec.allows(namespace).then_some(spec)
+}
+
 impl State {
     /// Returns a webhook, if it exists and the jobs of `namespace` may name it.
     pub fn webhook(&self, name: &str, namespace: &str) -> Option<WebhookSpec> {
-        let resource = WEBHOOKS.to_owned();
-        let key = ObjectKey { resource, namespace: String::new(), name: name.to_owned() };
-        let webhook: WebhookSpec = self.tables().objects.get(&key)?.spec()?;
-        webhook.allows(namespace).then_some(webhook)
+        spec_if_allowed(self.tables().objects.get(&webhook_key(name)), namespace)
     }
 }
 
@@ -70,7 +76,9 @@ pub(crate) fn check(
         match item.parse::<Subscription>() {
             Err(error) => problems.push(format!("{item:?}: {error}")),
             Ok(Subscription { webhook, .. }) => {
-                if draft.base.webhook(&webhook, job.namespace.as_str()).is_none() {
+                // The draft also has the webhooks that the same request writes.
+                let found = draft.object(&webhook_key(&webhook));
+                if spec_if_allowed(found, job.namespace.as_str()).is_none() {
                     problems.push(not_allowed(draft, job, &webhook));
                 }
             }
