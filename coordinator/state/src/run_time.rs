@@ -2,7 +2,7 @@
 //! them.
 
 use muster_model::queues::{QueueName, SchedulerConfig};
-use muster_model::{Action, Admission, JobId, JobPhase, Millis, Timestamp};
+use muster_model::{Action, Admission, GangSpec, JobId, JobPhase, Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::array::{index_time_limit, own_index_limit};
@@ -30,6 +30,20 @@ pub struct TimeExtension {
     /// See [`muster_model::JobView::granted_time_limit`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub granted: Option<Millis>,
+}
+
+impl TimeExtension {
+    /// Whether a change of a job sets a new limit, which takes the place of [`Self::own`].
+    pub fn is_ended_by_change(before: &GangSpec, new: &GangSpec) -> bool {
+        match (before.scheduling.array, new.scheduling.array) {
+            (Some(old_array), Some(new_array)) => new_array.time_limit != old_array.time_limit,
+            (None, None) => {
+                new.run_policy.active_deadline != before.run_policy.active_deadline
+                    || new.scheduling.execution_limit != before.scheduling.execution_limit
+            }
+            _ => true,
+        }
+    }
 }
 
 /// The time limit that a job reaches first.

@@ -1,9 +1,11 @@
 //! A member manages an array index by index, and extends a time limit within the queue's maximum.
 
 use muster_tests::{Outcome, TeamCluster, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::run;
+
+const QUEUE_LABEL: &str = "kueue.x-k8s.io/queue-name";
 
 /// Gives the team a queue with these limits.
 fn cluster_with_queue(limits: &[&str]) -> Option<TeamCluster> {
@@ -35,6 +37,7 @@ fn a_member_reads_cancels_and_throttles_indexes_and_extends_a_time_limit() {
     let Some(cluster) = cluster_with_queue(&limits) else { return };
     manage_indexes(&cluster);
     extend_time_limit(&cluster);
+    move_extended_job(&cluster);
 }
 
 #[test]
@@ -109,4 +112,37 @@ fn extend_time_limit(cluster: &TeamCluster) {
         let extended = cluster.admin(&["extend", "-n", TeamCluster::TEAM, "train", time]).ok();
         assert_eq!(extended.stderr.contains("window friday"), reaches_window, "{extended:?}");
     }
+}
+
+/// Moves `train`, which runs beyond its queue's maximum, to a queue with a lower one.
+fn move_extended_job(cluster: &TeamCluster) {
+    let team = TeamCluster::TEAM;
+    cluster.admin(&["queue", "create", "debug", "-n", team, "--gpus=2", "--max-run-time=30m"]).ok();
+    let relabel = |labels: Value| {
+        let job = run(cluster, "get pytorchjob train -o json").json();
+        let annotations = &job["metadata"]["annotations"];
+        let manifest = json!({
+            "apiVersion": job["apiVersion"], "kind": job["kind"], "spec": job["spec"],
+            "metadata": {"name": "train", "labels": labels, "annotations": annotations},
+        });
+        cluster.write("train.json", &manifest.to_string());
+        run(cluster, "apply -f train.json").stderr
+    };
+
+    let warning = relabel(json!({QUEUE_LABEL: "debug"}));
+    assert!(warning.contains("cannot start in its new queue"), "{warning}");
+
+    // The job still runs in its former queue, so this time is not granted for the new one.
+    cluster.admin(&["extend", "-n", team, "train", "1h"]).ok();
+    run(cluster, "suspend train");
+    cluster.wait_for_phase("train", "Suspended");
+    run(cluster, "resume train");
+    until("the job waits for a shorter limit", || {
+        (explain(cluster, "train")["waitReason"] == "ExceedsMaxRunTime").then_some(())
+    });
+
+    let warning =
+        relabel(json!({QUEUE_LABEL: team, "kueue.x-k8s.io/max-exec-time-seconds": "900"}));
+    assert!(!warning.contains("cannot start"), "{warning}");
+    cluster.wait_for_phase("train", "Running");
 }

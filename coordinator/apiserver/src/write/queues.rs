@@ -15,7 +15,7 @@ use muster_model::{
     FieldError, FieldPath, GangSpec, JobPhase, Namespace, ObjectKey, Problem, SchedulingPolicy,
     UserName,
 };
-use muster_state::{Apply, Job, Object, State, Table};
+use muster_state::{Apply, Job, Object, State, Table, TimeExtension};
 
 use super::gpu_models;
 use super::plan::Planned;
@@ -67,7 +67,8 @@ pub(super) fn review(
                 Ok(warnings)
             }),
             Some(Apply::Create(job)) if !job.external => {
-                let user = job.owner.clone().unwrap_or_else(UserName::unknown);
+                let user =
+                    job.owner.as_ref().map_or_else(UserName::unknown, muster_state::charged_user);
                 let mut warnings = job_warnings(&config, &job.gang, &job.key.namespace, &user);
                 warnings.extend(gpu_models::of_job(state, &config, &job.gang, &job.key.namespace));
                 job.warnings.extend(warnings.iter().cloned());
@@ -190,8 +191,8 @@ fn move_warning(
     new: &GangSpec,
 ) -> Option<String> {
     let before = &old.gang;
-    let has_new_limit = new.run_policy.active_deadline != before.run_policy.active_deadline;
-    if has_new_limit || new.scheduling.queue_name() == before.scheduling.queue_name() {
+    let is_moved = new.scheduling.queue_name() != before.scheduling.queue_name();
+    if !is_moved || TimeExtension::is_ended_by_change(before, new) {
         return None;
     }
     let extended = state.status(old.id)?.extension.own?;

@@ -15,6 +15,7 @@ use crate::messages;
 use crate::notifications;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job};
+use crate::run_time::TimeExtension;
 use crate::steps::needs_steps;
 use crate::training;
 
@@ -114,20 +115,13 @@ fn follow_limits(draft: &mut Draft<'_>, id: JobId, before: &GangSpec) {
     let new = &job.gang;
     let is_array = new.scheduling.array.is_some();
     let is_replaced = is_array != before.scheduling.array.is_some();
-    let has_new_limit = match new.scheduling.array.zip(before.scheduling.array) {
-        Some((new, old)) => new.time_limit != old.time_limit,
-        None => {
-            new.run_policy.active_deadline != before.run_policy.active_deadline
-                || new.scheduling.execution_limit != before.scheduling.execution_limit
-        }
-    };
     // A ResourceQuota counts only as many indexes as the parallelism allows.
     let must_shrink = is_array
         && new.places(0) < before.places(0)
         && draft.base.quotas(job.key.namespace.as_str()).next().is_some();
 
     let mut status = draft.expect_status(id).clone();
-    if is_replaced || has_new_limit {
+    if TimeExtension::is_ended_by_change(before, new) {
         status.extension.own = None;
     }
     // An admin has granted the time for one queue. A present placement keeps it in its admission.
