@@ -86,7 +86,7 @@ pub use level::{Feature, Level};
 pub use owners::{Owned, OwnedIndex};
 pub use people::{
     Basis, Holder, IssueCredential, Mention, People, Person, PersonChange, PersonCommand,
-    ProviderClaims, ProviderLink, is_access_object,
+    ProviderClaims, ProviderLink, charged_user, is_access_object, is_stand_in, stand_in_for,
 };
 pub use policy::{Policy, UsageLimits};
 pub use quorum::{GroupHost, Quorum};

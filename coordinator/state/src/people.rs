@@ -7,6 +7,7 @@ pub(crate) mod commands;
 pub(crate) mod credentials;
 mod directory;
 mod removal;
+mod stand_in;
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ pub use credentials::{Basis, IssueCredential, ProviderClaims};
 pub(crate) use directory::PeopleIndexes;
 pub use directory::{People, is_access_object};
 pub use removal::Mention;
+pub use stand_in::{charged_user, is_stand_in, stand_in_for};
 
 /// Somebody who can sign in, or once could.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +72,8 @@ impl Person {
 pub struct Holder {
     pub person: PersonId,
     pub kind: CredentialKind,
-    /// The credential for which a session or a login was issued, and with which it ends.
+    /// The credential with which this one was made, and with which it ends. An API token outlasts a
+    /// parent that its holder [retires](PersonCommand::Retire).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<TokenId>,
     /// Tells the credential from the person's others.

@@ -96,7 +96,7 @@ pub struct Job {
 impl Job {
     /// The user whose usage the job counts as. Permissions must depend on [`Self::owner`] instead.
     pub fn user(&self) -> UserName {
-        self.owner.clone().unwrap_or_else(UserName::unknown)
+        self.owner.as_ref().map_or_else(UserName::unknown, crate::charged_user)
     }
 }
 
@@ -489,6 +489,11 @@ pub struct Object {
 }
 
 impl Object {
+    /// Whether the jobs that the object starts count as this user's.
+    pub fn is_charged_to(&self, user: &UserName) -> bool {
+        self.owner.as_ref().is_some_and(|owner| crate::charged_user(owner) == *user)
+    }
+
     /// Parses the object's `spec` field. Returns `None` if it is missing or is not a `T`.
     pub fn spec<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
         #[derive(Deserialize)]

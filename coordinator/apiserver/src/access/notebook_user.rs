@@ -12,7 +12,7 @@ use muster_model::{
     AccessRole, Grant, ISOLATION_LABEL, JobId, Namespace, OPERATOR_USER, ObjectKey, Rank,
     ReplicaId, UserName,
 };
-use muster_state::{Job, Node, State};
+use muster_state::{Feature, Job, Node, State, charged_user, is_stand_in, stand_in_for};
 use muster_trust::{Issuance, Peer, Subject};
 use tonic::Status;
 
@@ -33,7 +33,8 @@ pub struct NotebookCaller {
     pub(crate) notebook: String,
     /// The result of [`notebook_user`].
     pub(super) forwarded_name: String,
-    /// Who owns what the notebook submits. With `None`, the notebook itself does.
+    /// Who owns what the notebook submits: its owner, or the owner's stand-in. With `None`, the
+    /// notebook itself does, as while a member is older than 0.4.
     pub(crate) acts_for: Option<UserName>,
     /// Whether only its owner and the cluster's admins can run programs in it.
     pub(super) is_personal: bool,
@@ -142,21 +143,32 @@ impl Guard {
 
     /// Returns the caller whose roles limit those of a notebook with this owner, or `None` if the
     /// owner is gone.
-    fn bounding_caller<'s>(
-        &self,
-        state: &'s State,
-        mut owner: Option<&'s UserName>,
-    ) -> Option<Caller> {
-        for _ in 0..MAX_OWNER_DEPTH {
-            // Owners are not recorded while a member is older than 0.3.
-            let Some(user) = owner else { return Some(Caller::Owner) };
-            let Some(parent) = NotebookName::parse(&user.0) else {
-                return self.owner_caller(user).ok();
-            };
-            owner = state.tables().objects.get(&parent.key())?.owner.as_ref();
+    fn bounding_caller(&self, state: &State, owner: Option<&UserName>) -> Option<Caller> {
+        match responsible_user(state, owner)? {
+            Responsible::User(user) => self.owner_caller(&user).ok(),
+            Responsible::Unrecorded => Some(Caller::Owner),
         }
-        None
     }
+}
+
+/// Who answers for a notebook.
+enum Responsible {
+    User(UserName),
+    /// Owners are not recorded while a member is older than 0.3.
+    Unrecorded,
+}
+
+/// Follows stand-ins and notebooks to the user behind an owner. Returns `None` if one of those
+/// notebooks is gone.
+fn responsible_user<'s>(state: &'s State, mut owner: Option<&'s UserName>) -> Option<Responsible> {
+    for _ in 0..MAX_OWNER_DEPTH {
+        let Some(user) = owner else { return Some(Responsible::Unrecorded) };
+        let Some(parent) = NotebookName::parse(&user.0) else {
+            return Some(Responsible::User(charged_user(user)));
+        };
+        owner = state.tables().objects.get(&parent.key())?.owner.as_ref();
+    }
+    None
 }
 
 /// Lowers a role to the one that the owner has there.
@@ -178,14 +190,21 @@ fn is_personal(state: &State, job: &Job) -> bool {
     job.runs_as_owner && node.is_some_and(isolates_users)
 }
 
-/// Returns the owner of a notebook's replica, unless other people could use the replica to get what
-/// only that owner has: a Unix account, or the operator's access to private addresses.
+/// Returns the owner of what a notebook's replica submits.
 fn acting_owner(state: &State, job: &Job) -> Option<UserName> {
-    let owner = job.owner.as_ref().filter(|owner| !is_notebook_user(&owner.0))?;
-    if is_personal(state, job) {
+    let owner = job.owner.as_ref()?;
+    let is_user = !is_notebook_user(&owner.0) && !is_stand_in(owner);
+    if is_user && (is_personal(state, job) || !is_privileged(state, owner)) {
         return Some(owner.clone());
     }
 
+    let Responsible::User(user) = responsible_user(state, Some(owner))? else { return None };
+    state.meta().level.supports(Feature::People).then(|| stand_in_for(&user))
+}
+
+/// Whether a user has what teammates must not get through a notebook that they can open: a Unix
+/// account, or the operator's access to private addresses.
+fn is_privileged(state: &State, owner: &UserName) -> bool {
     let tables = state.tables();
     let has_account =
         state.has_account(owner) && tables.nodes.iter().any(|(_, node)| isolates_users(node));
@@ -193,8 +212,7 @@ fn acting_owner(state: &State, job: &Job) -> Option<UserName> {
         tables.people.iter().next().is_some()
             || tables.tokens.iter().any(|(_, token)| token.kind().is_some())
     };
-    let is_privileged = has_account || (owner.0 == OPERATOR_USER && has_users());
-    (!is_privileged).then(|| owner.clone())
+    has_account || (owner.0 == OPERATOR_USER && has_users())
 }
 
 #[cfg(test)]

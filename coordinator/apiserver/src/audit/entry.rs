@@ -190,7 +190,7 @@ pub fn caller(caller: &Caller) {
         if let Some(notebook) = caller.notebook() {
             entry.line.notebook = bounded(&notebook.notebook);
             if let Some(owner) = &notebook.acts_for {
-                entry.line.user = bounded(owner.login_name());
+                entry.line.user = bounded(muster_state::charged_user(owner).login_name());
             }
         }
     });

@@ -54,7 +54,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         deadline_ms: time_left.and_then(|left| left.deadline).map(|at| at.0),
         time_left_ms: time_left.filter(|left| left.deadline.is_none()).map(|left| left.remaining.0),
         index_time_limit_ms: of_index.map(|limit| limit.0),
-        user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+        user: job.owner.as_ref().map(|_| job.user().0).unwrap_or_default(),
         queue: queue.map(ToString::to_string).unwrap_or_default(),
         priority,
         position: pending.and_then(|pending| pending.position),

@@ -5,22 +5,23 @@
 
 use std::collections::BTreeMap;
 
+use muster_apimachinery::selects;
 use muster_kinds::notebooks::NotebookPod;
 use muster_kinds::pipelines::RECURRING;
-use muster_kinds::{PRIORITY_CLASS_LABEL, QUEUE_LABEL};
 use muster_model::{GangSpec, PodSpec, Resources, RoleSpec, UserName};
-use muster_state::{PutObject, State};
-use serde_json::Value;
+use muster_state::{PutObject, State, charged_user, is_stand_in};
+use serde_json::{Map, Value, json};
 
 use crate::access::is_notebook_user;
 
 /// The fields of experiments, pipeline runs and recurring runs that control only when and how often
-/// they start jobs. `displayName` is not among them, because commands can contain it.
-const CONTROL_FIELDS: [&str; 14] = [
+/// they start jobs.
+const CONTROL_FIELDS: [&str; 15] = [
     "archived",
     "cron",
     "description",
     "disabled",
+    "displayName",
     "endTime",
     "intervalSeconds",
     "maxConcurrency",
@@ -53,27 +54,69 @@ fn program(role: &RoleSpec) -> RoleSpec {
 
 /// Whether two versions of an object may make its controller run different programs.
 pub(super) fn changes_work(old: &Value, new: &Value) -> bool {
-    work(old) != work(new) || (new["kind"] == "Notebook" && pod_metadata(old) != pod_metadata(new))
+    work(old) != work(new)
 }
 
-/// The labels and annotations that a notebook passes to its pod, where they select PodDefaults and
-/// can be read into variables.
-fn pod_metadata(notebook: &Value) -> Value {
-    let mut metadata = NotebookPod::of(notebook).template["metadata"].take();
-    if let Some(labels) = metadata["labels"].as_object_mut() {
-        labels.remove(QUEUE_LABEL);
-        labels.remove(PRIORITY_CLASS_LABEL);
+/// Whether a name, label or annotation has changed that the object's programs depend on.
+pub(super) fn changes_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -> bool {
+    match new["kind"].as_str() {
+        Some("Notebook") => changes_pod_inputs(old, new, pod_defaults),
+        Some("RecurringRun") => {
+            let spec = &new["spec"];
+            // A pipeline that is only referred to is not known here.
+            let may_read_name =
+                spec["pipelineSpec"].is_null() || spec.to_string().contains("pipeline_job_name");
+            old["spec"]["displayName"] != spec["displayName"] && may_read_name
+        }
+        _ => false,
     }
-    metadata
 }
 
-/// Returns a warning if a notebook submits something in its own name instead of its owner's.
-pub(super) fn notebook_warning(user: &UserName) -> Option<String> {
-    is_notebook_user(&user.0).then(|| {
+/// A notebook passes its labels and annotations to its pod, where they select PodDefaults and can
+/// be read into variables and files.
+fn changes_pod_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -> bool {
+    let old = NotebookPod::of(old).template;
+    let new = NotebookPod::of(new).template;
+    let applied = |pod: &Value| -> Vec<&Value> {
+        pod_defaults.iter().filter(|default| applies_to(default, pod)).collect()
+    };
+    let additions = applied(&new);
+    if applied(&old) != additions {
+        return true;
+    }
+
+    let specs = json!([new["spec"], additions]).to_string();
+    ["labels", "annotations"].into_iter().any(|field| {
+        let old = &old["metadata"][field];
+        let new = &new["metadata"][field];
+        let reads_all = specs.contains(&format!("\"metadata.{field}\""));
+        let is_read = |key: &str| reads_all || specs.contains(&format!("{field}['{key}']"));
+        let mut keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+        keys.any(|key| old[key] != new[key] && is_read(key))
+    })
+}
+
+fn applies_to(pod_default: &Value, pod: &Value) -> bool {
+    let metadata = &pod["metadata"];
+    metadata["annotations"]["poddefault.admission.kubeflow.org/exclude"] != "true"
+        && selects(&pod_default["spec"]["selector"], &metadata["labels"])
+}
+
+/// Returns a warning if a notebook submits something without its owner's privileges.
+pub(super) fn notebook_warning(owner: &UserName) -> Option<String> {
+    if is_stand_in(owner) {
+        return Some(format!(
+            "this counts as the work of {} but has only the team's account and rights, because \
+             other users can run programs in the notebook; a notebook that is started as its \
+             owner's own account (`muster account map`) on a node that isolates users passes that \
+             account on",
+            charged_user(owner)
+        ));
+    }
+    is_notebook_user(&owner.0).then(|| {
         format!(
-            "this belongs to {user} and not to the notebook's owner, because other users can run \
-             programs in the notebook; a notebook that is started as its owner's own account \
-             (`muster account map`) on a node that isolates users acts for its owner"
+            "this belongs to {owner} and not to the notebook's owner, because a member of the \
+             coordinator is older than 0.4 or the notebook is older than 0.3"
         )
     })
 }
@@ -86,7 +129,8 @@ pub(super) fn resumes_for_removed_owner(state: &State, put: &PutObject) -> bool 
     }
     let owner = state.tables().objects.get(&put.key).and_then(|old| old.owner.as_ref());
     let new: Value = serde_json::from_str(&put.json).unwrap_or_default();
-    owner.is_some_and(|owner| state.people().is_removed(owner)) && new["spec"]["disabled"] != true
+    owner.is_some_and(|owner| state.people().is_removed(&charged_user(owner)))
+        && new["spec"]["disabled"] != true
 }
 
 /// The fields of an object's spec and Muster's annotations, from which its controller derives jobs.

@@ -218,10 +218,15 @@ impl Planner<'_> {
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
         let user = self.options.user.clone();
+        let changes_inputs = super::owner::changes_inputs(
+            &old.manifest,
+            admission.manifest(),
+            &context.pod_defaults,
+        );
         let accepted = Accepted { resource, admission, managed, uid, warnings, user };
         let mut planned = planned(accepted, outcome, Some(old))?;
         if let Some(Apply::PutObject(put)) = &mut planned.command
-            && super::owner::resumes_for_removed_owner(self.state, put)
+            && (changes_inputs || super::owner::resumes_for_removed_owner(self.state, put))
         {
             put.owner.clone_from(&self.options.user);
         }

@@ -471,17 +471,40 @@ fn whoever_changes_what_runs_becomes_the_owner() {
 }
 
 #[test]
-fn a_label_that_reaches_its_pod_takes_over_a_notebook() {
-    let spec = json!({"template": {"spec": {"containers": [{"name": "lab", "image": "host"}]}}});
+fn only_metadata_that_its_pod_depends_on_takes_over_a_notebook() {
+    let source = json!({"fieldRef": {"fieldPath": "metadata.annotations['script']"}});
+    let container = json!({"name": "lab", "env": [{"name": "SCRIPT", "valueFrom": source}]});
+    let spec = json!({"template": {"spec": {"containers": [container]}}});
     let notebook = json!({"kind": "Notebook", "metadata": {"name": "lab"}, "spec": spec});
+    let pod_defaults = [json!({"spec": {"selector": {"matchLabels": {"tools": "true"}}}})];
+
     for (metadata, expected) in [
         (json!({"annotations": {"kubeflow-resource-stopped": "now"}}), false),
         (json!({"labels": {muster_kinds::QUEUE_LABEL: "other"}}), false),
-        (json!({"labels": {"selects-a-pod-default": "true"}}), true),
+        (json!({"labels": {"project": "cats"}, "annotations": {"note": "keep"}}), false),
+        (json!({"labels": {"tools": "false"}}), false),
+        (json!({"labels": {"tools": "true"}}), true),
+        (json!({"annotations": {"script": "id"}}), true),
     ] {
         let mut new = notebook.clone();
         muster_apimachinery::merge_patch(&mut new, &json!({"metadata": metadata}));
-        assert_eq!(owner::changes_work(&notebook, &new), expected, "{metadata}");
+        assert!(!owner::changes_work(&notebook, &new));
+        assert_eq!(owner::changes_inputs(&notebook, &new, &pod_defaults), expected, "{metadata}");
+    }
+}
+
+#[test]
+fn renaming_takes_over_a_recurring_run_only_if_its_commands_may_contain_the_name() {
+    for (pipeline, expected) in [
+        (json!({"args": ["train"]}), false),
+        (json!({"args": ["{{$.pipeline_job_name}}"]}), true),
+        (Value::Null, true),
+    ] {
+        let old = json!({"kind": "RecurringRun", "spec": {"pipelineSpec": pipeline}});
+        let mut new = old.clone();
+        new["spec"]["displayName"] = "nightly".into();
+        assert!(!owner::changes_work(&old, &new));
+        assert_eq!(owner::changes_inputs(&old, &new, &[]), expected, "{pipeline}");
     }
 }
 
@@ -491,7 +514,6 @@ fn only_a_change_of_its_work_takes_over_an_object() {
     for (patch, expected) in [
         (json!({"spec": {"disabled": true}, "metadata": {"labels": {"a": "b"}}}), false),
         (json!({"spec": {"parameters": {"a": 2}}}), true),
-        (json!({"spec": {"displayName": "$(id)"}}), true),
         (json!({"metadata": {"annotations": {"muster.dev/submit-dir": "/tmp"}}}), true),
     ] {
         let mut new = run.clone();

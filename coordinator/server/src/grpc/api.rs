@@ -344,7 +344,8 @@ impl wire::muster_server::Muster for Api {
             caller.require(AccessRole::Viewer, namespace.as_ref(), "see quotas and free GPUs")?;
         }
 
-        let user = caller.user_name().unwrap_or_else(muster_model::UserName::unknown);
+        let owner = caller.user_name().unwrap_or_else(muster_model::UserName::unknown);
+        let user = muster_state::charged_user(&owner);
         let read = move |state: &State| {
             muster_apiserver::queues::capacity(state, namespace.as_ref(), &user)
         };

@@ -50,7 +50,7 @@ fn describe(
                 if reader.may_list(job) {
                     wire::JobAhead {
                         job: Some(job_ref(&job.key, &job.uid)),
-                        user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+                        user: job.owner.as_ref().map(|_| job.user().0).unwrap_or_default(),
                     }
                 } else {
                     wire::JobAhead::default()

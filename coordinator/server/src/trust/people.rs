@@ -284,7 +284,7 @@ fn remaining_work(state: &State, owner: &UserName) -> Vec<String> {
     let is_listed = |key: &ObjectKey| {
         let object = state.tables().objects.get(key);
         (key.resource == TRIALS || WORKING_RESOURCES.contains(&key.resource.as_str()))
-            && object.is_some_and(|object| object.owner.as_ref() == Some(owner))
+            && object.is_some_and(|object| object.is_charged_to(owner))
     };
 
     let mut remaining = Vec::new();
@@ -292,14 +292,14 @@ fn remaining_work(state: &State, owner: &UserName) -> Vec<String> {
         let is_unfinished = state.status(*id).is_some_and(|status| !status.phase.is_final());
         let mut parents = state.owners_of(&Owned::Job(*id)).iter();
         let is_dependent = parents.any(|uid| state.object_by_uid(uid).is_some_and(is_listed));
-        if job.owner.as_ref() == Some(owner) && is_unfinished && !is_dependent {
+        if job.user() == *owner && is_unfinished && !is_dependent {
             remaining.push(job.key.to_string());
         }
     }
     for resource in WORKING_RESOURCES {
         let (plural, _) = resource.split_once('.').unwrap_or((resource, ""));
         for (key, object) in state.objects_of(resource) {
-            if object.owner.as_ref() == Some(owner) && ended_at(state, key, object).is_none() {
+            if object.is_charged_to(owner) && ended_at(state, key, object).is_none() {
                 remaining.push(format!("{} {}", plural.trim_end_matches('s'), qualified_name(key)));
             }
         }

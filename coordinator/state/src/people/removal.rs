@@ -86,8 +86,8 @@ fn has_history(state: &State, name: &PersonName) -> bool {
     let owner = state.people().owner_name(name.as_str());
     let tables = state.tables();
     let mut summaries = tables.daily_usage.iter().chain(tables.monthly_usage.iter());
-    tables.jobs.iter().any(|(_, job)| job.owner.as_ref() == Some(&owner))
-        || tables.objects.iter().any(|(_, object)| object.owner.as_ref() == Some(&owner))
+    tables.jobs.iter().any(|(_, job)| job.user() == owner)
+        || tables.objects.iter().any(|(_, object)| object.is_charged_to(&owner))
         || tables.usage_records.iter().any(|(_, record)| record.user == owner)
         || summaries.any(|(key, _)| key.user == owner.0)
 }
@@ -103,9 +103,7 @@ fn edits(state: &State, name: &PersonName) -> Vec<Edit> {
                     edits.push(Edit { key: key.clone(), mention, object: None });
                     continue;
                 }
-                Mention::RecurringRun if object.owner.as_ref() == Some(&owner) => {
-                    edit(object, suspend)
-                }
+                Mention::RecurringRun if object.is_charged_to(&owner) => edit(object, suspend),
                 // A search of the text spares parsing. No character of a name is escaped in JSON.
                 _ if !object.json.contains(name) => None,
                 Mention::Binding => edit(object, |binding| remove_subject(binding, name)),
