@@ -1,10 +1,13 @@
 //! `muster login` and `muster logout`, with real identity providers and without one.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
 use muster_tests::{
     Browser, Instance, Job, Members, OidcProvider, Outcome, PendingLogin, Role, has_programs,
@@ -133,6 +136,8 @@ fn without_a_provider_a_token_or_an_invitation_is_pasted() {
     let invitation = instance.muster(&["user", "invite", "ada"]).ok();
     let printed = format!("{} {}", invitation.stdout, invitation.stderr);
     let link = printed.split_whitespace().find(|word| word.contains("#/invitation/")).unwrap();
+    let other_cluster = format!("--ca-fingerprint={}", "ab".repeat(32));
+    assert_fails(&laptop.muster(&["login", link, &other_cluster]), "another cluster");
     assert!(laptop.muster(&["login", link]).ok().stdout.contains("as ada"));
     assert_fails(&paste(link), "invitation");
     laptop.muster(&["whoami"]).ok();
@@ -186,6 +191,63 @@ fn a_login_begins_at_one_member_returns_to_another_and_ends_with_a_logout() {
     });
     for text in members.instances.iter().map(Instance::logs).chain([audit]) {
         assert!(!text.contains(OidcProvider::CLIENT_SECRET) && !text.contains("code="), "{text}");
+    }
+}
+
+/// Relays connections to `target`, and delays what is sent to it. Returns its own address.
+fn slow_link_to(target: String) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let relay = |mut from: TcpStream, mut to: TcpStream, delay: Duration| {
+        thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(length @ 1..) = from.read(&mut buffer) {
+                thread::sleep(delay);
+                if to.write_all(&buffer[..length]).is_err() {
+                    break;
+                }
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        })
+    };
+
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            let Ok(far) = TcpStream::connect(&target) else { continue };
+            relay(near.try_clone().unwrap(), far.try_clone().unwrap(), Duration::from_millis(150));
+            relay(far, near, Duration::ZERO);
+        }
+    });
+    address
+}
+
+#[test]
+#[ignore = "long: a member behind a slow link"]
+fn a_follower_is_given_time_to_learn_of_a_new_login() {
+    let members = Members::start_secure(3);
+    let admin = &members.instances[0];
+    let token = admin.data().join("join-token");
+    fs::write(&token, admin.muster(&["token", "create", "--role=member"]).ok().stdout).unwrap();
+    fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+
+    let mut follower = Instance::new();
+    follower.use_tls();
+    let address = |member: &Instance| member.own_server().replace("https://", "");
+    follower.coordinator_flags = vec![
+        "--tls".into(),
+        format!("--advertise={}", slow_link_to(address(&follower))),
+        format!("--join={}", address(admin)),
+        format!("--join-token-file={}", token.display()),
+    ];
+    follower.start(Role::Coordinator);
+    members.wait_for_voters(4);
+
+    let laptop = Laptop::new();
+    for _ in 0..5 {
+        let invitation = admin.muster(&["user", "invite", "ada"]).ok();
+        let link = format!("{}/#/invitation/{}", follower.own_server(), invitation.stdout.trim());
+        laptop.muster(&["login", &link]).ok();
+        laptop.muster(&["whoami"]).ok();
     }
 }
 

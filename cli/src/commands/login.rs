@@ -7,7 +7,7 @@ mod provider;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use muster_client::{Client, Credentials, RetryPolicy};
 use muster_model::ErrorCode;
@@ -25,6 +25,9 @@ use crate::output::{line, print_message, print_value};
 
 /// How long `muster logout` looks for a member that answers.
 const LOGOUT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a follower may take to learn of a token that the leader has just issued.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What stands between the address and the token in an invitation link.
 const INVITATION_MARK: &str = "#/invitation/";
 
@@ -56,7 +59,7 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
 
     let token = text.split_once(INVITATION_MARK).map_or(&*text, |(_, token)| token);
     login.token = token.to_owned();
-    Box::pin(log_in_with_token(login, args.certificate)).await
+    Box::pin(log_in_with_token(login, args)).await
 }
 
 /// Returns the login that the command line asks for, still without a token, and how to verify its
@@ -118,8 +121,15 @@ async fn sign_in(login: &mut Login, trust: &TrustArgs, no_browser: bool) -> Resu
     Ok(true)
 }
 
-async fn log_in_with_token(mut login: Login, wants_certificate: bool) -> Result<ExitCode, Failure> {
+async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Failure> {
     let token = UserToken::parse(&login.token).map_err(|error| unauthenticated(&error))?;
+    if args.trust.ca_fingerprint.is_some_and(|expected| expected != token.ca) {
+        return Err(unauthenticated(&format!(
+            "the token is for another cluster than --ca-fingerprint: its authority is {}",
+            token.ca
+        )));
+    }
+
     // The URL may be that of the web page. Older coordinators do not answer this request.
     if let Ok(cluster) = ClusterInfo::fetch(&login.server, &ServerTrust::Pinned(token.ca)).await
         && !cluster.is_grpc_port
@@ -129,7 +139,7 @@ async fn log_in_with_token(mut login: Login, wants_certificate: bool) -> Result<
     let client = Client::new(&login.server, user(&login.token)?)?;
 
     if token.is_invitation() {
-        if wants_certificate {
+        if args.certificate {
             return Err(Failure::usage("--certificate needs a token, not an invitation"));
         }
         let reply = client.redeem_invitation(&login.token, 0, "muster login").await?;
@@ -140,7 +150,7 @@ async fn log_in_with_token(mut login: Login, wants_certificate: bool) -> Result<
 
     let summary = summary(&client, &login).await?;
     let mut certificate = None;
-    if wants_certificate {
+    if args.certificate {
         certificate = Some(request_certificate(&client).await?);
         login.token.clear();
     }
@@ -154,7 +164,23 @@ async fn log_in_with_token(mut login: Login, wants_certificate: bool) -> Result<
 /// fetched again.
 async fn save_issued(login: &Login) -> Result<ExitCode, Failure> {
     let path = login.store(None)?;
-    line(summary(&Client::new(&login.server, user(&login.token)?)?, login).await?);
+
+    // Each member checks tokens against its own state, which may be behind the leader's.
+    let client = Client::new(&login.server, user(&login.token)?)?;
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
+    let summary = loop {
+        match summary(&client, login).await {
+            Err(refused)
+                if refused.code() == Some(ErrorCode::UNAUTHENTICATED)
+                    && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
+            }
+            result => break result?,
+        }
+    };
+
+    line(summary);
     let validity = login.expiry().map(|end| format!("; valid until {end}")).unwrap_or_default();
     print_message(format!("saved in {}{validity}", path.display()));
     Ok(ExitCode::SUCCESS)
