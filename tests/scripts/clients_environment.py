@@ -35,6 +35,18 @@ PACKAGES = {
     ],
     "mlflow-server": ["mlflow==3.19.0"],
     "model-clients": ["openai==3.76.1", "tritonclient[http,grpc]==2.75.0"],
+    "oidc-provider": [
+        "oidc-provider-mock==0.3.4",
+        # The mock sets no upper limits, and does not work with the latest Authlib.
+        "authlib==1.6.5",
+        "flask==3.1.3",
+        "htpy==26.5.1",
+        "httpx==0.29.0",
+        "joserfc==1.8.0",
+        "pydantic==2.14.4",
+        "uvicorn==0.58.0",
+        "werkzeug==3.1.9",
+    ],
     "table-libraries": [
         "catboost==1.2.10",
         "lightgbm==4.7.0",

@@ -17,8 +17,6 @@ use crate::net::Net;
 use crate::port::free_port;
 use crate::wait::until_within;
 
-/// The mock uses attributes that newer versions of Authlib have removed.
-const MOCK_PACKAGES: [&str; 2] = ["oidc-provider-mock==0.3.4", "authlib==1.6.5"];
 const KEYCLOAK_VERSION: &str = "26.4.7";
 const CLIENT_ID: &str = "muster";
 /// Keycloak needs about a minute of CPU time to start.
@@ -56,14 +54,12 @@ impl OidcProvider {
     }
 
     fn start_mock(launcher: Command, directory: &Path) -> Self {
-        let environment = install("oidc-provider-mock-0.3.4", |folder| {
-            run(Command::new("python3").args(["-m", "venv"]).arg(folder));
-            let mut pip = Command::new(folder.join("bin/pip"));
-            run(pip.args(["install", "--quiet"]).args(MOCK_PACKAGES).envs([download_cache()]));
-        });
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/clients_environment.py");
+        let printed = run(Command::new("python3").arg(script).arg(cache()).arg("oidc-provider"));
+        let programs = Path::new(printed.lines().last().expect("it prints a folder"));
 
         let port = free_port();
-        let mut command = launch(&launcher, environment.join("bin/python"));
+        let mut command = launch(&launcher, programs.join("python"));
         command.args(["-m", "oidc_provider_mock", "--require-nonce=true"]);
         command.arg(format!("--port={port}"));
         Self::start(command, launcher, format!("http://127.0.0.1:{port}"), directory)
