@@ -253,12 +253,23 @@ pub fn kill_marked(marker: &str) -> usize {
     count
 }
 
-/// Whether a user runs a process with the marker in its environment.
+/// Whether a user runs a process with the marker in its environment, or in a rootless container.
 fn is_user_of(marker: &str, user: u32) -> bool {
     let wanted = format!("{MARKER_VARIABLE}={marker}");
     let is_theirs =
         |pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|metadata| metadata.uid() == user);
-    pids().any(|pid| is_theirs(pid) && has_environment_entry(pid, wanted.as_bytes()))
+    let is_own = |pid| has_environment_entry(pid, wanted.as_bytes()) || is_subordinate(pid);
+    pids().any(|pid| is_theirs(pid) && is_own(pid))
+}
+
+/// Whether a process runs as another user in a user namespace that this user owns, as the user of
+/// an image does in a rootless container. Its environment cannot be read, but the kernel shows its
+/// namespaces to that owner.
+fn is_subordinate(pid: i32) -> bool {
+    let environment = fs::File::open(format!("/proc/{pid}/environ"));
+    !rustix::process::geteuid().is_root()
+        && environment.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+        && fs::read_link(format!("/proc/{pid}/ns/user")).is_ok()
 }
 
 /// Whether `user` runs this process, or a process of the replica with this marker.
@@ -288,6 +299,40 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    #[ignore = "verify: needs root"]
+    fn the_user_of_a_rootless_container_belongs_to_its_owner() {
+        use std::io::{Read as _, Write as _};
+        use std::os::unix::process::CommandExt as _;
+        use std::process::Stdio;
+
+        const OWNER: u32 = 61_101;
+        const SUBORDINATE: u32 = 61_102;
+        const STRANGER: u32 = 61_103;
+        let script = "echo; read _; exec setpriv --reuid 1 sh -c 'echo; read _'";
+        let mut command = Command::new("unshare");
+        command.args(["--user", "sh", "-c", script]).uid(OWNER).gid(OWNER);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut output = child.stdout.take().unwrap();
+
+        output.read_exact(&mut [0]).unwrap();
+        let map = format!("0 {OWNER} 1\n1 {SUBORDINATE} 1\n");
+        fs::write(format!("/proc/{}/uid_map", child.id()), map).unwrap();
+        child.stdin.as_ref().unwrap().write_all(b"\n").unwrap();
+        output.read_exact(&mut [0]).unwrap();
+
+        let is_own_for = |shim: u32| {
+            let check = move || {
+                let uid = rustix::process::Uid::from_raw(shim);
+                rustix::thread::set_thread_res_uid(uid, uid, uid).unwrap();
+                is_own_user("marker", SUBORDINATE)
+            };
+            std::thread::spawn(check).join().unwrap()
+        };
+        assert_eq!([OWNER, STRANGER, 0].map(is_own_for), [true, false, false]);
+        child.wait().unwrap();
+    }
 
     #[test]
     fn this_process_has_a_start_time_and_a_dead_one_has_none() {
