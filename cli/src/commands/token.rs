@@ -125,10 +125,17 @@ async fn remove(client: &Client, ids: &[String]) -> Result<(), Failure> {
     }
 
     // Up to version 0.3, removing a user's token ended their access.
-    let removed = tokens.iter().filter(|token| ids.contains(&token.id) && !token.user.is_empty());
-    let users: BTreeSet<&String> = removed.map(|token| &token.user).collect();
+    let mut users = BTreeSet::new();
+    for id in ids {
+        match tokens.iter().find(|token| token.id == *id) {
+            Some(token) if token.user.is_empty() => {}
+            Some(token) => users.extend([token.user.as_str()]),
+            // The user has replaced this token with others.
+            None => users.extend(id.strip_prefix("user-")),
+        }
+    }
     let Ok(caller) = client.who_am_i().await else { return Ok(()) };
-    for user in users.into_iter().filter(|user| **user != caller.who) {
+    for user in users.into_iter().filter(|user| *user != caller.who) {
         if let Ok(person) = client.person(user).await
             && (person.credential_count > 0 || !person.issuer.is_empty())
         {

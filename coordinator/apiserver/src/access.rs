@@ -24,7 +24,8 @@ pub use activity::Activity;
 pub use auth::{AuthCache, AuthSnapshot, RevocationPoint};
 pub use caller::{Caller, SignedIn, caller, require_own_account};
 pub use credentials::{
-    CredentialRequest, IssuedCredential, end_credential, invitation_basis, issue_credential,
+    CredentialRequest, DEFAULT_TOKEN_TTL, IssuedCredential, end_credential, invitation_basis,
+    issue_credential,
 };
 pub use guard::Guard;
 pub use layer::AccessLayer;

@@ -91,3 +91,23 @@ fn a_member_by_group_rotates_a_token_and_is_removed_and_a_namesake_inherits_noth
         "{usage}"
     );
 }
+
+#[test]
+#[ignore = "long: needs root"]
+fn the_token_commands_of_0_3_still_end_all_access_that_they_gave() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let create = "token create --user grace --grant editor";
+    save_token(&cluster, "first", &admin(&cluster, create).stdout);
+    let repeated = cluster.admin(&create.split(' ').collect::<Vec<_>>());
+    assert!(repeated.stderr.contains("add --description"), "{repeated:?}");
+    save_token(&cluster, "ci", &admin(&cluster, &format!("{create} --description ci")).stdout);
+
+    save_token(&cluster, "second", &with_token(&cluster, "first", "token create").ok().stdout);
+    with_token(&cluster, "second", "token remove user-grace").ok();
+    with_token(&cluster, "second", "whoami").ok();
+
+    let removed = admin(&cluster, "token remove user-grace");
+    assert!(with_token(&cluster, "second", "whoami").stderr.contains("M1009"));
+    assert!(removed.stderr.contains("grace can still sign in"), "{removed:?}");
+    with_token(&cluster, "ci", "whoami").ok();
+}

@@ -7,6 +7,8 @@ use muster_trust::{Fingerprint, Seed, UserToken};
 
 use crate::audit;
 
+/// The lifetime of a token that a person gets for themselves without naming one.
+pub const DEFAULT_TOKEN_TTL: Millis = Millis(90 * 86_400_000);
 /// Longer descriptions are cut.
 const MAX_DESCRIPTION_CHARS: usize = 100;
 
@@ -69,7 +71,8 @@ pub async fn issue_credential(
 }
 
 /// Derives the token for a request. As in version 0.3, an admin's first token for a user has the id
-/// `user-NAME`. A namesake never gets that id, which earlier certificates may name.
+/// `user-NAME`, and a request without a description is refused while that exists. A namesake never
+/// gets that id, which earlier certificates may name.
 fn new_token(state: &State, request: &CredentialRequest) -> UserToken {
     let CredentialRequest { seed, ca, kind, .. } = request;
     if let Basis::Admin { name, .. } = &request.basis
@@ -81,7 +84,8 @@ fn new_token(state: &State, request: &CredentialRequest) -> UserToken {
         let is_free = people.token(&TokenId::of_user_token(name.as_str())).is_none_or(|stored| {
             stored.hash == token.hash().0 || stored.has_expired(muster_driver::Clock.now())
         });
-        if is_free && people.owner_name(name.as_str()).0 == name.as_str() {
+        let is_additional = !is_free && !request.description.is_empty();
+        if !is_additional && people.owner_name(name.as_str()).0 == name.as_str() {
             return token;
         }
     }

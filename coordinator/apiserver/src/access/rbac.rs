@@ -129,7 +129,11 @@ impl AccountToken {
 /// Adds the groups of the system to those that a person has or an admin impersonates. As in
 /// Kubernetes, impersonated groups replace those of a service account.
 pub(crate) fn groups_of(user: &str, given: &[String]) -> Vec<String> {
-    let mut groups = given.to_vec();
+    [given, &system_groups(user, given)].concat()
+}
+
+fn system_groups(user: &str, given: &[String]) -> Vec<String> {
+    let mut groups = Vec::new();
     if given.is_empty()
         && let Some((namespace, _)) =
             user.strip_prefix(ACCOUNT_PREFIX).and_then(|rest| rest.split_once(':'))
@@ -137,7 +141,7 @@ pub(crate) fn groups_of(user: &str, given: &[String]) -> Vec<String> {
         groups.push("system:serviceaccounts".into());
         groups.push(format!("system:serviceaccounts:{namespace}"));
     }
-    if !groups
+    if !given
         .iter()
         .any(|group| group == "system:authenticated" || group == "system:unauthenticated")
     {
@@ -240,8 +244,8 @@ impl Rbac {
     fn bindings_of(&self, user: &str, groups: &[String]) -> impl Iterator<Item = &Binding> {
         let mut positions: BTreeSet<usize> = BTreeSet::new();
         positions.extend(self.by_user.get(user).into_iter().flatten());
-        for group in groups_of(user, groups) {
-            positions.extend(self.by_group.get(&group).into_iter().flatten());
+        for group in groups.iter().chain(&system_groups(user, groups)) {
+            positions.extend(self.by_group.get(group).into_iter().flatten());
         }
         positions.into_iter().map(|position| &self.bindings[position])
     }

@@ -9,8 +9,8 @@ use muster_model::{
 };
 use muster_proto::v1 as wire;
 use muster_state::{
-    Accepted, AddMember, Body, CreateToken, MemberPhase, RemoveToken, Revoke, State, TokenPurpose,
-    UseToken,
+    Accepted, AddMember, Body, CreateToken, MemberPhase, PersonCommand, RemoveToken, Revoke, State,
+    TokenPurpose, UseToken,
 };
 use muster_trust::{Fingerprint, JoinToken, Peer, RenewalProof, Subject};
 use tonic::{Code, Request, Response, Status};
@@ -308,17 +308,19 @@ impl wire::trust_server::Trust for TrustApi {
         let id = TokenId(id);
         let people = self.driver.read_linearizable(State::people).await;
         let people = people.map_err(|error| status_of(&error))?;
-        let token = people.token(&id);
+        let holder = people.holder_of(&id);
         // A user may paste a whole token where its id belongs.
-        if token.is_some() {
+        if holder.is_some() || people.token(&id).is_some() {
             audit::object("tokens", "", &id.0);
         }
 
-        let holder = token.and_then(|token| token.holder.as_ref()).map(|holder| holder.person);
-        if holder.is_none() || holder != caller.person().map(|person| person.id) {
+        let is_own = caller.person().is_some_and(|person| holder == Some(person.id));
+        let body = if is_own {
+            Body::Person(Box::new(PersonCommand::Retire(id)))
+        } else {
             caller.require(AccessRole::Admin, None, "remove tokens other than their own")?;
-        }
-        let body = Body::RemoveToken(RemoveToken { id });
+            Body::RemoveToken(RemoveToken { id })
+        };
         let result = self.driver.submit(request_id(&request)?, body).await;
         result.map_err(|error| status_of(&error))?;
         self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use muster_apiserver::{
-    Caller, CredentialRequest, IssuedCredential, audit, issue_credential, status_of, with_code,
+    Caller, CredentialRequest, DEFAULT_TOKEN_TTL, IssuedCredential, audit, issue_credential,
+    status_of, with_code,
 };
-use muster_driver::Driver;
+use muster_driver::{Driver, DriverError};
 use muster_model::{
-    AccessRole, CredentialKind, ErrorCode, Grant, Millis, Namespace, PersonName, Timestamp,
+    AccessRole, CredentialKind, ErrorCode, Grant, Millis, Namespace, PersonName, Reason, Timestamp,
     TokenId, is_dns1035_label,
 };
 use muster_proto::v1 as wire;
@@ -16,9 +17,6 @@ use muster_trust::{Fingerprint, Seed, UserToken};
 use tonic::{Code, Status};
 
 use super::api::invalid;
-
-/// The lifetime of a token that a person creates for themselves without naming one.
-const DEFAULT_OWN_TTL: Millis = Millis(90 * 86_400_000);
 
 /// A request for a user's API token.
 pub(super) struct UserTokenRequest {
@@ -43,7 +41,7 @@ pub(super) async fn create(
     let mut roles = String::new();
 
     let basis = if is_own {
-        ttl = ttl.or(Some(DEFAULT_OWN_TTL));
+        ttl = ttl.or(Some(DEFAULT_TOKEN_TTL));
         own_basis(&request)?
     } else {
         caller.require(AccessRole::Admin, None, "create tokens for other users")?;
@@ -63,12 +61,24 @@ pub(super) async fn create(
     let UserTokenRequest { user, seed, ca, .. } = request;
     let kind = CredentialKind::Api;
     let request = CredentialRequest { basis, kind, ttl, description: user.description, seed, ca };
-    let issued = issue_credential(driver, request).await.map_err(|error| status_of(&error))?;
+    let issued = issue_credential(driver, request).await.map_err(|error| refusal(&error))?;
     // The audit log has the token's id, which does not always name the user.
     if issued.token.name != issued.name {
         audit::detail(format!("for {}: {roles}", issued.name).trim_end_matches([':', ' ']));
     }
     Ok(created_token(issued))
+}
+
+/// Converts an error of issuing a token, and says how to get a second token for a user.
+fn refusal(error: &DriverError) -> Status {
+    let status = status_of(error);
+    match error {
+        DriverError::Rejected(reason @ Reason::TokenExists { .. }) => {
+            let message = format!("{reason}; to give the user a further token, add --description");
+            with_code(status.code(), reason.code(), message)
+        }
+        _ => status,
+    }
 }
 
 /// Returns the credential from which a person's own token gets its rights.

@@ -50,11 +50,8 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
 }
 
 pub(super) fn remove(draft: &mut Draft<'_>, remove: &RemoveToken) -> Result<Accepted, Reason> {
-    if draft.token(&remove.id).is_none() {
-        return Err(Reason::TokenNotFound { token: remove.id.clone() });
-    }
     let people = draft.base.people();
-    credentials::end(draft, &people, &remove.id);
+    credentials::end(draft, &people, &remove.id)?;
     Ok(Accepted::Done)
 }
 

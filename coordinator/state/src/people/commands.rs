@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::{PersonFault, PersonId, PersonName, Reason, check_group_name};
+use muster_model::{PersonFault, PersonId, PersonName, Reason, TokenId, check_group_name};
 
 use super::credentials::{self, IssueCredential};
 use super::{Person, ProviderLink, removal};
@@ -26,6 +26,9 @@ pub enum PersonCommand {
     Remove(PersonName),
     /// Issues a credential.
     Issue(IssueCredential),
+    /// Ends a credential at its holder's request. The API tokens that were made with it stay, since
+    /// they may replace it.
+    Retire(TokenId),
 }
 
 /// What an admin sets for a person.
@@ -54,6 +57,7 @@ pub(crate) fn decide(draft: &mut Draft<'_>, command: &PersonCommand) -> Result<A
         }
         PersonCommand::Remove(name) => removal::remove(draft, name)?,
         PersonCommand::Issue(issue) => credentials::issue(draft, issue)?,
+        PersonCommand::Retire(id) => credentials::retire(draft, &people, id)?,
     }
     Ok(Accepted::Done)
 }

@@ -129,19 +129,19 @@ fn derive(draft: &Draft<'_>, id: &TokenId, kind: CredentialKind) -> Result<Terms
     let holder = token.holder.as_ref().ok_or(PersonFault::CredentialEnded)?;
 
     let mut terms = Terms::new(holder.person, token.grants());
+    terms.parent = Some(id.clone());
     terms.latest_expiry = token.expires;
     match (holder.kind, kind) {
         // A sign-in is short by design, and says nothing about how long the person may stay.
         (CredentialKind::Login, CredentialKind::Api) if holder.parent.is_none() => {
             terms.latest_expiry = Some(draft.now.plus(MAX_TTL_FROM_LOGIN));
         }
-        // It has no parent, so that it outlasts the token that it replaces.
-        (CredentialKind::Api | CredentialKind::Login, CredentialKind::Api) => {}
-        (CredentialKind::Api, CredentialKind::Login)
+        (CredentialKind::Api | CredentialKind::Login, CredentialKind::Api)
+        | (CredentialKind::Api, CredentialKind::Login)
         | (
             CredentialKind::Api | CredentialKind::Login | CredentialKind::Session,
             CredentialKind::Session,
-        ) => terms.parent = Some(id.clone()),
+        ) => {}
         (from, to) => return Err(PersonFault::WrongKind { from, to }),
     }
     Ok(terms)
@@ -219,7 +219,7 @@ fn make_room(
     people: &People,
     terms: &Terms,
     kind: CredentialKind,
-) -> Result<(), PersonFault> {
+) -> Result<(), Reason> {
     let mut valid = Vec::new();
     for (id, token) in people.credentials(terms.person) {
         if token.has_expired(draft.now) {
@@ -235,28 +235,58 @@ fn make_room(
 
     if kind == CredentialKind::Api {
         let person = people.get(terms.person).ok_or(PersonFault::CredentialEnded)?;
-        return Err(PersonFault::TooManyTokens { name: person.name.clone(), limit });
+        return Err(PersonFault::TooManyTokens { name: person.name.clone(), limit }.into());
     }
     let replaceable = valid.into_iter().filter(|(_, id)| terms.parent.as_ref() != Some(*id));
     if let Some((_, oldest)) = replaceable.min() {
-        end(draft, people, oldest);
+        retire(draft, people, oldest)?;
     }
     match &terms.parent {
-        Some(parent) if draft.token(parent).is_none() => Err(PersonFault::CredentialEnded),
+        Some(parent) if draft.token(parent).is_none() => Err(PersonFault::CredentialEnded.into()),
         _ => Ok(()),
     }
 }
 
-/// Removes a token, and the sessions and logins that were issued for it.
-pub(crate) fn end(draft: &mut Draft<'_>, people: &People, id: &TokenId) {
-    draft.set_token(id.clone(), None);
-    let Some(holder) = people.token(id).and_then(|token| token.holder.as_ref()) else { return };
-    for (other, token) in people.credentials(holder.person) {
-        let parent = token.holder.as_ref().and_then(|holder| holder.parent.as_ref());
-        if parent == Some(id) && draft.token(other).is_some() {
-            end(draft, people, other);
+/// Removes a token and everything that was made with it, so that removing `user-NAME` ends as much
+/// as it did in version 0.3. That also works after its holder has retired it.
+pub(crate) fn end(draft: &mut Draft<'_>, people: &People, id: &TokenId) -> Result<(), Reason> {
+    if people.token(id).is_none() && people.children(id).next().is_none() {
+        return Err(Reason::TokenNotFound { token: id.clone() });
+    }
+
+    let mut pending = vec![id];
+    while let Some(id) = pending.pop() {
+        let children = people.children(id).map(|(child, _)| child);
+        pending.extend(children.filter(|child| draft.token(child).is_some()));
+        if draft.token(id).is_some() {
+            draft.set_token(id.clone(), None);
         }
     }
+    Ok(())
+}
+
+/// Removes a credential with its sessions and logins. Its API tokens pass to its parent, so that
+/// they still end with the credential from which they descend.
+pub(super) fn retire(draft: &mut Draft<'_>, people: &People, id: &TokenId) -> Result<(), Reason> {
+    let holder = people.token(id).and_then(|token| token.holder.as_ref());
+    let holder = holder.ok_or_else(|| Reason::TokenNotFound { token: id.clone() })?;
+    let heir = holder.parent.as_ref().unwrap_or(id);
+
+    let mut pending = vec![id];
+    while let Some(id) = pending.pop() {
+        draft.set_token(id.clone(), None);
+        for (child, _) in people.children(id) {
+            let Some(mut token) = draft.token(child).cloned() else { continue };
+            match &mut token.holder {
+                Some(holder) if holder.kind == CredentialKind::Api => {
+                    holder.parent = Some(heir.clone());
+                    draft.set_token(child.clone(), Some(token));
+                }
+                _ => pending.push(child),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Makes the user of a token in the format of 0.3 a person, once every member can read that. The

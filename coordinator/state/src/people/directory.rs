@@ -174,6 +174,26 @@ impl People {
         entries.filter_map(|(_, id)| Some((&**id, self.tokens.get(id)?)))
     }
 
+    /// Returns the person who holds a credential. The id `user-NAME` stays theirs when its token is
+    /// gone.
+    pub fn holder_of(&self, id: &TokenId) -> Option<PersonId> {
+        match self.token(id) {
+            Some(token) => token.holder.as_ref().map(|holder| holder.person),
+            None => self.named(id.user_token_name()?).map(|(person, _)| person),
+        }
+    }
+
+    /// Returns the credentials that have this one as their parent.
+    pub(super) fn children<'p>(
+        &'p self,
+        id: &'p TokenId,
+    ) -> impl Iterator<Item = (&'p TokenId, &'p Token)> {
+        let siblings = self.holder_of(id).into_iter().flat_map(|person| self.credentials(person));
+        siblings.filter(move |(_, token)| {
+            token.holder.as_ref().is_some_and(|holder| holder.parent.as_ref() == Some(id))
+        })
+    }
+
     /// Returns the tokens that have expired, the earliest first.
     pub(crate) fn expired_tokens(&self, now: Timestamp) -> impl Iterator<Item = &TokenId> {
         let expired = self.indexes.expiries.iter().take_while(move |(at, _)| *at <= now);

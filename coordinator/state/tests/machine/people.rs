@@ -195,8 +195,45 @@ fn a_session_ends_with_its_token_and_a_replacement_does_not() {
     issue(&mut world, "new", Api, 7, with("old")).unwrap();
     issue(&mut world, "session", Session, 1, with("old")).unwrap();
     issue(&mut world, "nested", Session, 1, with("session")).unwrap();
-    world.command(Body::RemoveToken(RemoveToken { id: id("old") })).into_result().unwrap();
+    run(&mut world, PersonCommand::Retire(id("old"))).unwrap();
     assert_eq!(token_names(&world), ["new"]);
+}
+
+#[test]
+fn an_admin_removes_a_token_with_everything_that_descends_from_it() {
+    let retirements: [&[&str]; 4] = [&[], &["child"], &["ada", "child"], &["child", "ada"]];
+    for retired in retirements {
+        let mut world = world();
+        issue(&mut world, "ada", Api, 7, by_admin("ada")).unwrap();
+        issue(&mut world, "unrelated", Api, 7, by_admin("ada")).unwrap();
+        issue(&mut world, "child", Api, 7, with("ada")).unwrap();
+        issue(&mut world, "grandchild", Api, 7, with("child")).unwrap();
+        issue(&mut world, "session", Session, 1, with("grandchild")).unwrap();
+        for token in retired {
+            run(&mut world, PersonCommand::Retire(id(token))).unwrap();
+        }
+        assert_eq!(token_names(&world).len(), 5 - retired.len());
+
+        let removal = Body::RemoveToken(RemoveToken { id: id("ada") });
+        world.command(removal.clone()).into_result().unwrap();
+        assert_eq!(token_names(&world), ["unrelated"], "{retired:?}");
+        let again = world.command(removal).into_result();
+        assert!(matches!(again, Err(Reason::TokenNotFound { .. })));
+    }
+}
+
+#[test]
+fn an_api_token_outlasts_a_login_that_gives_way() {
+    let mut world = world();
+    issue(&mut world, "first", Login, 1, claims("1", "ada", false, &[])).unwrap();
+    issue(&mut world, "api", Api, 7, with("first")).unwrap();
+    for number in 0..Login.limit() {
+        world.now = world.now.plus(Millis(1));
+        let login = format!("login{number}");
+        issue(&mut world, &login, Login, 1, claims("1", "ada", false, &[])).unwrap();
+    }
+    assert!(!token_names(&world).contains(&"first"));
+    assert!(token_names(&world).contains(&"api"));
 }
 
 #[test]
