@@ -66,7 +66,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Site certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in less than a week."
+          summary: "Site certificate {{ $labels.certificate }} of {{ $labels.instance }} has expired, or will within a week."
           description: Replace its files; the member reloads them.
       - alert: MusterSiteCertificateIsNotReloaded
         expr: muster_site_certificate_reload_failed > 0
@@ -74,7 +74,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The files of site certificate {{ $labels.certificate }} of {{ $labels.instance }} cannot be used."
-          description: The member's log says why. It would not start again with these files.
+          description: The member's log says why. Unless only their dates are wrong, it would not start again with these files.
       - alert: MusterBackupIsOld
         expr: time() - muster_backup_timestamp_seconds > 2 * (muster_backup_interval_seconds > 0)
         for: 10m

@@ -15,7 +15,7 @@ use rustls::SignatureScheme;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use self::pair::{NameMatch, Pair, Problem};
 use crate::dial::SERVER_NAME;
@@ -57,7 +57,7 @@ struct Slot {
 
 #[derive(Debug)]
 struct SlotState {
-    /// The last pair that was valid.
+    /// The last pair that was valid, or else the one that was read at the start.
     pair: Arc<Pair>,
     /// What is wrong with the files now.
     problems: Vec<Problem>,
@@ -76,7 +76,8 @@ pub struct SiteStatus {
 }
 
 impl SiteCertificates {
-    /// Reads and checks the certificates.
+    /// Reads and checks the certificates. One that has expired or is not valid yet is only
+    /// reported: time alone, or a wrong clock, must not keep the members from starting again.
     ///
     /// # Errors
     /// Returns the problems of all files.
@@ -84,10 +85,13 @@ impl SiteCertificates {
         let mut slots = Vec::new();
         let mut problems = Vec::new();
         for files in files {
-            match Pair::read(files, now) {
+            match Pair::read(files) {
                 Ok(pair) => {
-                    let pair = Arc::new(pair);
-                    let state = SlotState { pair, problems: Vec::new(), warned_of_expiry: None };
+                    let state = SlotState {
+                        problems: Vec::from_iter(pair.date_problem(files, now)),
+                        pair: Arc::new(pair),
+                        warned_of_expiry: None,
+                    };
                     slots.push(Slot { files: files.clone(), state: RwLock::new(state) });
                 }
                 Err(found) => problems.extend(found),
@@ -164,7 +168,11 @@ impl SiteCertificates {
 
 impl Slot {
     fn reload(&self, now: SystemTime) {
-        let read = Pair::read(&self.files, now);
+        let read =
+            Pair::read(&self.files).and_then(|pair| match pair.date_problem(&self.files, now) {
+                Some(problem) => Err(vec![problem]),
+                None => Ok(pair),
+            });
         let file = self.files.chain.display();
         let mut state = self.state.write();
         match read {
@@ -193,14 +201,20 @@ impl Slot {
     fn warn_of_expiry(&self, now: SystemTime) {
         let mut state = self.state.write();
         let is_due = state.warned_of_expiry.is_none_or(|at| now >= at + EXPIRY_WARNING_INTERVAL);
-        if !is_due || !state.pair.expires_soon(now) {
+        let problem = state.pair.date_problem(&self.files, now);
+        if !is_due || (problem.is_none() && !state.pair.expires_soon(now)) {
             return;
         }
+
         state.warned_of_expiry = Some(now);
         let expiry = state.pair.expiry_date.clone();
         drop(state);
-        let file = self.files.chain.display();
-        warn!(%file, expiry, "a site certificate is due for renewal; replace its files");
+        if let Some(problem) = problem {
+            error!("browsers and other HTTP clients refuse a site certificate in use: {problem}");
+        } else {
+            let file = self.files.chain.display();
+            warn!(%file, expiry, "a site certificate is due for renewal; replace its files");
+        }
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) enum NameMatch {
     Exact,
 }
 
-/// A certificate that was valid when it was read, with its key.
+/// A certificate with its key.
 #[derive(Debug)]
 pub(super) struct Pair {
     pub(super) key: Arc<CertifiedKey>,
@@ -76,12 +76,13 @@ pub(super) struct Pair {
     pub(super) names: Vec<String>,
     valid_from: SystemTime,
     pub(super) expires: SystemTime,
+    start_date: String,
     pub(super) expiry_date: String,
 }
 
 impl Pair {
-    /// Reads the files, and returns all their problems if there are any.
-    pub(super) fn read(files: &SiteFiles, now: SystemTime) -> Result<Self, Vec<Problem>> {
+    /// Reads the files, and returns all their problems if there are any. The dates are not checked.
+    pub(super) fn read(files: &SiteFiles) -> Result<Self, Vec<Problem>> {
         let in_chain = |cause| Problem { path: files.chain.clone(), cause };
         let in_key = |cause| Problem { path: files.key.clone(), cause };
         let mut problems = Vec::new();
@@ -93,7 +94,7 @@ impl Pair {
         let leaf = chain.first().and_then(|der| X509Certificate::from_der(der).ok());
         let leaf = leaf.map(|(_, leaf)| leaf);
         if let Some(leaf) = &leaf {
-            problems.extend(check_leaf(leaf, now).into_iter().map(in_chain));
+            problems.extend(check_leaf(leaf).into_iter().map(in_chain));
         }
 
         if fs::metadata(&files.key).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
@@ -116,8 +117,21 @@ impl Pair {
             names: dns_names(&leaf),
             valid_from: system_time(validity.not_before),
             expires: system_time(validity.not_after),
+            start_date: validity.not_before.to_string(),
             expiry_date: validity.not_after.to_string(),
         })
+    }
+
+    /// Returns the problem of a certificate that has expired or is not valid yet.
+    pub(super) fn date_problem(&self, files: &SiteFiles, now: SystemTime) -> Option<Problem> {
+        let cause = if now >= self.expires {
+            Cause::Expired(self.expiry_date.clone())
+        } else if now < self.valid_from {
+            Cause::NotYetValid(self.start_date.clone())
+        } else {
+            return None;
+        };
+        Some(Problem { path: files.chain.clone(), cause })
     }
 
     /// Matches a host in lower case. A wildcard stands for exactly one label (RFC 9525).
@@ -169,7 +183,7 @@ fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, Cause> {
     any_supported_type(&key).map_err(|_| Cause::UnsupportedKey)
 }
 
-fn check_leaf(leaf: &X509Certificate<'_>, now: SystemTime) -> Vec<Cause> {
+fn check_leaf(leaf: &X509Certificate<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
     if dns_names(leaf).is_empty() {
         causes.push(Cause::NoName);
@@ -178,14 +192,6 @@ fn check_leaf(leaf: &X509Certificate<'_>, now: SystemTime) -> Vec<Cause> {
         && !usage.value.server_auth
     {
         causes.push(Cause::NotForServers);
-    }
-
-    let validity = leaf.validity();
-    if now >= system_time(validity.not_after) {
-        causes.push(Cause::Expired(validity.not_after.to_string()));
-    }
-    if now < system_time(validity.not_before) {
-        causes.push(Cause::NotYetValid(validity.not_before.to_string()));
     }
     causes
 }

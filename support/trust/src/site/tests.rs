@@ -59,18 +59,17 @@ fn the_name_selects_the_certificate() {
 #[test]
 fn all_problems_are_reported_at_once() {
     let folder = tempfile::tempdir().unwrap();
-    let expired = write_pair(&folder.path().join("0"), "a.example.org", 1);
+    let valid = write_pair(&folder.path().join("0"), "a.example.org", 90);
     let address = write_pair(&folder.path().join("1"), "192.0.2.1", 90);
     fs::set_permissions(&address.key, fs::Permissions::from_mode(0o644)).unwrap();
-    let mismatched = SiteFiles { chain: expired.chain.clone(), key: address.key.clone() };
-    let swapped = SiteFiles { chain: expired.key.clone(), key: expired.chain.clone() };
+    let mismatched = SiteFiles { chain: valid.chain.clone(), key: address.key.clone() };
+    let swapped = SiteFiles { chain: valid.key, key: valid.chain };
 
     let found = causes(&[mismatched, swapped, address], day(2));
     assert!(
         matches!(
             found[..],
             [
-                Cause::Expired(_),
                 Cause::KeyOpenToAll,
                 Cause::Mismatch(_),
                 Cause::NoCertificate,
@@ -81,7 +80,29 @@ fn all_problems_are_reported_at_once() {
         ),
         "{found:?}"
     );
-    assert!(matches!(causes(&[expired], day(0) - DAY)[..], [Cause::NotYetValid(_)]));
+}
+
+#[test]
+fn a_certificate_outside_its_dates_is_reported_and_does_not_prevent_the_start() {
+    for now in [day(0) - DAY, day(91)] {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [write_pair(folder.path(), "a.example.org", 90)];
+        let site = SiteCertificates::load(&files, now).unwrap();
+        site.reload(now);
+        assert!(site.statuses()[0].has_problems);
+        assert_eq!(site.0[0].state.read().warned_of_expiry, Some(now));
+        assert!(site.select("a.example.org", ECDSA, now).is_some());
+
+        write_pair(folder.path(), "a.example.org", 180);
+        site.reload(day(92));
+        assert!(!site.statuses()[0].has_problems);
+
+        // An expired certificate does not replace a valid one.
+        write_pair(folder.path(), "a.example.org", 1);
+        site.reload(day(92));
+        let status = site.statuses().remove(0);
+        assert_eq!((status.expires, status.has_problems), (day(180), true));
+    }
 }
 
 #[test]
