@@ -54,6 +54,9 @@ pub(crate) struct Endpoint {
     pub(crate) grpc: String,
     /// The HTTP API.
     pub(crate) http: String,
+    /// Whether the address of the gRPC API also serves the HTTP APIs. Older versions do not.
+    #[serde(default)]
+    pub(crate) grpc_serves_http: bool,
     /// The URL of the gateway. It is empty for a daemon of an older version.
     #[serde(default)]
     pub(crate) gateway: String,
@@ -390,6 +393,7 @@ mod tests {
     fn an_endpoint_is_valid_only_while_its_daemon_has_the_lock() {
         let data = tempfile::tempdir().unwrap();
         let endpoint = Endpoint {
+            grpc_serves_http: false,
             pid: 1,
             grpc: "http://127.0.0.1:1".into(),
             http: "http://127.0.0.1:2".into(),

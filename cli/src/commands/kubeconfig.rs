@@ -54,10 +54,7 @@ pub(super) async fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, 
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut access = Access::find(global).await?;
-    if let Some(address) = &args.server_address {
-        access.address.clone_from(address);
-    }
+    let access = Access::find(global, args.server_address.as_deref()).await?;
     let format = if args.json { Format::Json } else { Format::Yaml };
     print_value(&render(&access, &global.namespace)?, format)?;
     Ok(ExitCode::SUCCESS)

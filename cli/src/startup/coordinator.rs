@@ -22,9 +22,11 @@ pub(crate) struct Listeners {
     /// The address of the gRPC API. Port 0 selects a free port.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7450")]
     pub(crate) listen: SocketAddr,
-    /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7451")]
-    pub(crate) http_listen: SocketAddr,
+    /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics. With TLS, the port
+    /// of --listen serves the Kubernetes API too; if you set this flag, only at this IP address.
+    /// [default: 127.0.0.1:7451]
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) http_listen: Option<SocketAddr>,
     /// Serve /metrics only over HTTPS, to viewers of the whole cluster. Metrics name the
     /// namespaces, services and queues of all teams.
     #[arg(long)]
@@ -89,9 +91,11 @@ pub(crate) struct Listeners {
 
 /// Builds a coordinator's configuration from the flags.
 pub(crate) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config {
+    let defaults = Config::new(data);
     Config {
         grpc: listeners.listen,
-        http: listeners.http_listen,
+        http: listeners.http_listen.unwrap_or(defaults.http),
+        is_http_chosen: listeners.http_listen.is_some(),
         gateway: listeners.gateway.config(),
         lease: listeners.lease,
         metrics_require_token: listeners.metrics_require_token,
@@ -112,7 +116,7 @@ pub(crate) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
         }),
         key_directory: listeners.encryption_key_dir.clone(),
         on_idle: crate::allocator::release_unused_memory,
-        ..Config::new(data)
+        ..defaults
     }
 }
 
@@ -149,6 +153,7 @@ pub(crate) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpo
         pid: std::process::id(),
         grpc: format!("{scheme}://{grpc}"),
         http: format!("{http}://{}", addresses.http),
+        grpc_serves_http: addresses.grpc_serves_http,
         gateway: addresses.gateway.clone(),
         arguments: Vec::new(),
     }

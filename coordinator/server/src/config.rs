@@ -1,6 +1,6 @@
 //! The coordinator's configuration.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -63,6 +63,9 @@ pub enum Error {
     /// The key for backups cannot be used.
     #[error("--backup-key-file: {0}")]
     BackupKey(#[from] BackupKeyError),
+    /// The keys of Secrets cannot be moved to their directory.
+    #[error("--encryption-key-dir: cannot store a key: {0}; name a directory that can be written")]
+    KeyDirectory(String),
 }
 
 /// The configuration of a coordinator member.
@@ -74,6 +77,9 @@ pub struct Config {
     pub grpc: SocketAddr,
     /// The listen address of the HTTP API.
     pub http: SocketAddr,
+    /// Whether the owner has chosen `http`. Its IP address then also limits where the gRPC port
+    /// serves the HTTP APIs.
+    pub is_http_chosen: bool,
     /// The settings of the gateway.
     pub gateway: GatewayConfig,
     /// How long an agent may be silent before its node counts as unreachable.
@@ -111,6 +117,24 @@ pub struct Config {
     pub on_idle: fn(),
 }
 
+/// The addresses of a member at which the HTTP APIs may be served.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum HttpScope {
+    Everywhere,
+    /// This address and loopback.
+    Only(IpAddr),
+}
+
+impl HttpScope {
+    pub(crate) fn includes(self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        match self {
+            Self::Everywhere => true,
+            Self::Only(chosen) => address == chosen.to_canonical() || address.is_loopback(),
+        }
+    }
+}
+
 /// How a new member joins a cluster.
 #[derive(Debug, Clone)]
 pub struct Join {
@@ -136,6 +160,7 @@ impl Config {
             data,
             grpc: ([127, 0, 0, 1], GRPC_PORT).into(),
             http: ([127, 0, 0, 1], HTTP_PORT).into(),
+            is_http_chosen: false,
             gateway: GatewayConfig::default(),
             lease: Duration::from_secs(10),
             advertise: None,
@@ -162,6 +187,15 @@ impl Config {
             || self.public_grpc_url.is_some()
             || !self.tls_certificates.is_empty();
         self.tls || is_public || !self.grpc.ip().is_loopback()
+    }
+
+    /// Returns the addresses at which the HTTP APIs may be served.
+    pub(crate) fn http_scope(&self) -> HttpScope {
+        if self.is_http_chosen && !self.http.ip().is_unspecified() {
+            HttpScope::Only(self.http.ip())
+        } else {
+            HttpScope::Everywhere
+        }
     }
 
     /// Returns the root of pipeline artifacts as an absolute path or a URI.

@@ -158,6 +158,8 @@ pub struct Addresses {
     pub token: Option<String>,
     /// Whether the gRPC API uses TLS.
     pub tls: bool,
+    /// Whether the port of the gRPC API also serves the HTTP APIs, at all of its addresses.
+    pub grpc_serves_http: bool,
 }
 
 impl Coordinator {
@@ -203,6 +205,8 @@ impl Coordinator {
             gateway: self.gateway.url.clone(),
             token: self.token.clone(),
             tls: self.config.is_tls(),
+            grpc_serves_http: self.config.is_tls()
+                && self.config.http_scope().includes(self.config.grpc.ip()),
         })
     }
 }

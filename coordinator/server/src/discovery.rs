@@ -7,6 +7,8 @@ use axum::response::{IntoResponse, Response};
 use muster_driver::Driver;
 use muster_trust::{CaCertificate, ClusterInfo, Peer, PublicUrl};
 
+use crate::config::HttpScope;
+
 /// The source of the [`ClusterInfo`] that this member serves.
 #[derive(Debug, Clone)]
 pub(crate) struct Discovery {
@@ -18,6 +20,7 @@ pub(crate) struct Discovery {
     /// This member's advertised `HOST:PORT`.
     pub(crate) address: String,
     pub(crate) grpc_port: Option<u16>,
+    pub(crate) http_scope: HttpScope,
     pub(crate) gateway: String,
 }
 
@@ -55,6 +58,7 @@ pub(crate) async fn describe(
         public_url: discovery.public_url.as_ref().map(ToString::to_string),
         gateway: discovery.gateway.clone(),
         is_grpc_port: Some(peer.at.port()) == discovery.grpc_port,
+        serves_http_apis: discovery.http_scope.includes(peer.at.ip()),
     };
     match serde_json::to_string(&info) {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),

@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 use tracing::debug;
 
+use crate::config::HttpScope;
 use crate::discovery::{Discovery, describe};
 use crate::metrics::Metrics;
 use crate::routes::HttpApis;
@@ -114,8 +115,8 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
 
 /// Builds the routes that the HTTP listener and the gRPC listener have in common.
 pub(crate) fn api_router(apis: HttpApis, discovery: Discovery) -> Router {
-    let discovery = Router::new().route(DISCOVERY_PATH, get(describe)).with_state(discovery);
-    discovery.fallback_service(Router::new().fallback(serve_api).with_state(apis))
+    let apis = Router::new().fallback(serve_api).with_state((apis, discovery.http_scope));
+    Router::new().route(DISCOVERY_PATH, get(describe)).with_state(discovery).fallback_service(apis)
 }
 
 /// Builds the router of the HTTP listener.
@@ -130,14 +131,19 @@ pub(crate) fn router(context: HttpContext, apis: Router) -> Router {
 }
 
 async fn serve_api(
-    State(apis): State<HttpApis>,
+    State((apis, scope)): State<(HttpApis, HttpScope)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: axum::extract::Request,
-) -> impl IntoResponse {
+) -> axum::response::Response {
+    if !scope.includes(peer.at.ip()) {
+        let message = "this member serves the HTTP APIs only at the address of its --http-listen\n";
+        return (StatusCode::FORBIDDEN, message).into_response();
+    }
+
     if let Some(target) = muster_kfp_api::proxied_target(request.uri()) {
         *request.uri_mut() = target;
     }
-    apis.serve(&peer, request).await
+    apis.serve(&peer, request).await.into_response()
 }
 
 async fn healthz() -> &'static str {

@@ -44,6 +44,8 @@ pub struct ClusterInfo {
     pub gateway: String,
     /// Whether the request was sent to the port of the gRPC API.
     pub is_grpc_port: bool,
+    /// Whether the HTTP APIs are served at the address to which the request was sent.
+    pub serves_http_apis: bool,
 }
 
 /// How a client verifies the server at a URL.

@@ -60,9 +60,13 @@ fn use_site_certificates(cluster: &mut TeamCluster) {
          --tls-cert=/etc/site/any/tls.crt --tls-key=/etc/site/any/tls.key \
          --tls-cert=/etc/site/live/tls.crt --tls-key=/etc/site/live/tls.key"
     );
-    cluster.machines.kill(coordinator);
+    restart_with(cluster, &flags);
+}
+
+fn restart_with(cluster: &mut TeamCluster, flags: &str) {
+    cluster.machines.kill(TeamCluster::COORDINATOR);
     cluster.machines.coordinator_flags.extend(flags.split(' ').map(str::to_owned));
-    cluster.machines.launch(coordinator);
+    cluster.machines.launch(TeamCluster::COORDINATOR);
     cluster.machines.wait_for_ready_nodes();
 }
 
@@ -109,6 +113,13 @@ fn the_kubeconfig_of_a_login_names_its_address_and_namespace() {
     assert_eq!(config["clusters"][0]["cluster"]["server"], cluster.machines.servers());
     assert_eq!(config["contexts"][0]["context"]["namespace"], TeamCluster::TEAM);
 
+    // The only team may also come from a group.
+    cluster.admin(&["user", "add", "bob", "--group", "lab"]).ok();
+    cluster.admin(&["team", "add", TeamCluster::TEAM, "--group", "lab"]).ok();
+    cluster.write("bob", &cluster.admin(&["token", "create", "--user", "bob"]).ok().stdout);
+    let config = shell(&cluster, "chmod 600 bob; muster --token-file bob kubeconfig --json");
+    assert_eq!(config.ok().json()["contexts"][0]["context"]["namespace"], TeamCluster::TEAM);
+
     cluster.admin(&["team", "create", "speech", "--owner", TeamCluster::MEMBER]).ok();
     let refused = shell(&cluster, "muster get");
     assert!(refused.stderr.contains("with -n: speech, vision"), "{refused:?}");
@@ -117,6 +128,35 @@ fn the_kubeconfig_of_a_login_names_its_address_and_namespace() {
     shell(&cluster, &format!("{login} -n speech; muster get")).ok();
     let config = shell(&cluster, "muster kubeconfig --json").ok().json();
     assert_eq!(config["contexts"][0]["context"]["namespace"], "speech");
+
+    // Other credentials in one shell change neither the user nor the authorities of another.
+    let script = r#"eval "$(muster shell-env)"; before=$(cat "$KUBECONFIG" "$MUSTER_CA_FILE")
+        SSL_CERT_FILE=$MUSTER_CA_FILE muster shell-env > /dev/null
+        muster -n speech --token-file ~/token shell-env > /dev/null
+        test "$before" = "$(cat "$KUBECONFIG" "$MUSTER_CA_FILE")" &&
+            find ~/.config/muster/clusters -type f -perm /077"#;
+    assert_eq!(shell(&cluster, script).ok().stdout, "");
+}
+
+#[test]
+#[ignore = "long: needs root and curl"]
+fn a_chosen_http_address_keeps_the_http_apis_from_the_grpc_port() {
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    let status = |cluster: &TeamCluster| {
+        let url = cluster.machines.servers();
+        cluster.shell(&format!("curl -ks -o /dev/null -w '%{{http_code}}' {url}/api")).ok().stdout
+    };
+    assert_eq!(status(&cluster), "401");
+
+    restart_with(&mut cluster, "--http-listen=127.0.0.1:7451");
+    assert_eq!(status(&cluster), "403");
+    let refused = shell(&cluster, "muster kubeconfig");
+    assert!(refused.code != 0 && refused.stderr.contains("--http-listen"), "{refused:?}");
+
+    let server = |config: Outcome| config.ok().json()["clusters"][0]["cluster"]["server"].clone();
+    let tunnel = shell(&cluster, "muster kubeconfig --json --server-address localhost:1");
+    assert_eq!(server(tunnel), "https://localhost:1");
+    assert_eq!(server(cluster.admin(&["kubeconfig", "--json"])), "https://127.0.0.1:7451");
 }
 
 /// Copies an environment of clients to the same path on the workstation.

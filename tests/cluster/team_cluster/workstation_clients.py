@@ -28,11 +28,18 @@ def kubernetes_client() -> None:
 
 
 def trainer() -> None:
-    from kubeflow.trainer import TrainerClient
+    from kubeflow.trainer import CustomTrainer, TrainerClient
 
     client = TrainerClient()
     assert client.list_runtimes()
     assert client.list_jobs() == []
+
+    def train() -> None:
+        print("trained")
+
+    name = client.train(trainer=CustomTrainer(func=train))
+    assert [job.name for job in client.list_jobs()] == [name]
+    client.delete_job(name)
 
 
 def katib() -> None:

@@ -13,6 +13,7 @@ use crate::daemon::Endpoint;
 use crate::exit::Failure;
 use crate::last_member::preferred_order;
 use crate::login::Login;
+use crate::output::print_message;
 
 /// What a client of the HTTP APIs or the gateway needs.
 pub(crate) struct Access {
@@ -36,8 +37,21 @@ pub(crate) enum User {
 
 impl Access {
     /// Selects the cluster as other commands do: by `--server`, the login, or the data directory.
-    pub(crate) async fn find(global: &Global) -> Result<Self, Failure> {
+    /// `address` replaces the address of the HTTP APIs.
+    pub(crate) async fn find(global: &Global, address: Option<&str>) -> Result<Self, Failure> {
         let login = active_login(global)?;
+        if let Some(login) = &login
+            && global.server.is_none()
+            && let Ok(data) = data_dir(global)
+            && Endpoint::find_running(&data).is_some()
+        {
+            print_message(format!(
+                "using your login to {}; for the coordinator on this machine, add --data-dir {}",
+                login.server,
+                data.display()
+            ));
+        }
+
         let server = global.server.clone().filter(|server| server.starts_with("https://"));
         let server = server.or_else(|| login.as_ref().map(|login| login.server.clone()));
 
@@ -46,31 +60,46 @@ impl Access {
                 let text = read_token(file)?;
                 check_credentials(&server, crate::login::user(&text)?).await?;
                 let token = user_token(&text)?;
-                Self::of_remote(&server, token.ca, User::Token(token.bearer())).await
+                Self::of_remote(&server, token.ca, User::Token(token.bearer()), address).await
             }
             (Some(server), None, Some(login)) => {
                 check_credentials(&server, login.credentials()?).await?;
-                Self::of_remote(&server, authority_of(&login)?, User::Login(login)).await
+                Self::of_remote(&server, authority_of(&login)?, User::Login(login), address).await
             }
-            _ => Self::of_data_dir(global),
+            _ => Self::of_data_dir(global, address),
         }
     }
 
-    /// Uses the first member that answers. Its gRPC port also serves the HTTP APIs.
-    async fn of_remote(servers: &str, authority: Fingerprint, user: User) -> Result<Self, Failure> {
+    /// Uses the first member whose gRPC port answers and also serves the HTTP APIs.
+    async fn of_remote(
+        servers: &str,
+        authority: Fingerprint,
+        user: User,
+        address: Option<&str>,
+    ) -> Result<Self, Failure> {
         let mut failure = Failure::usage("no server is named");
+        let mut refusal = None;
         for url in preferred_order(servers).split(',') {
             match ClusterInfo::fetch(url, &ServerTrust::Pinned(authority)).await {
+                Ok(cluster) if !cluster.serves_http_apis && address.is_none() => {
+                    refusal = Some(Failure::usage(format!(
+                        "{url} serves the Kubernetes API only at the address of its --http-listen. \
+                         If you can reach that address, or a tunnel to it, name it with \
+                         --server-address HOST:PORT; otherwise ask an admin to start the members \
+                         without --http-listen"
+                    )));
+                }
                 Ok(ClusterInfo { authority, gateway, .. }) => {
-                    return Ok(Self { address: address_of(url), authority, gateway, user });
+                    let address = address.map_or_else(|| address_of(url), str::to_owned);
+                    return Ok(Self { address, authority, gateway, user });
                 }
                 Err(error) => failure = error.into(),
             }
         }
-        Err(failure)
+        Err(refusal.unwrap_or(failure))
     }
 
-    fn of_data_dir(global: &Global) -> Result<Self, Failure> {
+    fn of_data_dir(global: &Global, address: Option<&str>) -> Result<Self, Failure> {
         let data = data_dir(global)?;
         let Some(endpoint) = Endpoint::find_running(&data) else {
             return Err(Failure::unreachable(
@@ -84,6 +113,13 @@ impl Access {
             ));
         };
 
+        if let Some(server) = global.server.as_ref().filter(|server| **server != endpoint.grpc) {
+            print_message(format!(
+                "you have no login for {server}, so this is for the coordinator on {}",
+                data.display()
+            ));
+        }
+
         let is_tls = endpoint.grpc.starts_with("https://");
         let authority =
             CaCertificate::read(&muster_coordinator::https_authority_path(&data, is_tls))
@@ -93,7 +129,7 @@ impl Access {
             (None, false) => User::Token(bearer_in(&muster_coordinator::token_path(&data), false)?),
             (None, true) => User::Operator(data),
         };
-        let address = reachable_address(&endpoint.http, &endpoint.grpc);
+        let address = address.map_or_else(|| reachable_address(&endpoint), str::to_owned);
         Ok(Self { address, authority, gateway: endpoint.gateway, user })
     }
 }
@@ -106,12 +142,13 @@ async fn check_credentials(servers: &str, credentials: Credentials) -> Result<()
 }
 
 /// Returns the address of the HTTP listener, unless only that of the gRPC API works elsewhere.
-fn reachable_address(http: &str, grpc: &str) -> String {
+fn reachable_address(endpoint: &Endpoint) -> String {
+    let Endpoint { http, grpc, .. } = endpoint;
     let is_local = |url: &str| {
         let address = address_of(url).parse::<SocketAddr>();
         address.is_ok_and(|address| address.ip().is_loopback() || address.ip().is_unspecified())
     };
-    let use_grpc = is_local(http) && !is_local(grpc) && grpc.starts_with("https://");
+    let use_grpc = is_local(http) && !is_local(grpc) && endpoint.grpc_serves_http;
     address_of(if use_grpc { grpc } else { http })
 }
 
@@ -151,6 +188,8 @@ fn bearer_in(file: &Path, is_tls: bool) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -162,7 +201,14 @@ mod tests {
             ("https://0.0.0.0:7451", "https://gpu-1:7450", "gpu-1:7450"),
             ("https://10.0.0.1:7451", "https://10.0.0.1:7450", "10.0.0.1:7451"),
         ] {
-            assert_eq!(reachable_address(http, grpc), expected);
+            let endpoint = json!({"pid": 1, "http": http, "grpc": grpc, "grpc_serves_http": true});
+            assert_eq!(reachable_address(&serde_json::from_value(endpoint).unwrap()), expected);
         }
+    }
+
+    #[test]
+    fn the_grpc_port_of_an_older_daemon_is_not_named() {
+        let endpoint = json!({"pid": 1, "http": "http://[::1]:7451", "grpc": "https://gpu-1:7450"});
+        assert_eq!(reachable_address(&serde_json::from_value(endpoint).unwrap()), "[::1]:7451");
     }
 }

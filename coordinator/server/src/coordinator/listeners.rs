@@ -97,6 +97,7 @@ impl Coordinator {
             authority: started.trust.as_ref().map(|trust| trust.identity().ca().clone()),
             address: self.address.clone(),
             grpc_port: self.grpc.local_addr().ok().map(|address| address.port()),
+            http_scope: self.config.http_scope(),
             gateway: self.gateway.url.clone(),
         };
         let api_routes = api_router(rest.clone(), discovery);
