@@ -205,6 +205,15 @@ impl<'c> Round<'c> {
         }
     }
 
+    /// Whether a search of the job could look for victims in the tier.
+    pub(super) fn may_give_way(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
+        let queue = candidate.waiter.assignment().queue;
+        let is_within_reach = tier.grip < Grip::Firm
+            || tier.queue.is_none()
+            || self.quotas.is_in_tree(queue, tier.queue);
+        self.can_preempt(candidate) && is_within_reach && self.grounds(candidate, tier).is_some()
+    }
+
     /// Whether a job can claim a turn from some holdings of the tier.
     pub(super) fn takes_turns(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
         let class = candidate.waiter.class();

@@ -53,6 +53,9 @@ impl<'c> Round<'c> {
     /// Holds what a job needs from its queue and from its limits. A job that waits for a limit
     /// holds no quota, because it must not hold back the jobs to which that limit does not apply.
     pub(super) fn hold_for(&mut self, holder: Candidate<'c>, turn: &Turn, fit: Fit) {
+        if fit == Fit::QuotaInUse && self.is_overdue(holder) {
+            self.drop_endless_hold(holder.waiter.assignment().queue);
+        }
         if self.must_pin(holder, turn, fit) {
             self.memory.turns.pinned.insert(holder.id());
         }
@@ -77,6 +80,19 @@ impl<'c> Round<'c> {
             if self.stops_borrowers(hold) {
                 self.holds.against_borrowers.entry(root).or_default().push(hold);
             }
+        }
+    }
+
+    /// A job that services may keep waiting for ever stops nobody, so its hold would leave the
+    /// later jobs of its queue without one.
+    fn drop_endless_hold(&mut self, queue: Option<QueueId>) {
+        if let Some(queue) = queue
+            && self.records.holdings.has_services()
+            && let Some(&hold) = self.holds.of_queue.get(&queue)
+            && !hold.fit.fits()
+            && self.due_of(hold).time == FOREVER
+        {
+            self.holds.of_queue.remove(&queue);
         }
     }
 

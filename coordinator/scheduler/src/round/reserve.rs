@@ -292,7 +292,7 @@ impl<'c> Round<'c> {
         self.list_grants();
         let pricing: Pricing<'_, 'c> = &|round, holding| {
             let may_leave = round.price_of_wait(candidate, holding).is_some()
-                || round.grounds(candidate, &holding.tier).is_some();
+                || round.may_give_way(candidate, &holding.tier);
             may_leave.then(Price::default)
         };
         let (ranked, _) = self.rank_nodes(shape, None, pricing);

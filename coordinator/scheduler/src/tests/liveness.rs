@@ -156,7 +156,7 @@ fn a_job_gets_its_turn_behind_an_older_array_whose_indexes_end_together() {
 
 /// Two services leave no node to a job that needs the whole quota of its queue. Returns the world
 /// after a stream of small jobs in that queue.
-fn stream_beside_services(serving_quota: u64) -> World {
+fn stream_beside_services(serving_quota: u64, change: impl FnOnce(&mut WorldSpec)) -> World {
     let queue = |name: &str, gpus| QueueSpec {
         name: name.into(),
         gpus,
@@ -186,16 +186,14 @@ fn stream_beside_services(serving_quota: u64) -> World {
     let queues = vec![own, queue("serving", serving_quota), queue("idle", 10 - serving_quota)];
     let mut jobs = vec![job(HOUR, 8, 50 * MINUTE), service("first"), service("second")];
     jobs.extend((0..END.0 / INTERVAL).map(|index| job(MINUTE + index * INTERVAL, 1, 50 * MINUTE)));
-    let mut world =
-        World::new(WorldSpec { nodes: vec![8, 8], queues, jobs, ..WorldSpec::default() });
+    let mut spec = WorldSpec { nodes: vec![8, 8], queues, jobs, ..WorldSpec::default() };
+    change(&mut spec);
+    let mut world = World::new(spec);
     world.run_until(Timestamp(END.0 + HOUR));
     world
 }
 
-#[test]
-fn a_job_that_services_keep_off_the_nodes_does_not_drain_its_queue() {
-    let world = stream_beside_services(10);
-
+fn assert_that_small_jobs_start_at_once(world: &World) {
     assert!(world.unfinished().contains(&LARGE));
     for index in 0..END.0 / INTERVAL {
         let start = world.runs.get(&JobId(3 + index)).map(|runs| runs[0].from);
@@ -204,8 +202,46 @@ fn a_job_that_services_keep_off_the_nodes_does_not_drain_its_queue() {
 }
 
 #[test]
+fn a_job_that_services_keep_off_the_nodes_does_not_drain_its_queue() {
+    assert_that_small_jobs_start_at_once(&stream_beside_services(10, |_| {}));
+}
+
+#[test]
+fn a_job_that_never_preempts_does_not_drain_its_queue_for_preemptible_services() {
+    let world = stream_beside_services(10, |spec| {
+        spec.jobs[0].never_preempts = true;
+        spec.jobs[1].is_preemptible = true;
+        spec.jobs[2].is_preemptible = true;
+    });
+    assert_that_small_jobs_start_at_once(&world);
+}
+
+#[test]
+fn a_job_does_not_drain_its_queue_for_services_that_borrow_in_another_cohort() {
+    let world = stream_beside_services(0, |spec| {
+        spec.queues[0].shares = false;
+        spec.queues[0].borrowing_limit = None;
+    });
+    assert_that_small_jobs_start_at_once(&world);
+}
+
+#[test]
+fn a_job_that_services_keep_off_the_nodes_lets_the_next_one_hold_the_quota() {
+    let mut next = JobId(0);
+    let world = stream_beside_services(10, |spec| {
+        next = JobId(spec.jobs.len() as u64);
+        let submitted = Timestamp(2 * HOUR);
+        spec.jobs.push(JobSpec { submitted, replicas: 8, gpus: 1, ..spec.jobs[0].clone() });
+        spec.nodes = vec![8, 8, 4];
+    });
+
+    let start = world.runs.get(&next).map(|runs| runs[0].from);
+    assert!(start.is_some_and(|start| start < Timestamp(8 * HOUR)), "{start:?}");
+}
+
+#[test]
 fn a_job_that_can_preempt_the_services_in_its_way_still_gets_its_quota() {
-    let world = stream_beside_services(0);
+    let world = stream_beside_services(0, |_| {});
 
     assert!(world.runs[&LARGE][0].from < Timestamp(3 * HOUR), "{:?}", world.runs[&LARGE]);
 }
