@@ -5,13 +5,13 @@
 //! waited twice as long as its victim.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::queues::PreemptionPolicy;
 use muster_model::{PreemptionCause, Timestamp};
 
 use super::{Candidate, Round};
-use crate::holdings::{Grip, Holding, Members, Tier};
+use crate::holdings::{Grip, Holding, HoldingId, Members, Tier};
 use crate::job::gpu_millis;
 use crate::line::Seniority;
 use crate::policy::{MAX_WAIT_FOR_TURNS, OVERDUE_AFTER, TIME_SLICE};
@@ -102,7 +102,7 @@ impl<'c> Round<'c> {
             let others = tiers.filter(|(tier, _)| tier.queue != assignment.queue);
             self.add_targets(candidate, others, &mut targets);
         }
-        if fit == Fit::QuotaInUse && targets.is_empty() && !self.has_leaving_in(root, None) {
+        if fit == Fit::QuotaInUse && targets.is_empty() && !self.has_leaving_in(root) {
             return targets;
         }
 
@@ -149,10 +149,8 @@ impl<'c> Round<'c> {
         candidate: Candidate<'c>,
         has_own_targets: bool,
     ) -> &[(Reverse<u64>, QueueId)] {
-        let assignment = candidate.waiter.assignment();
-        let Some(root) = assignment.root else { return &[] };
-        let may_shrink = has_own_targets || self.has_leaving_in(Some(root), assignment.queue);
-        let Some(least) = self.quotas.least_share_of_rivals(candidate.claim(), may_shrink) else {
+        let Some(root) = candidate.waiter.assignment().root else { return &[] };
+        let Some(least) = self.least_share_of_rivals(candidate, has_own_targets) else {
             return &[];
         };
 
@@ -173,14 +171,39 @@ impl<'c> Round<'c> {
         &borrowers[..borrowers.partition_point(|(Reverse(share), _)| *share >= least)]
     }
 
-    /// Whether something may be leaving a tree, or one of its queues.
-    fn has_leaving_in(&self, root: Option<QueueId>, queue: Option<QueueId>) -> bool {
-        let is_inside = |tier: &Tier| queue.is_none() || tier.queue == queue;
+    /// The share that a rival needs at least. As in a search, what is leaving the job's queue does
+    /// not count toward its own share.
+    fn least_share_of_rivals(
+        &mut self,
+        candidate: Candidate<'c>,
+        has_own_targets: bool,
+    ) -> Option<u64> {
         let records = self.records;
-        let mut victims =
-            self.victims.iter().filter_map(|id| records.jobs[&id.job].holding(id.part));
-        records.holdings.tiers_in(Grip::Leaving, root).any(|(tier, _)| is_inside(tier))
-            || victims.any(|holding| is_inside(&holding.tier))
+        let assignment = candidate.waiter.assignment();
+        let is_in_queue = |id: &&HoldingId| {
+            let held = records.jobs[&id.job].held_by(id.part);
+            held.is_some_and(|held| held.assignment.queue == assignment.queue)
+        };
+        let tiers = records.holdings.tiers_of(Grip::Leaving, assignment.root, assignment.queue);
+        let mut leaving: BTreeSet<HoldingId> =
+            tiers.flat_map(|(_, members)| members).map(|(_, id)| *id).collect();
+        leaving.extend(self.victims.iter().filter(is_in_queue));
+        let claims: Vec<_> = leaving.into_iter().filter_map(|id| self.claim_of(id)).collect();
+
+        for claim in &claims {
+            self.quotas.release(claim);
+        }
+        let least = self.quotas.least_share_of_rivals(candidate.claim(), has_own_targets);
+        for claim in &claims {
+            self.quotas.charge(claim);
+        }
+        least
+    }
+
+    /// Whether something may be leaving a tree.
+    fn has_leaving_in(&self, root: Option<QueueId>) -> bool {
+        !self.victims.is_empty()
+            || self.records.holdings.tiers_in(Grip::Leaving, root).next().is_some()
     }
 
     /// The tiers whose holdings a job can move to other nodes, if enough GPUs are free in all.
