@@ -214,14 +214,39 @@ impl<'c> Round<'c> {
         ranked.retain(|node| !self.is_reserved(*node, search.until));
         let mut width = Self::first_width(shape);
         loop {
-            let (mut by_node, mut has_more) = self.offers_on(shape, &ranked, width, pricing);
-            has_more |= self.add_quota_offers(search, width * WIDENING, pricing, &mut by_node);
-            let clearance = self.cheapest_clearance(search, by_node);
-            if clearance.is_some() || !has_more {
+            let (mut offers, has_more_nodes) = self.offers_on(shape, &ranked, width, pricing);
+            let on_nodes = offers.len();
+            let has_more_quota =
+                self.add_quota_offers(search, width * WIDENING, pricing, &mut offers);
+
+            // Further victims would only free quota, and there can be thousands of them.
+            if has_more_quota
+                && !has_more_nodes
+                && !self.could_make_room(search, &offers[..on_nodes])
+            {
+                search.findings.note_obstacle(Obstacle::Nodes);
+                return None;
+            }
+
+            let clearance = self.cheapest_clearance(search, offers);
+            if clearance.is_some() || !has_more_nodes && !has_more_quota {
                 return clearance;
             }
             width *= WIDENING;
         }
+    }
+
+    /// Whether the nodes would have room for the job if all of these offers were released.
+    fn could_make_room(&mut self, search: Search<'_, 'c>, offers: &[Offer]) -> bool {
+        let shape = search.candidate.shape();
+        let mark = self.nodes.mark();
+        let has_room = self.nodes.fits(shape, search.until)
+            || offers.iter().any(|offer| {
+                self.change_slots(offer.holding.id, Nodes::release);
+                self.nodes.fits(shape, search.until)
+            });
+        self.nodes.undo(mark);
+        has_room
     }
 
     /// On a large cluster, a search first looks at the nodes that follow those of the previous

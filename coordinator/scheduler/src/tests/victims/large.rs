@@ -19,6 +19,28 @@ fn a_job_finds_the_victims_of_its_queue_and_of_a_borrower_among_a_hundred_jobs()
     assert!(misses.is_empty(), "no victims were found with the seeds {misses:?}");
 }
 
+#[test]
+fn a_job_finds_the_only_node_that_a_borrower_with_many_jobs_can_clear() {
+    for seed in 0..8 {
+        let mut test = Comparison::empty(seed);
+        let whole_node =
+            Job { queue: Some(LENDER), replicas: 1, gpus: GPUS_PER_NODE, ..Job::default() };
+        for node in 0..NODES {
+            test.add_node(Node { gpus: GPUS_PER_NODE, flavor: 0 });
+            for gpu in 0..GPUS_PER_NODE {
+                test.next_id += 1;
+                let id = test.next_id;
+                let queue = Some(if node > 0 && gpu == 0 { LENDER } else { BORROWER });
+                let job = Job { id, queue, gpus: 1, nodes: vec![node], ..whole_node.clone() };
+                test.site.running.push(job);
+            }
+        }
+
+        let job = Job { submitted: test.site.now, ..whole_node };
+        assert!(test.finds_victims(&job, (0..GPUS_PER_NODE as usize).collect()), "seed {seed}");
+    }
+}
+
 fn preempts(seed: u64) -> bool {
     let mut test = Comparison::empty(seed);
     let job = Job {
@@ -31,20 +53,25 @@ fn preempts(seed: u64) -> bool {
         ..Job::default()
     };
     let victims = test.fill_nodes_around(&job);
-    test.set_tight_quotas(&job, &victims);
-    test.check_order(&job, victims);
-
-    for id in 1..=test.next_id {
-        test.publish(id);
-    }
-    test.cluster.set_job(view(&job));
-    let plan = test.cluster.plan(Timestamp(test.site.now));
-    let Some(Action::Preempt { victims, .. }) = plan.actions.first() else { return false };
-    test.check_order(&job, victims.iter().map(|victim| victim.job.0 as usize - 1).collect());
-    true
+    test.finds_victims(&job, victims)
 }
 
 impl Comparison {
+    /// Whether a job preempts, with quotas that are tight for these victims.
+    fn finds_victims(&mut self, job: &Job, victims: Victims) -> bool {
+        self.set_tight_quotas(job, &victims);
+        self.check_order(job, victims);
+
+        for id in 1..=self.next_id {
+            self.publish(id);
+        }
+        self.cluster.set_job(view(job));
+        let plan = self.cluster.plan(Timestamp(self.site.now));
+        let Some(Action::Preempt { victims, .. }) = plan.actions.first() else { return false };
+        self.check_order(job, victims.iter().map(|victim| victim.job.0 as usize - 1).collect());
+        true
+    }
+
     /// Returns victims that free exactly what the job needs.
     fn fill_nodes_around(&mut self, job: &Job) -> Victims {
         let spacing = NODES / job.replicas as usize;
