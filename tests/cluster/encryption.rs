@@ -161,7 +161,7 @@ fn no_file_holds_a_secret_and_a_lost_key_loses_only_secrets_until_it_is_back() {
 }
 
 #[test]
-#[ignore = "verify: starts daemons"]
+#[ignore = "long: starts daemons"]
 fn one_command_removes_every_plain_value_from_the_data_of_a_release() {
     let values = [("0.1", "not a real one"), ("0.2", "s3cr3t"), ("0.3", "s3cr3t")];
     for (version, value) in values {
@@ -248,6 +248,40 @@ fn backups_restore_without_the_clusters_key_and_only_with_the_owners() {
         assert_eq!(json!(key_files(keys.path())), json!([status(&restored)["key"]]));
         assert_ne!(key_files(keys.path()), keys_of(&original));
     }
+}
+
+#[test]
+#[ignore = "long: starts daemons"]
+fn a_schedule_keeps_the_backups_from_before_a_key_was_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let backups = || {
+        let entries = fs::read_dir(folder.path()).unwrap().flatten();
+        entries.filter(|entry| entry.path().extension().is_some_and(|end| end == "backup")).count()
+    };
+    let mut instance = Instance::new();
+    let flags =
+        ["--backup-dir", text(folder.path()), "--backup-interval", "1s", "--backup-keep", "1"];
+    instance.coordinator_flags = flags.map(Into::into).into();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    apply(&instance, &secret("token", VALUE));
+    until("the only backup has it", || {
+        (instance.logs().contains("secrets=1") && backups() == 1).then_some(())
+    });
+
+    instance.kill(Role::Coordinator);
+    fs::remove_dir_all(instance.data().join("keys")).unwrap();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    until("old backups have been deleted once", || {
+        (instance.logs().matches("before its loss are kept").count() >= 2).then_some(())
+    });
+    assert_eq!(files_with(folder.path(), VALUE).len(), 1);
+
+    instance.muster(&["delete", "secret", "token"]).ok();
+    until("the usual retention applies", || {
+        (backups() == 1 && files_with(folder.path(), VALUE).is_empty()).then_some(())
+    });
 }
 
 #[test]

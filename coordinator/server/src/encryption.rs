@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::status_of;
-use muster_driver::{Driver, DriverError, Key, KeyDirectory, Keyring};
+use muster_driver::{Driver, DriverError, Key, KeyDirectory, KeyError, Keyring};
 use muster_sessions::PeerDialer;
 use muster_state::{Body, EncryptionCommand, Feature, KeyId, State};
 use parking_lot::Mutex;
@@ -33,21 +33,28 @@ pub(crate) fn default_directory(data: &Path) -> KeyDirectory {
 }
 
 /// Returns the directory of a member's keys, and moves those from the default directory into it.
-pub(crate) fn open_directory(data: &Path, configured: Option<&Path>) -> KeyDirectory {
+///
+/// # Errors
+/// A key cannot be stored there. The member would run as if that key were lost.
+pub(crate) fn open_directory(
+    data: &Path,
+    configured: Option<&Path>,
+) -> Result<KeyDirectory, KeyError> {
     let default = default_directory(data);
-    let Some(configured) = configured else { return default };
+    let Some(configured) = configured else { return Ok(default) };
     let directory = KeyDirectory(std::path::absolute(configured).unwrap_or(configured.to_owned()));
     if is_same_directory(&default.0, &directory.0) {
-        return directory;
+        return Ok(directory);
     }
 
     for (id, key) in default.load().0.iter() {
-        match directory.store(key).and_then(|()| default.remove(id)) {
+        directory.store(key)?;
+        match default.remove(id) {
             Ok(()) => info!(key = %id, to = %directory.0.display(), "moved an encryption key"),
-            Err(error) => error!(key = %id, %error, "cannot move a key to --encryption-key-dir"),
+            Err(error) => error!(key = %id, %error, "a copy of a key stays in the data directory"),
         }
     }
-    directory
+    Ok(directory)
 }
 
 /// Links and bind mounts can give a directory several paths.
@@ -329,10 +336,23 @@ mod tests {
 
         let link = data.path().join("link");
         std::os::unix::fs::symlink(&default.0, &link).unwrap();
-        assert_eq!(open_directory(data.path(), Some(&link)).load().0, keys);
+        assert_eq!(open_directory(data.path(), Some(&link)).unwrap().load().0, keys);
 
         let elsewhere = data.path().join("elsewhere");
-        assert_eq!(open_directory(data.path(), Some(&elsewhere)).load().0, keys);
+        assert_eq!(open_directory(data.path(), Some(&elsewhere)).unwrap().load().0, keys);
         assert_eq!(default.load().0, Keyring::default());
+    }
+
+    #[test]
+    fn a_directory_that_cannot_take_the_keys_is_refused_and_they_stay() {
+        let data = tempfile::tempdir().unwrap();
+        let default = default_directory(data.path());
+        default.store(&Key::generate()).unwrap();
+        let keys = default.load().0;
+
+        let file = data.path().join("file");
+        std::fs::write(&file, "").unwrap();
+        assert!(open_directory(data.path(), Some(&file.join("keys"))).is_err());
+        assert_eq!(default.load().0, keys);
     }
 }

@@ -73,7 +73,8 @@ impl BackupSchedule {
         self.key_file.as_deref().map(BackupKey::read).transpose()
     }
 
-    async fn write(&self, series: &Series, driver: &Driver) -> io::Result<()> {
+    /// Writes a backup, and returns the number of Secrets that it holds without their key.
+    async fn write(&self, series: &Series, driver: &Driver) -> io::Result<usize> {
         let key = self.key().map_err(io::Error::other)?;
         let is_readable = |state: &Arc<State>| state.unreadable_secrets().next().is_none();
         let _ = tokio::time::timeout(KEY_TIMEOUT, driver.states().wait_for(is_readable)).await;
@@ -90,9 +91,10 @@ impl BackupSchedule {
 
         info!(%name, secrets, is_encrypted, "wrote a backup");
         if unreadable > 0 {
-            warn!(%name, unreadable, "some Secrets in this backup need a key that is missing");
+            warn!(%name, unreadable, "some Secrets in this backup need a key that is missing; the \
+                backups from before its loss are kept");
         }
-        Ok(())
+        Ok(unreadable)
     }
 
     /// Writes backups until the driver stops.
@@ -124,19 +126,33 @@ impl BackupSchedule {
             driver.leader_known().await?;
 
             let folder = self.folder.display();
-            if let Err(error) = self.write(&series, &driver).await {
-                error!(%folder, %error, "cannot write a backup; check --backup-dir and its key");
-                tokio::time::sleep(self.interval.min(RETRY_INTERVAL)).await;
-                continue;
-            }
+            let unreadable_secrets = match self.write(&series, &driver).await {
+                Ok(count) => count,
+                Err(error) => {
+                    error!(%folder, %error, "cannot write a backup; check --backup-dir and its \
+                        key");
+                    tokio::time::sleep(self.interval.min(RETRY_INTERVAL)).await;
+                    continue;
+                }
+            };
             metrics.record(SystemTime::now());
 
-            if let Err(error) = series.delete_oldest(self.keep).await {
+            // The backups from before a key was lost may have the only copies of its Secrets.
+            let oldest = if unreadable_secrets > 0 { self.keep.get() } else { 0 };
+            let retention = Retention { oldest, newest: self.keep.get() };
+            if let Err(error) = series.delete_surplus(retention).await {
                 warn!(%folder, %error, "cannot delete old backups");
             }
             tokio::time::sleep(self.interval).await;
         }
     }
+}
+
+/// How many backups are kept at each end of a series.
+#[derive(Debug, Clone, Copy)]
+struct Retention {
+    oldest: usize,
+    newest: usize,
 }
 
 /// The backups of one member.
@@ -166,8 +182,9 @@ impl Series {
         self.storage.modified(&newest).await.ok()
     }
 
-    async fn delete_oldest(&self, keep: NonZeroUsize) -> io::Result<()> {
-        for old in self.list().await?.iter().rev().skip(keep.get()) {
+    async fn delete_surplus(&self, retention: Retention) -> io::Result<()> {
+        let backups = self.list().await?;
+        for old in backups.iter().skip(retention.oldest).rev().skip(retention.newest) {
             self.storage.delete(old).await?;
         }
         Ok(())

@@ -204,7 +204,8 @@ impl Coordinator {
         let hub = Arc::new(Hub::default());
         let metrics = Metrics::new();
         let data = &self.config.data;
-        let keys = encryption::open_directory(data, self.config.key_directory.as_deref());
+        let keys = encryption::open_directory(data, self.config.key_directory.as_deref())
+            .map_err(|error| ConfigError::KeyDirectory(error.to_string()))?;
         let config = DriverConfig { data: member_dir(&self.config), origin, known, keys };
         let outbox = Outbox::default();
 
