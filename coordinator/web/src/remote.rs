@@ -20,7 +20,7 @@ use super::routes::WebService;
 use super::subject::Result;
 use super::{notebook, sign_in, site};
 
-/// The path to which an identity provider returns the browser. Must match `sign-in.js`.
+/// The path to which an identity provider returns the browser. Must match `account.js`.
 pub(super) const RETURN_PATH: &str = "/sign-in";
 /// How long a follower waits to learn of a session that the leader has just created.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,8 +7,9 @@ use axum::extract::Request;
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{
-    Caller, CredentialRequest, IssuedCredential, ReceivedRequest, RestContext, audit,
-    end_credential, invitation_basis, issue_credential, provider_basis, provider_status,
+    Caller, CredentialRequest, DEFAULT_TOKEN_TTL, IssuedCredential, ReceivedRequest, RestContext,
+    audit, end_credential, invitation_basis, issue_credential, provider_basis, provider_status,
+    sign_in_status,
 };
 use muster_driver::DriverError;
 use muster_model::{CredentialKind, Millis};
@@ -97,10 +98,11 @@ async fn with_token(web: &WebService, text: &str) -> Result<Value> {
 
 /// An invitation works once, so it also gives a token with which its person can come back.
 async fn with_invitation(web: &WebService, invitation: Basis) -> Result<Value> {
-    let request = request(web, invitation, CredentialKind::Api);
+    let request = request(web, invitation, CredentialKind::Api, DEFAULT_TOKEN_TTL);
     let token = issue(&web.context, request).await?;
+    let shown = json!({"text": token.token.expose(), "expires": token.expires});
     let session = open_session(web, Basis::Credential(token.id), SESSION_LIFETIME).await?;
-    Ok(json!({"session": session, "token": token.token.expose()}))
+    Ok(json!({"session": session, "token": shown}))
 }
 
 async fn with_provider(web: &WebService, pending: &str, query: &str) -> Result<Value> {
@@ -114,19 +116,18 @@ async fn with_provider(web: &WebService, pending: &str, query: &str) -> Result<V
 
 /// Creates a session, and returns its bearer token.
 async fn open_session(web: &WebService, basis: Basis, lifetime: Millis) -> Result<String> {
-    let request =
-        CredentialRequest { ttl: Some(lifetime), ..request(web, basis, CredentialKind::Session) };
+    let request = request(web, basis, CredentialKind::Session, lifetime);
     let session = issue(&web.context, request).await?;
     audit::signed_in(&session.name);
     Ok(session.token.bearer())
 }
 
-fn request(web: &WebService, basis: Basis, kind: CredentialKind) -> CredentialRequest {
+fn request(web: &WebService, basis: Basis, kind: CredentialKind, ttl: Millis) -> CredentialRequest {
     let description = "web page".to_owned();
     CredentialRequest {
         basis,
         kind,
-        ttl: None,
+        ttl: Some(ttl),
         description,
         seed: Seed::random(),
         ca: web.authority,
@@ -135,7 +136,7 @@ fn request(web: &WebService, basis: Basis, kind: CredentialKind) -> CredentialRe
 
 async fn issue(context: &RestContext, request: CredentialRequest) -> Result<IssuedCredential> {
     issue_credential(&context.driver, request).await.map_err(|error| match error {
-        DriverError::Rejected(reason) => unauthorized(reason.to_string()),
+        DriverError::Rejected(_) => unauthorized(sign_in_status(&error).message()),
         error => driver_status(&error),
     })
 }

@@ -21,6 +21,7 @@ const FILES: &[(&str, &str)] = embedded![
     "icon.svg",
     "app.css",
     "app.js",
+    "account.js",
     "actions.js",
     "artifacts.js",
     "charts.js",
@@ -145,10 +146,28 @@ pub(super) async fn file(request: &http::request::Parts) -> Result<HttpResponse>
 mod tests {
     use super::*;
 
+    /// The files that the page loads only when it needs them.
+    const ON_DEMAND: [&str; 2] = ["sign-in.css", "sign-in.js"];
+
+    #[test]
+    fn the_files_that_load_on_demand_are_small_and_no_file_requires_them() {
+        let on_demand = FILES.iter().filter(|(name, _)| ON_DEMAND.contains(name));
+        let size: usize = on_demand.map(|(_, text)| text.len()).sum();
+        assert!(size <= 10_000, "{size} bytes");
+
+        for (name, text) in FILES {
+            for file in ON_DEMAND {
+                assert!(!text.contains(&format!("from './{file}'")), "{name} imports {file}");
+                assert!(!text.contains(&format!("\"/assets/{file}\"")), "{name} links {file}");
+            }
+        }
+    }
+
     #[test]
     fn the_files_are_small_and_use_nothing_that_the_policy_forbids() {
-        let size: usize = FILES.iter().map(|(_, text)| text.len()).sum();
-        assert!(size <= 180_000, "{size} bytes");
+        let always_loaded = FILES.iter().filter(|(name, _)| !ON_DEMAND.contains(name));
+        let size: usize = always_loaded.map(|(_, text)| text.len()).sum();
+        assert!(size <= 170_000, "{size} bytes");
         for (name, text) in FILES.iter().filter(|(name, _)| !name.starts_with("vendor/")) {
             for forbidden in ["innerHTML", " style=", "<style", "eval("] {
                 assert!(!text.contains(forbidden), "{name} has {forbidden}");

@@ -1,5 +1,6 @@
 // The frame around all pages, and the scheduling of redraws.
 import { html, render } from './vendor/lit-html.js';
+import { account, continueSignIn, signInPage } from './account.js';
 import { dialog } from './actions.js';
 import { cluster, queue } from './cluster.js';
 import { connection, follow, logIn, redraw } from './connection.js';
@@ -14,7 +15,6 @@ import { pipeline, pipelines, schedule, schedules } from './pipelines.js';
 import { route } from './route.js';
 import { run } from './run.js';
 import { service, services } from './service.js';
-import { account, continueSignIn, signInPage } from './sign-in.js';
 import { submit } from './submit.js';
 import { usage } from './usage.js';
 

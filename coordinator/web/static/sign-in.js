@@ -1,20 +1,14 @@
-// Signing in and out, on a page that a member serves over HTTPS. On loopback, a link from
-// `muster web` takes the place of all this.
+// The sign-in page. `account.js` loads it and its style sheet when somebody has to sign in.
 import { html } from './vendor/lit-html.js';
+import { INVITATION, RETURN_PATH, loadOptions, needsSession, options } from './account.js';
 import { showError } from './actions.js';
-import { call, connection, isRemote, redraw } from './connection.js';
+import { call, connection, redraw } from './connection.js';
 import { sentence } from './format.js';
 
-/** The path to which the provider returns. Must match `remote.rs`. */
-const RETURN_PATH = '/sign-in';
-const INVITATION = /#\/invitation\/(\S*)$/;
-
 const state = {
-  /** @type {{provider: string | null, url: string} | undefined} */
-  options: undefined,
   /** @type {string | undefined} The token of an invitation that is not accepted yet. */
   invitation: undefined,
-  /** @type {string | undefined} The token that an invitation has given, until it is saved. */
+  /** @type {{text: string, expires: number} | undefined} An invitation's token, until it is saved. */
   newToken: undefined,
   problem: '',
   isBusy: false,
@@ -52,11 +46,6 @@ async function signIn(proof) {
   if (!token) location.reload();
 }
 
-async function loadOptions() {
-  state.options ??= await (await call('sign-in', {})).json();
-  return state.options;
-}
-
 /** Leaves for the provider. It returns to one address only, whose storage must hold the attempt. */
 async function visitProvider() {
   const { url: home } = await loadOptions();
@@ -77,9 +66,7 @@ async function returnFromProvider(query) {
 }
 
 /** Takes an invitation or the provider's answer out of the address, and acts on it. */
-export async function continueSignIn() {
-  if (!isRemote) return;
-
+export async function readAddress() {
   const invitation = location.hash.match(INVITATION)?.[1];
   if (invitation !== undefined) {
     Object.assign(state, { invitation, problem: '' });
@@ -94,18 +81,6 @@ export async function continueSignIn() {
     if (state.problem && localStorage.session)
       showError('The sign-in has failed', new Error(state.problem));
   }
-
-  loadOptions().then(redraw, () => {});
-}
-
-async function signOut() {
-  try {
-    await call('sign-out', {}, { method: 'POST' });
-  } catch (error) {
-    if (error.status !== 401) return showError('You are still signed in', error);
-  }
-  localStorage.removeItem('session');
-  location.reload();
 }
 
 /** @param {SubmitEvent} event */
@@ -117,7 +92,7 @@ function submitToken(event) {
 }
 
 function choices() {
-  const provider = state.options?.provider;
+  const provider = options?.provider;
   const providerButton = html`<button class="primary" @click=${() => attempt(visitProvider)}>
       Sign in with ${provider}
     </button>
@@ -143,12 +118,15 @@ function invitationOffer() {
 }
 
 function newToken() {
+  const { text, expires } = state.newToken;
+  const date = new Date(expires).toLocaleDateString('en', { dateStyle: 'long' });
   return html`<p>
       It is shown only now. Keep it in your password manager: it signs you in here again, and on the
       command line.
     </p>
-    <pre id="new-token">${state.newToken}</pre>
-    <button @click=${() => navigator.clipboard.writeText(state.newToken)}>Copy the token</button>
+    <pre id="new-token">${text}</pre>
+    <button @click=${() => navigator.clipboard.writeText(text)}>Copy the token</button>
+    <p id="expiry">It expires on ${date}. Ask an admin for a new invitation then.</p>
     <p>On your machine, run this command, paste the token, and press Enter and Ctrl-D:</p>
     <pre>muster login ${location.origin} --token-file -</pre>
     <button class="primary" @click=${() => location.reload()}>Continue</button>`;
@@ -171,31 +149,12 @@ function card(title, content, problem) {
 }
 
 /** Returns what is shown in place of the whole page, or nothing if the user is signed in. */
-export function signInPage() {
-  if (!isRemote) return null;
+export function page() {
   if (state.newToken) return card('Save your token', newToken(), '');
   if (state.invitation) return card('You are invited', invitationOffer(), state.problem);
-  if (localStorage.session && connection.state !== 'refused') return null;
+  if (!needsSession()) return null;
   return card('Sign in', choices(), state.problem || connection.message);
 }
 
-/**
- * Returns the button that shows who is signed in, and signs them out.
- * @param {{name?: string, roles?: string[]}} user
- */
-export function account({ name, roles = [] }) {
-  if (!isRemote) return null;
-  return html`<button class="account" popovertarget="account">Account</button>
-    <div id="account" popover>
-      <h2>${name}</h2>
-      <p>${roles.join(', ') || 'You have no role yet. Ask an admin to add you to a team.'}</p>
-      <p>To use the command line:</p>
-      <pre>muster login ${state.options?.url ?? location.origin}</pre>
-      <button @click=${signOut}>Sign out</button>
-    </div>`;
-}
-
-// Another tab has signed in or out.
-addEventListener('storage', () => {
-  if (isRemote && !state.newToken && !state.invitation) location.reload();
-});
+/** Returns whether reloading the page would lose an invitation or its token. */
+export const holdsSecret = () => Boolean(state.newToken || state.invitation);

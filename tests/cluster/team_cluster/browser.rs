@@ -72,8 +72,13 @@ fn an_invited_person_opens_notebooks_until_they_sign_out_or_are_removed() {
     page.wait_for_text("h1", "Save your token");
     let token = page.run("document.querySelector('#new-token').innerText");
     let token = token.as_str().unwrap();
+    let expiry = "Date.parse(document.querySelector('#expiry').innerText.match(/on (.*?)\\./)[1])";
+    let days = page.run(&format!("({expiry} - Date.now()) / 86400000")).as_f64().unwrap();
+    assert!((88.0..=90.0).contains(&days), "the token lasts {days} days");
     page.click("button", "Continue");
     page.wait_for_text(".status", "live · grace@example.org");
+    let loaded = page.run("performance.getEntriesByType('resource').map(it => it.name).join()");
+    assert!(!loaded.as_str().unwrap().contains("/assets/sign-in."), "{loaded}");
     page.go("/notebooks");
     page.wait("document.querySelector('[name=namespace]').value == 'vision'");
     assert_eq!(page.run("document.cookie"), "");

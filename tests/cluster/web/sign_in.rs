@@ -19,7 +19,7 @@ fn submit_to_team(instance: &Instance, name: &str) {
 
 fn create_token(instance: &Instance, ttl: &str) -> String {
     let create = ["token", "create", "--user", "ada", "--grant", "editor:vision", "--ttl", ttl];
-    instance.muster(&create).ok().stdout.trim().to_owned()
+    instance.muster(&[&create[..], &["--description", ttl]].concat()).ok().stdout.trim().to_owned()
 }
 
 fn paste(tab: &Tab<'_>, token: &str) {
@@ -61,6 +61,15 @@ fn a_token_opens_a_session_at_a_follower_that_allows_only_the_calls_of_the_page(
     assert_eq!(status(&tab, "GET", "/web/stream?page=jobs", bearer), 401);
     let renewal = json!({"method": "POST", "body": json!({"token": format!("{session}.{authority}")}).to_string()});
     assert_eq!(tab.run(&format!("fetch('/web/sign-in', {renewal}).then(it => it.status)")), 401);
+
+    // The leader grants a forwarded call the roles of this token, and not those of Ada's others.
+    submit(admin, Job::shell("foreign", 0, "true").with("/spec/runPolicy/suspend", json!(true)));
+    let create = ["token", "create", "--user", "ada", "--grant", "editor:default"];
+    admin.muster(&[&create[..], &["--description", "other team"]].concat()).ok();
+    for (job, expected) in [("vision&name=deep", 200), ("default&name=foreign", 403)] {
+        let path = format!("/web/manifest?kind=PyTorchJob&namespace={job}");
+        assert_eq!(status(&tab, "GET", &path, &session), expected, "{job}");
+    }
 
     for target in ["https://other.test/", "//other.test/notebook/vision/lab/"] {
         tab.go(&format!("/open?target={target}"));
