@@ -89,6 +89,13 @@ impl std::fmt::Display for Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
+        // A member gives no reason for a call that its version does not know.
+        if error.is_unimplemented() && error.to_string().is_empty() {
+            let message = "the coordinator is too old for this command; `muster members` shows the \
+                versions of its members. Upgrade them and try again";
+            return Self::refused(ErrorCode::MEMBERS_TOO_OLD, message);
+        }
+
         let exit = match &error {
             ClientError::Unreachable { .. } => EXIT_UNREACHABLE,
             // There was no leader.

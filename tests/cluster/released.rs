@@ -324,6 +324,9 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let leader = members.leader();
     let order = (0..3).filter(|member| *member != leader).chain([leader]).collect::<Vec<_>>();
     for member in order {
+        let too_early = enable_encryption(&mut members);
+        assert!(too_early.code == 3 && too_early.stderr.contains("M2013"), "{too_early:?}");
+
         let before = steps();
         members.instances[member].stop(Role::Coordinator);
         write(&members);
@@ -350,7 +353,16 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let held = Job::shell("held", 0, "true");
     let held = held.with("/metadata/finalizers", serde_json::json!(["muster.dev/test"]));
     members.muster(&["apply", "-f", &held.write(&data).to_string_lossy()]).ok();
+    enable_encryption(&mut members).ok();
     members.wait_for_agreement(&[0, 1, 2]);
+}
+
+/// Runs `muster encryption enable` with the current binary, whichever the cluster has.
+fn enable_encryption(members: &mut Members) -> Outcome {
+    let binary = members.agent.binary.take();
+    let outcome = members.muster(&["encryption", "enable"]);
+    members.agent.binary = binary;
+    outcome
 }
 
 #[test]
