@@ -86,9 +86,15 @@ impl NamedObject {
     }
 }
 
-/// Parses a name that a person can have.
+/// Returns a user's name as it is stored. Unlike [`user`], it accepts every name that a manifest
+/// can contain.
+pub(crate) fn stored_name(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(muster_coordinator::canonical_user_name(text))
+}
+
+/// Parses a name that a person can have, and returns it as it is stored.
 pub(crate) fn user(text: &str) -> Result<String, String> {
-    muster_model::PersonName::new(text)
+    muster_model::PersonName::new(&muster_coordinator::canonical_user_name(text))
         .map(|name| name.to_string())
         .map_err(|rule| rule.to_string())
 }

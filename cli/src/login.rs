@@ -20,6 +20,9 @@ const CERTIFICATE_EXTENSION: &str = "pem";
 pub(crate) struct Login {
     /// The coordinator's URL.
     pub(crate) server: String,
+    /// The URL by which people know the cluster, if that is not `server`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) public_url: Option<String>,
     /// The user's token; empty if there is a certificate next to this file.
     #[serde(default)]
     pub(crate) token: String,
@@ -66,6 +69,11 @@ impl Login {
             let path = path.display();
             Failure::usage(format!("{path} is damaged ({error}); `muster logout` removes it"))
         })
+    }
+
+    /// The URL to name in messages.
+    pub(crate) fn url(&self) -> &str {
+        self.public_url.as_deref().unwrap_or(&self.server)
     }
 
     pub(crate) fn expire_after(&mut self, ttl: Duration) {

@@ -292,6 +292,91 @@ fn each_sign_in_checks_the_account_and_replaces_the_groups() {
 }
 
 #[test]
+#[ignore = "long: needs an identity provider"]
+fn an_address_names_one_person_in_any_case() {
+    let mut instance = Instance::new();
+    let provider = OidcProvider::mock(instance.data());
+    start(&mut instance, provider.coordinator_flags());
+    let laptop = Laptop::new();
+    let log_in = |subject: &str, name: &str| {
+        provider.set_user(subject, &person(name, &[]));
+        laptop.log_in(&instance, &provider, subject)
+    };
+    instance.muster(&["user", "add", "Bob.Smith@example.org"]).ok();
+    instance.muster(&["team", "create", "vision", "--owner", "Bob.Smith@Example.org"]).ok();
+    let added = instance.muster(&["team", "add", "vision", "Cy.Lee@example.org"]).ok();
+    assert!(added.stderr.contains("With single sign-on, the role applies"), "{added:?}");
+
+    let bob = log_in("bob", "Bob.Smith").ok();
+    let summary = format!("to {} as bob.smith@example.org (admin:vision)", public_url(&instance));
+    assert!(bob.stdout.contains(&summary), "{bob:?}");
+    assert_fails(&log_in("eve", "BOB.SMITH"), "is not linked");
+    assert_fails(&log_in("eve", "b\u{43e}b.smith"), "`muster user remove bob.smith@example.org`");
+    assert!(log_in("cy", "Cy.Lee").ok().stdout.contains("as cy.lee@example.org (editor:vision)"));
+
+    // An editor reads what `TrainerClient` reads, and nothing else in that namespace.
+    laptop.muster(&["get", "clustertrainingruntimes"]).ok();
+    let get = |name: &str| laptop.muster(&["get", "configmap", name, "-n", "kubeflow-system"]);
+    let missing = get("kubeflow-trainer-public");
+    assert!(missing.code != 0 && !missing.stderr.contains("M1014"), "{missing:?}");
+    assert_fails(&get("other"), "M1014");
+
+    instance.muster(&["team", "remove", "vision", "CY.LEE@example.org"]).ok();
+    assert!(laptop.muster(&["whoami"]).ok().stdout.starts_with("cy.lee@example.org (no role) at"));
+    instance.muster(&["user", "remove", "Cy.Lee@example.org"]).ok();
+    assert_fails(&log_in("cy", "CY.lee"), "was removed");
+
+    let invitation = instance.muster(&["user", "invite", "dee"]).ok();
+    let command = format!("login {}\n", public_url(&instance));
+    assert!(invitation.stderr.contains(&command), "{invitation:?}");
+}
+
+#[test]
+#[ignore = "long: needs an identity provider"]
+fn only_a_confirmed_sign_in_becomes_a_login_and_refusals_say_what_to_do() {
+    let mut instance = Instance::new();
+    let provider = OidcProvider::mock(instance.data());
+    start(&mut instance, provider.coordinator_flags());
+    let laptop = Laptop::new();
+    let begin = |group_count: usize| {
+        let groups: Vec<String> = (0..group_count).map(|index| format!("g{index}")).collect();
+        let mut claims = person("ada", &[]);
+        claims["groups"] = json!(groups);
+        provider.set_user("ada", &claims);
+        let login = PendingLogin::start(laptop.login_command(&instance));
+        let page = provider.visit(&provider.authorize(&login.url, "ada"));
+        (login, page)
+    };
+    let kinds = || {
+        let ada = instance.muster(&["user", "describe", "ada@example.org", "-o", "json"]).ok();
+        let credentials = ada.json()["credentials"].as_array().unwrap().clone();
+        credentials.iter().map(|credential| credential["kind"].clone()).collect::<Vec<_>>()
+    };
+
+    let (_, page) = begin(1001);
+    assert!(page.contains("send only the groups") && !page.contains("try again"), "{page}");
+
+    let (login, _) = begin(610);
+    assert_fails(&login.finish(&["AAAA-AAAA-AAAA"]), "is wrong");
+    assert_eq!(kinds(), ["invitation"]);
+    let (login, page) = begin(610);
+    login.finish(&[PendingLogin::code_on(&page)]).ok();
+    assert_eq!(kinds(), ["login"]);
+
+    let list = instance.muster(&["user", "list"]).ok().stdout;
+    assert!(list.contains(" more") && list.lines().all(|row| row.len() < 160), "{list}");
+
+    // A restore without the trust directory creates another authority.
+    let mut other = Instance::new();
+    start(&mut other, Vec::new());
+    let mut saved: Value = serde_json::from_slice(&fs::read(laptop.login_file()).unwrap()).unwrap();
+    saved["server"] = other.own_server().into();
+    fs::write(laptop.login_file(), saved.to_string()).unwrap();
+    let advice = format!("`muster login {} --ca-file", public_url(&instance));
+    assert_fails(&laptop.muster(&["login"]), &advice);
+}
+
+#[test]
 #[ignore = "long: waits for a provider that hangs"]
 fn work_goes_on_while_the_provider_hangs_and_sign_ins_follow_its_new_key() {
     let mut members = Members::start_secure(1);

@@ -37,6 +37,7 @@ pub(crate) enum AccountCommand {
     /// Run a user's future jobs as a Unix account, on nodes that isolate users.
     Map {
         /// The name of the user.
+        #[arg(value_parser = crate::args::stored_name)]
         user: String,
         /// The name of the account on the nodes. [default: the name of the user]
         #[arg(long, value_name = "ACCOUNT")]
@@ -50,6 +51,7 @@ pub(crate) enum AccountCommand {
     /// Remove a user's mapping. Their running replicas go on, but cannot restart.
     Unmap {
         /// The name of the user.
+        #[arg(value_parser = crate::args::stored_name)]
         user: String,
     },
     /// List the mappings.

@@ -29,7 +29,7 @@ const LOGOUT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What stands between the address and the token in an invitation link.
-const INVITATION_MARK: &str = "#/invitation/";
+pub(super) const INVITATION_MARK: &str = "#/invitation/";
 
 /// Saves the login only if the coordinator accepts the token or the sign-in.
 pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
@@ -44,7 +44,7 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
             ));
         }
         (None, None) => {
-            if Box::pin(sign_in(&mut login, &trust, args.no_browser)).await? {
+            if Box::pin(sign_in(&mut login, &trust, args)).await? {
                 return save_issued(&login).await;
             }
             let text = prompt::read_secret("Paste your token or invitation link: ").await?;
@@ -95,8 +95,9 @@ fn target(args: &Args) -> Result<(Login, TrustArgs), Failure> {
 }
 
 /// Completes `login` by single sign-on. Returns `false` if the user needs a token instead.
-async fn sign_in(login: &mut Login, trust: &TrustArgs, no_browser: bool) -> Result<bool, Failure> {
+async fn sign_in(login: &mut Login, trust: &TrustArgs, args: &Args) -> Result<bool, Failure> {
     let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
+    let is_pinned_by_saved_login = trust.ca_fingerprint != args.trust.ca_fingerprint;
     let cluster = match discover(&login.server, trust).await {
         Ok(cluster) => cluster,
         // A token names the cluster's authority, so it needs no other trust.
@@ -110,11 +111,25 @@ async fn sign_in(login: &mut Login, trust: &TrustArgs, no_browser: bool) -> Resu
             print_message(message);
             return Ok(false);
         }
+        Err(untrusted)
+            if untrusted.code() == Some(ErrorCode::UNAUTHENTICATED) && is_pinned_by_saved_login =>
+        {
+            let url = login.url();
+            let ca_file =
+                login.ca_file.as_ref().map(|file| format!(" --ca-file {}", file.display()));
+            return Err(unauthenticated(&format!(
+                "the cluster at {url} does not have the authority of your last login. If an admin \
+                 confirms that it was created anew, or restored without its trust directory, run \
+                 `muster login {url}{}`",
+                ca_file.unwrap_or_default()
+            )));
+        }
         Err(failure) => return Err(failure),
     };
 
     let client = Client::new(&cluster.server, Credentials::anonymous(&cluster.authority))?;
-    let Some(reply) = provider::sign_in(&client, no_browser).await? else { return Ok(false) };
+    let Some(reply) = provider::sign_in(&client, args.no_browser).await? else { return Ok(false) };
+    login.public_url = cluster.public_url;
     login.server = cluster.server;
     login.token = reply.token;
     login.expire_after(Duration::from_secs(reply.ttl_s));
@@ -134,6 +149,7 @@ async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Fa
     if let Ok(cluster) = ClusterInfo::fetch(&login.server, &ServerTrust::Pinned(token.ca)).await
         && !cluster.is_grpc_port
     {
+        login.public_url = Some(login.server);
         login.server = cluster.server;
     }
     let client = Client::new(&login.server, user(&login.token)?)?;
@@ -193,7 +209,7 @@ async fn summary(client: &Client, login: &Login) -> Result<String, Failure> {
     if grants.is_empty() {
         grants = "no role yet; ask an admin to add you to a team".into();
     }
-    Ok(format!("logged in to {} as {} ({grants})", login.server, me.who))
+    Ok(format!("logged in to {} as {} ({grants})", login.url(), me.who))
 }
 
 /// Requests a certificate for the user of `client`. The key never leaves this machine.
@@ -252,7 +268,8 @@ pub(super) async fn who_am_i(global: &Global, format: Format) -> Result<ExitCode
         )?,
         Format::Name => line(&me.who),
         Format::Table | Format::Wide => {
-            line(format!("{} ({}) at {}", me.who, grants.join(", "), client.address()));
+            let roles = if grants.is_empty() { "no role".to_owned() } else { grants.join(", ") };
+            line(format!("{} ({roles}) at {}", me.who, client.address()));
             if !me.groups.is_empty() {
                 line(format!("groups: {}", me.groups.join(", ")));
             }

@@ -123,7 +123,7 @@ fn changed_bindings(
     for subject in named.iter() {
         if role.is_some() {
             problems.extend(subject.name_problem());
-        } else if !roles.contains_key(&subject) {
+        } else if subject.roles_in(&roles).is_empty() {
             problems.push(format!("{subject} has no such role; `muster role list` shows who has"));
         }
     }

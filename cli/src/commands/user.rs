@@ -7,12 +7,16 @@ use clap::{Args, Subcommand};
 use muster_client::{Client, api};
 use serde_json::{Value, json};
 
+use super::login::INVITATION_MARK;
 use super::token::{self, grant, timestamp};
 use crate::args::duration::seconds;
 use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
+
+/// How many characters the groups of one user may take in `muster user list`.
+const GROUPS_WIDTH: usize = 60;
 
 /// `muster user`
 #[derive(Debug, Args)]
@@ -199,7 +203,7 @@ fn list(mut people: Vec<api::PersonInfo>, format: Format) -> Result<(), Failure>
                 vec![
                     person.name.clone(),
                     person.id.to_string(),
-                    joined(&groups),
+                    abridged(&groups),
                     provider_link(person).to_owned(),
                     person.credential_count.to_string(),
                     if person.removed.is_some() { "removed" } else { "active" }.to_owned(),
@@ -260,11 +264,14 @@ async fn invite(client: &Client, name: &str, ttl: Duration, format: Format) -> R
         Format::Name => line(format!("token/{}", invitation.id)),
         Format::Table | Format::Wide => {
             line(&invitation.token);
+            let url = match link.split_once(INVITATION_MARK) {
+                Some((public_url, _)) => public_url.trim_end_matches('/').to_owned(),
+                None => client.address().to_string(),
+            };
             print_message(format!(
                 "This invitation works once, until {}. {name} should save it in a file with mode \
-                 600 and run\n  muster --token-file FILE login {}",
-                expires.unwrap_or_default(),
-                client.address()
+                 600 and run\n  muster --token-file FILE login {url}",
+                expires.unwrap_or_default()
             ));
             if !link.is_empty() {
                 print_message(format!("or open\n  {link}"));
@@ -324,6 +331,19 @@ fn report_removal(
 
 fn joined(items: &[String]) -> String {
     if items.is_empty() { "-".into() } else { items.join(", ") }
+}
+
+/// Joins the groups that fit in a column, and counts the others.
+fn abridged(groups: &[String]) -> String {
+    let mut shown = 0;
+    while shown < groups.len() && groups[..=shown].join(", ").chars().count() <= GROUPS_WIDTH {
+        shown += 1;
+    }
+    match groups.len() - shown {
+        0 => joined(groups),
+        hidden if shown == 0 => format!("({hidden} not shown)"),
+        hidden => format!("{} and {hidden} more", joined(&groups[..shown])),
+    }
 }
 
 fn provider_link(person: &api::PersonInfo) -> &'static str {

@@ -44,6 +44,7 @@ pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinC
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started, is_member};
 pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
+pub use muster_apiserver::canonical_user_name;
 pub use muster_coordinator_core::RoleView;
 pub use muster_gateway::{AllowedHost, NotebookDomain};
 pub use muster_oidc::Config as OidcConfig;

@@ -1,10 +1,10 @@
 //! Single sign-on for `muster login` (ADR 55).
 //!
 //! The command begins with the hash of a secret. When the provider sends the browser back, the
-//! leader issues a credential that is derived from that hash and a new confirmation code, and gives
-//! the browser only the code. The command then presents its secret and the code, from which the
-//! leader derives the same credential. Nothing is stored until the provider has authenticated the
-//! person.
+//! leader issues a short-lived invitation that is derived from that hash and a new confirmation
+//! code, and gives the browser only the code. The command then presents its secret and the code,
+//! from which the leader derives the same invitation, and exchanges it for a login. Nothing is
+//! stored until the provider has authenticated the person.
 
 mod callback;
 mod code;
@@ -13,12 +13,14 @@ use std::convert::Infallible;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use muster_apiserver::{RestContext, audit, provider_status, status_of, with_code};
+use muster_apiserver::{
+    CredentialRequest, RestContext, audit, issue_credential, provider_status, status_of, with_code,
+};
 use muster_driver::Clock;
 use muster_model::{CredentialKind, ErrorCode, TokenId};
 use muster_oidc::{Challenge, CommandLine, RelyingParty, SIGN_IN_TIMEOUT};
 use muster_proto::v1 as wire;
-use muster_state::State;
+use muster_state::{Basis, State};
 use muster_trust::{Fingerprint, Seed, UserToken};
 use tonic::{Code, Request, Response, Status};
 use tracing::{info, warn};
@@ -43,9 +45,22 @@ impl SignInApi {
         })
     }
 
-    fn seed(&self, challenge: Challenge, code: &ConfirmationCode) -> Result<Seed, Status> {
-        let bytes = self.provider()?.credential_seed(challenge, code.as_str());
+    /// Returns the seed of a sign-in's invitation or of its login.
+    fn seed(
+        &self,
+        kind: CredentialKind,
+        challenge: Challenge,
+        code: &ConfirmationCode,
+    ) -> Result<Seed, Status> {
+        let input = format!("{}:{}", kind.name(), code.as_str());
+        let bytes = self.provider()?.credential_seed(challenge, &input);
         Ok(Seed::from_bytes(&bytes).expect("a seed has 32 bytes"))
+    }
+
+    /// Returns the id and the hash of the token that a seed gives.
+    fn token_of(&self, kind: CredentialKind, seed: &Seed) -> (TokenId, [u8; 32]) {
+        let token = UserToken::with_unique_name(kind.name(), seed, self.authority);
+        (TokenId::of_user_token(&token.name), token.hash().0)
     }
 }
 
@@ -79,25 +94,42 @@ impl wire::sign_in_server::SignIn for SignInApi {
         };
         let wire::FinishLoginRequest { secret, code } = request.into_inner();
         let code = ConfirmationCode::parse(&code).ok_or_else(wrong_code)?;
-        let seed = self.seed(Challenge::of(&secret), &code)?;
-        let token =
-            UserToken::with_unique_name(CredentialKind::Login.name(), &seed, self.authority);
-        let id = TokenId::of_user_token(&token.name);
+        let challenge = Challenge::of(&secret);
+        let invitation_seed = self.seed(CredentialKind::Invitation, challenge, &code)?;
+        let invitation = self.token_of(CredentialKind::Invitation, &invitation_seed);
+        let seed = self.seed(CredentialKind::Login, challenge, &code)?;
+        let login = self.token_of(CredentialKind::Login, &seed);
 
+        // A wrong code writes nothing. The login exists already if the command is retrying.
         let people = self.context.driver.read_linearizable(State::people).await;
         let people = people.map_err(|error| status_of(&error))?;
         let now = Clock.now();
-        let stored = people.token(&id).filter(|stored| {
-            stored.hash == token.hash().0 && now <= stored.created.plus(SIGN_IN_TIMEOUT.into())
-        });
-        let stored = stored.ok_or_else(wrong_code)?;
-
-        if let Some(person) = stored.holder.as_ref().and_then(|holder| people.get(holder.person)) {
-            audit::signed_in(person.name.as_str());
+        let is_recent = |(id, hash): &(TokenId, [u8; 32])| {
+            people.token(id).is_some_and(|stored| {
+                stored.hash == *hash && now < stored.created.plus(SIGN_IN_TIMEOUT.into())
+            })
+        };
+        if !is_recent(&invitation) && !is_recent(&login) {
+            return Err(wrong_code());
         }
-        audit::object("tokens", "", &id.0);
-        let ttl_s = stored.expires.map_or(0, |end| end.0.saturating_sub(now.0).div_ceil(1000));
-        Ok(Response::new(wire::FinishLoginReply { token: token.expose(), ttl_s }))
+
+        let provider = self.provider()?;
+        let (id, hash) = invitation;
+        let request = CredentialRequest {
+            basis: Basis::Invitation { id, hash },
+            kind: CredentialKind::Login,
+            ttl: Some(provider.lifetime().into()),
+            description: format!("muster login with {}", provider.label()),
+            seed,
+            ca: self.authority,
+        };
+        let issued = issue_credential(&self.context.driver, request).await;
+        let issued = issued.map_err(|error| status_of(&error))?;
+        audit::signed_in(&issued.name);
+
+        let now = Clock.now();
+        let ttl_s = issued.expires.map_or(0, |end| end.0.saturating_sub(now.0).div_ceil(1000));
+        Ok(Response::new(wire::FinishLoginReply { token: issued.token.expose(), ttl_s }))
     }
 }
 

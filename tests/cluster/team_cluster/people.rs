@@ -30,7 +30,7 @@ fn with_token(cluster: &TeamCluster, file: &str, arguments: &str) -> Outcome {
 #[test]
 #[ignore = "verify: needs root"]
 fn a_member_by_group_rotates_a_token_and_is_removed_and_a_namesake_inherits_nothing() {
-    const NAME: &str = "Zoë.L@example.org";
+    const NAME: &str = "zoë.l@example.org";
     let Some(cluster) = TeamCluster::up() else { return };
     admin(&cluster, &format!("user add {NAME} --group /ml/vision"));
     admin(&cluster, "team add vision --group /ml/vision");

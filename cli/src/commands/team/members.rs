@@ -68,15 +68,17 @@ fn check(bindings: &[Value], members: &TeamMembers, is_adding: bool) -> Result<(
     let mut problems = Vec::new();
     for subject in members.subjects.iter() {
         let (Subject::User(name) | Subject::Group(name)) = subject;
-        match roles.get(&subject) {
-            Some(roles) if roles.contains("owner") => problems.push(format!(
+        let held = subject.roles_in(&roles);
+        if held.contains("owner") {
+            problems.push(format!(
                 "{name} owns team {team}; an admin of the cluster changes that with `muster team \
                  update {team} --owner USER`"
-            )),
-            Some(_) => {}
-            None if is_adding => problems.extend(subject.name_problem()),
-            None => problems
-                .push(format!("{name} is not a member; `muster team members {team}` lists them")),
+            ));
+        } else if held.is_empty() && is_adding {
+            problems.extend(subject.name_problem());
+        } else if held.is_empty() {
+            problems
+                .push(format!("{name} is not a member; `muster team members {team}` lists them"));
         }
     }
     subjects::refuse(&problems)

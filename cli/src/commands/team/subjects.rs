@@ -6,10 +6,11 @@ use std::fmt;
 use clap::Args;
 use muster_client::{Client, api};
 use muster_controllers::OWNER_BINDING;
+use muster_coordinator::canonical_user_name;
 use muster_model::{PersonName, check_group_name};
 use serde_json::{Value, json};
 
-use crate::args::Format;
+use crate::args::{Format, stored_name};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
@@ -17,7 +18,7 @@ use crate::output::{TextTable, line, print_message, print_rows, print_value};
 #[derive(Debug, Args)]
 pub(crate) struct Subjects {
     /// The names of the users.
-    #[arg(required_unless_present = "groups", value_name = "USER")]
+    #[arg(required_unless_present = "groups", value_name = "USER", value_parser = stored_name)]
     pub(crate) users: Vec<String>,
     /// A group, which stands for everybody in it. Can be repeated.
     #[arg(long = "group", value_name = "GROUP")]
@@ -46,6 +47,25 @@ impl<'n> Subject<'n> {
             "Group" => Some(Self::Group(name)),
             _ => None,
         }
+    }
+
+    /// Whether both mean the same user or group. A manifest may have capitals in an address.
+    fn is_same(self, other: Subject<'_>) -> bool {
+        match (self, other) {
+            (Self::User(name), Subject::User(other)) => {
+                canonical_user_name(name) == canonical_user_name(other)
+            }
+            _ => self == other,
+        }
+    }
+
+    /// Returns this subject's roles, from the result of [`roles`].
+    pub(crate) fn roles_in<'b>(
+        self,
+        roles: &BTreeMap<Subject<'b>, BTreeSet<&'b str>>,
+    ) -> BTreeSet<&'b str> {
+        let own = roles.iter().filter(|(subject, _)| self.is_same(**subject));
+        own.flat_map(|(_, roles)| roles).copied().collect()
     }
 
     fn to_json(self) -> Value {
@@ -152,14 +172,13 @@ pub(crate) fn rebind(
     target: Option<&str>,
 ) -> Vec<Value> {
     let named: BTreeSet<Subject<'_>> = named.iter().collect();
+    let is_named = |subject: Subject<'_>| named.iter().any(|named| named.is_same(subject));
     let is_target =
         |binding: &Value| target.is_some_and(|name| binding["metadata"]["name"] == name);
-    bindings.retain(|binding| {
-        is_target(binding) || subjects_of(binding).any(|subject| named.contains(&subject))
-    });
+    bindings.retain(|binding| is_target(binding) || subjects_of(binding).any(is_named));
     for binding in &mut bindings {
         let mut subjects = binding["subjects"].as_array().cloned().unwrap_or_default();
-        subjects.retain(|subject| Subject::of(subject).is_none_or(|known| !named.contains(&known)));
+        subjects.retain(|subject| Subject::of(subject).is_none_or(|known| !is_named(known)));
         if is_target(binding) {
             subjects.extend(named.iter().map(|subject| subject.to_json()));
         }
@@ -197,9 +216,10 @@ pub(crate) async fn explain_missing(client: &Client, named: &Subjects) {
                 "warning: this role does not apply to the user {}, because names must match in case",
                 other.name
             ),
-            None => {
-                format!("{name} has no token yet: `muster token create --user {name}` makes one.")
-            }
+            None => format!(
+                "{name} has not logged in yet. With single sign-on, the role applies when they do; \
+                 without it, they need `muster user invite {name}` or a token."
+            ),
         });
     }
     for group in named.groups.iter().filter(|group| !group.starts_with("system:")) {

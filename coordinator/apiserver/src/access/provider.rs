@@ -1,12 +1,20 @@
 //! Turns the result of a single sign-on into the basis of a credential, or into a refusal.
 
-use muster_model::{ErrorCode, PersonName, ProviderIdentity};
+use muster_driver::DriverError;
+use muster_model::{ErrorCode, PersonFault, PersonName, ProviderIdentity, Reason};
 use muster_oidc::{Error, Identity};
 use muster_state::{Basis, ProviderClaims};
 use tonic::{Code, Status};
 
 use crate::audit;
-use crate::grpc_status::with_code;
+use crate::grpc_status::{status_of, with_code};
+
+/// Returns the form in which a user's name is stored. An e-mail address is put in lower case,
+/// because people and providers capitalize the same address in different ways. Letters outside
+/// ASCII stay, since their lower case can be that of another address.
+pub fn canonical_user_name(name: &str) -> String {
+    if name.contains('@') { name.to_ascii_lowercase() } else { name.to_owned() }
+}
 
 /// Returns the basis on which a person whom the provider has authenticated gets a credential.
 ///
@@ -14,7 +22,7 @@ use crate::grpc_status::with_code;
 /// When the provider's name for the person is not a valid user name.
 pub fn provider_basis(identity: Identity) -> Result<Basis, Status> {
     let Identity { issuer, subject, name, is_name_verified, groups } = identity;
-    let name = PersonName::new(&name).map_err(|error| {
+    let name = PersonName::new(&canonical_user_name(&name)).map_err(|error| {
         let message = format!(
             "the identity provider calls you {name:?}, but {error}; an admin can choose another \
              claim with --oidc-name-claim"
@@ -35,4 +43,21 @@ pub fn provider_status(error: &Error) -> Status {
     let message = error.to_string();
     audit::detail(&message);
     with_code(code, ErrorCode::SIGN_IN_FAILED, message)
+}
+
+/// Returns the status for a credential that was not issued at a sign-in. If another attempt cannot
+/// succeed, it is `PermissionDenied`, and says what an admin can do.
+pub fn sign_in_status(error: &DriverError) -> Status {
+    let DriverError::Rejected(Reason::Person { fault }) = error else { return status_of(error) };
+    let advice = match fault {
+        PersonFault::Resembles { name, existing } => format!(
+            "an admin can run `muster user remove {existing}` and `muster user add {name} \
+             --link-provider` if both are you; otherwise, you need another name at the provider"
+        ),
+        PersonFault::TooManyGroups { .. } => {
+            "an admin of the provider can have it send only the groups that Muster needs".to_owned()
+        }
+        _ => return status_of(error),
+    };
+    with_code(Code::PermissionDenied, fault.code(), format!("{fault}; {advice}"))
 }

@@ -8,6 +8,10 @@ use super::caller::Caller;
 use super::rbac::Action;
 use crate::audit;
 
+/// The namespace and the name of the ConfigMap that every `TrainerClient` of Kubeflow's SDK reads.
+const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
+const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
+
 /// An operation for which a caller needs permission.
 #[derive(Debug, Clone, Copy)]
 pub struct AccessRequest<'w> {
@@ -25,6 +29,15 @@ pub struct AccessRequest<'w> {
 impl<'w> AccessRequest<'w> {
     fn is_read(self) -> bool {
         matches!(self.verb, "get" | "list" | "watch")
+    }
+
+    /// Whether any role allows the operation, in whichever namespace.
+    fn is_public(self) -> bool {
+        let is_trainer_info = self.verb == "get"
+            && self.name == TRAINER_INFO_NAME
+            && self.namespace.map(Namespace::as_str) == Some(TRAINER_INFO_NAMESPACE)
+            && self.resource.info().plural == "configmaps";
+        is_trainer_info || (self.is_read() && self.resource.access() == Access::Public)
     }
 
     /// Whether the operation concerns who may do what.
@@ -58,8 +71,7 @@ impl<'w> AccessRequest<'w> {
     pub fn is_allowed(self, caller: &Caller) -> bool {
         let info = self.resource.info();
         let role = self.required_role();
-        let is_public = self.is_read() && self.resource.access() == Access::Public;
-        if caller.has_role(role, self.scope()) || (is_public && caller.has_any_role()) {
+        if caller.has_role(role, self.scope()) || (self.is_public() && caller.has_any_role()) {
             return true;
         }
         let path = match self.subresource {

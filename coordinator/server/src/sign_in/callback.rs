@@ -8,10 +8,10 @@ use axum::http::{Response, StatusCode, header};
 use muster_apiserver::response::HttpResponse;
 use muster_apiserver::{
     CredentialRequest, ReceivedRequest, audit, forward, issue_credential, provider_basis,
-    provider_status, status_of,
+    provider_status, sign_in_status,
 };
 use muster_model::CredentialKind;
-use muster_oidc::{CALLBACK_PATH, CommandLine, is_command_line_callback};
+use muster_oidc::{CALLBACK_PATH, CommandLine, SIGN_IN_TIMEOUT, is_command_line_callback};
 use tonic::{Code, Status};
 
 use super::SignInApi;
@@ -81,7 +81,7 @@ impl SignInApi {
         }
     }
 
-    /// Has the provider confirm who has signed in, and issues their credential.
+    /// Has the provider confirm who has signed in, and issues the invitation that the code redeems.
     async fn approve(&self, command: CommandLine, query: &str) -> Result<Approval, Status> {
         let provider = self.provider()?;
         let identity = provider.finish_for(command, query).await;
@@ -90,14 +90,14 @@ impl SignInApi {
         let code = ConfirmationCode::random();
         let request = CredentialRequest {
             basis: provider_basis(identity)?,
-            kind: CredentialKind::Login,
-            ttl: Some(provider.lifetime().into()),
-            description: format!("muster login with {}", provider.label()),
-            seed: self.seed(command.challenge, &code)?,
+            kind: CredentialKind::Invitation,
+            ttl: Some(SIGN_IN_TIMEOUT.into()),
+            description: "muster login, not yet confirmed".to_owned(),
+            seed: self.seed(CredentialKind::Invitation, command.challenge, &code)?,
             ca: self.authority,
         };
         let issued = issue_credential(&self.context.driver, request).await;
-        let name = issued.map_err(|error| status_of(&error))?.name;
+        let name = issued.map_err(|error| sign_in_status(&error))?.name;
         audit::signed_in(&name);
         Ok(Approval { name, code })
     }
@@ -134,9 +134,14 @@ fn refusal_page(status: &Status) -> HttpResponse {
         Code::Unavailable | Code::FailedPrecondition => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::UNAUTHORIZED,
     };
+    let advice = match status.code() {
+        Code::PermissionDenied => {
+            "Stop <code>muster login</code>: it fails until this is resolved."
+        }
+        _ => "To try again, stop <code>muster login</code> and run it again.",
+    };
     let content = format!(
-        "<h1>You are not logged in</h1><p role=alert>{}</p>\
-         <p>To try again, stop <code>muster login</code> and run it again.</p>",
+        "<h1>You are not logged in</h1><p role=alert>{}</p><p>{advice}</p>",
         escape(status.message())
     );
     page(code, &content)

@@ -221,10 +221,11 @@ fn change(request: &wire::ChangePersonRequest) -> Result<PersonChange, Status> {
     let added = request.add_groups.iter().map(|group| format!("+{group}"));
     let removed = request.remove_groups.iter().map(|group| format!("-{group}"));
     let link = request.await_provider.then(|| "link-provider".to_owned());
-    audit::object("users", "", &request.name);
+    let name = name?;
+    audit::object("users", "", name.as_str());
     audit::detail(&added.chain(removed).chain(link).collect::<Vec<_>>().join(", "));
     Ok(PersonChange {
-        name: name?,
+        name,
         add_groups: request.add_groups.clone(),
         remove_groups: request.remove_groups.clone(),
         awaits_provider: request.await_provider,
