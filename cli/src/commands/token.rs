@@ -120,7 +120,12 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
 async fn remove(client: &Client, ids: &[String]) -> Result<(), Failure> {
     let tokens = client.list_tokens().await.unwrap_or_default();
     for id in ids {
-        client.remove_token(id).await?;
+        let was_listed = tokens.iter().any(|token| token.id == *id);
+        match client.remove_token(id).await {
+            // It has ended with an earlier token in the list, from which it descends.
+            Err(error) if error.is_not_found() && was_listed => {}
+            result => result?,
+        }
         line(format!("token/{id} removed"));
     }
 

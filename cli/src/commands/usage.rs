@@ -66,7 +66,7 @@ pub(crate) struct Usage {
     #[arg(long, value_name = "TIME", value_parser = unix_millis)]
     pub(crate) until: Option<u64>,
     /// Show only this user.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::args::stored_name)]
     pub(crate) user: Option<String>,
     /// Show all namespaces that you may view. This is the default unless --namespace is on the
     /// command line.
