@@ -11916,7 +11916,7 @@ pub mod sign_in_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the credential that a sign-in of the last ten minutes has created, or NOT_FOUND if the
-        /// code is wrong. It changes nothing, so it can be retried. Only the leader answers.
+        /// code is wrong. A retry returns the same credential. Only the leader answers.
         pub async fn finish_login(
             &mut self,
             request: impl tonic::IntoRequest<super::FinishLoginRequest>,
@@ -11962,7 +11962,7 @@ pub mod sign_in_server {
             request: tonic::Request<super::BeginLoginRequest>,
         ) -> std::result::Result<tonic::Response<super::BeginLoginReply>, tonic::Status>;
         /// Returns the credential that a sign-in of the last ten minutes has created, or NOT_FOUND if the
-        /// code is wrong. It changes nothing, so it can be retried. Only the leader answers.
+        /// code is wrong. A retry returns the same credential. Only the leader answers.
         async fn finish_login(
             &self,
             request: tonic::Request<super::FinishLoginRequest>,

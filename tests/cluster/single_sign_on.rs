@@ -195,6 +195,7 @@ fn a_login_begins_at_one_member_returns_to_another_and_ends_with_a_logout() {
 }
 
 /// Relays connections to `target`, and delays what is sent to it. Returns its own address.
+#[expect(clippy::disallowed_methods, reason = "the delay is the fault under test")]
 fn slow_link_to(target: String) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

@@ -22,14 +22,16 @@ impl PendingLogin {
     pub fn start(mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().expect("muster runs");
-        let mut messages = BufReader::new(process.stderr.take().expect("a pipe"));
+        let messages = BufReader::new(process.stderr.take().expect("a pipe"));
+        let mut login = Self { url: String::new(), process: Some(process), messages };
 
         let mut text = String::new();
         loop {
-            let length = messages.read_line(&mut text).expect("messages are text");
+            let length = login.messages.read_line(&mut text).expect("messages are text");
             assert!(length > 0, "muster login printed no address:\n{text}");
             if let Some(url) = text.lines().map(str::trim).find(|line| line.starts_with("http")) {
-                return Self { url: url.to_owned(), process: Some(process), messages };
+                url.clone_into(&mut login.url);
+                return login;
             }
         }
     }

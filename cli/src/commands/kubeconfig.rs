@@ -27,8 +27,8 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(6 * 60);
 /// `muster kubeconfig`
 #[derive(Debug, Args)]
 pub(crate) struct Kubeconfig {
-    /// The address at which clients reach the cluster. [default: that of your login, or one that the
-    /// coordinator on this machine listens on]
+    /// The address at which clients reach the cluster. [default: that of your login, or one that
+    /// the coordinator on this machine listens on]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) server_address: Option<String>,
     /// Print JSON instead of YAML.

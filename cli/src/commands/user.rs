@@ -266,7 +266,7 @@ async fn invite(client: &Client, name: &str, ttl: Duration, format: Format) -> R
             line(&invitation.token);
             let url = match link.split_once(INVITATION_MARK) {
                 Some((public_url, _)) => public_url.trim_end_matches('/').to_owned(),
-                None => client.address().to_string(),
+                None => client.address(),
             };
             print_message(format!(
                 "This invitation works once, until {}. {name} should save it in a file with mode \

@@ -16,7 +16,8 @@ def kubernetes_client() -> None:
     core.create_namespaced_config_map(TEAM, {"metadata": {"name": "first"}})
 
     # The test renews the login and removes the old token while this client exists.
-    subprocess.run(["sh", "-ec", "touch created; while [ ! -e renewed ]; do sleep 0.1; done"], check=True)
+    await_renewal = "touch created; while [ ! -e renewed ]; do sleep 0.1; done"
+    subprocess.run(["sh", "-ec", await_renewal], check=True)
     deadline = time.monotonic() + 100
     while True:
         try:

@@ -1,4 +1,4 @@
-//! Snapshots of the people, tokens, revocations and role bindings against which requests are checked.
+//! Snapshots of the people, tokens, revocations and role bindings that requests are checked with.
 
 use std::sync::Arc;
 

@@ -67,13 +67,15 @@ fn time_left(auth_cache: &AuthCache, person: &SignedIn) -> Option<Duration> {
     Some(token.expires.map_or(Duration::MAX, |end| Duration::from_millis(end.since(now).0)))
 }
 
+type FrameResult<B> = Result<Frame<<B as Body>::Data>, <B as Body>::Error>;
+
 /// The body of a response, which breaks off when the caller's access has ended.
 pub(crate) struct RevocableBody<B: Body> {
     inner: B,
     /// `None` once the body has broken off.
     ended: Option<BoxFuture<'static, ()>>,
     /// Returns the last frame, which keeps the client from taking the body for complete.
-    last_frame: fn() -> Result<Frame<B::Data>, B::Error>,
+    last_frame: fn() -> FrameResult<B>,
     /// A body of one frame is complete before a check could matter.
     has_started: bool,
 }

@@ -90,17 +90,7 @@ impl Coordinator {
             gateway,
         } = apis;
 
-        let discovery = Discovery {
-            public_url: self.config.public_url.clone(),
-            public_grpc_url: self.config.public_grpc_url.clone(),
-            driver: started.driver.clone(),
-            authority: started.trust.as_ref().map(|trust| trust.identity().ca().clone()),
-            address: self.address.clone(),
-            grpc_port: self.grpc.local_addr().ok().map(|address| address.port()),
-            http_scope: self.config.http_scope(),
-            gateway: self.gateway.url.clone(),
-        };
-        let api_routes = api_router(rest.clone(), discovery);
+        let api_routes = api_router(rest.clone(), self.discovery(started));
 
         let gateway = self.gateway.start(gateway, &https, &self.site_certificates, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
@@ -144,6 +134,7 @@ impl Coordinator {
         let agents =
             AgentsServer::new(AgentService::new(sessions)).max_decoding_message_size(limit);
 
+        let sign_in = SignInServer::new(rest.sign_in).max_decoding_message_size(MAX_SIGN_IN_BYTES);
         let peers = PeersServer::new(peers)
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);
@@ -153,7 +144,7 @@ impl Coordinator {
             .http2_keepalive_timeout(Some(Duration::from_secs(20)))
             .layer(AccessLayer::new(guard))
             .add_service(native)
-            .add_service(rest.web.clone())
+            .add_service(rest.web)
             .add_service(folders)
             .add_service(models)
             .add_service(BlobsServer::new(blobs).max_decoding_message_size(limit))
@@ -165,10 +156,7 @@ impl Coordinator {
             .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
             .add_service(MembersServer::new(members))
             .add_service(PeopleServer::new(people))
-            .add_service(
-                SignInServer::new(rest.sign_in.clone())
-                    .max_decoding_message_size(MAX_SIGN_IN_BYTES),
-            )
+            .add_service(sign_in)
             .add_service(TrustServer::new(trust));
 
         let is_joining = self.config.join.is_some();
@@ -202,6 +190,19 @@ impl Coordinator {
         });
 
         serve_http(self.http, https, self.site_certificates, http, api_routes, tasks);
+    }
+
+    fn discovery(&self, started: &Started) -> Discovery {
+        Discovery {
+            public_url: self.config.public_url.clone(),
+            public_grpc_url: self.config.public_grpc_url.clone(),
+            driver: started.driver.clone(),
+            authority: started.trust.as_ref().map(|trust| trust.identity().ca().clone()),
+            address: self.address.clone(),
+            grpc_port: self.grpc.local_addr().ok().map(|address| address.port()),
+            http_scope: self.config.http_scope(),
+            gateway: self.gateway.url.clone(),
+        }
     }
 }
 

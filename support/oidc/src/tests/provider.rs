@@ -79,6 +79,7 @@ impl Provider {
         let script = Script { document, keys: vec![key.public()], ..Script::default() };
         let script = Arc::new(Mutex::new(script));
         let routes = Router::new().fallback(answer).with_state(Arc::clone(&script));
+        #[expect(clippy::disallowed_methods, reason = "the server ends with the test's runtime")]
         tokio::spawn(async move { axum::serve(listener, routes).await });
         Self { issuer, script }
     }
