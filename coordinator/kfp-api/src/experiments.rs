@@ -64,8 +64,11 @@ fn last_run<'r>(runs: &'r [StoredObject<RunSummary>], experiment: &str) -> Optio
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
     let namespace = request.namespace()?;
-    // Clients expect the default experiment to exist from the start.
-    ensure_default(request, &namespace).await?;
+    // Clients expect the default experiment to exist from the start, but a viewer cannot create it.
+    if request.require(EXPERIMENT.resource()?, "create", &namespace, "").is_ok() {
+        ensure_default(request, &namespace).await?;
+    }
+
     let runs = request.list::<RunSummary>(RUN, &namespace).await?;
     let objects = request.list::<Spec>(EXPERIMENT, &namespace).await?;
     let rows = objects

@@ -43,11 +43,6 @@ kind: PipelineExperiment
 metadata: {name: vision-work}
 spec: {displayName: vision-work}
 ---
-apiVersion: muster.dev/v1
-kind: PipelineExperiment
-metadata: {name: default}
-spec: {displayName: Default}
----
 apiVersion: pipelines.kubeflow.org/v2beta1
 kind: Pipeline
 metadata: {name: vision-work}
