@@ -133,6 +133,7 @@ impl Connections {
 
         let stream = TokioIo::new(self.connect(listener, "http/1.1").await);
         let (mut sender, connection) = http1::handshake(stream).await?;
+        #[expect(clippy::disallowed_methods, reason = "the task ends with the connection")]
         tokio::spawn(connection);
         let response = sender.send_request(self.request(listener, row)).await;
         self.http1.insert(listener.address.clone(), sender);
@@ -152,6 +153,7 @@ impl Connections {
 
         let stream = TokioIo::new(self.connect(listener, "h2").await);
         let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        #[expect(clippy::disallowed_methods, reason = "the task ends with the connection")]
         tokio::spawn(connection);
         self.http2.insert(listener.address.clone(), sender.clone());
         sender.send_request(self.request(listener, row)).await
