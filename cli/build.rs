@@ -1,5 +1,5 @@
 //! Links the binary at a fixed address, so that it starts without relocating itself. See
-//! `docs/adr/0045-fixed-address.md`.
+//! `docs/development/adr/0045-fixed-address.md`.
 
 use std::env;
 

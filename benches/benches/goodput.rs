@@ -1,6 +1,6 @@
 //! Simulates the goodput of a job on 16,384 GPUs that fails as often as the training of Llama 3
 //! did, by the time between checkpoints and the time to detect a failure. Prints a table, and draws
-//! docs/images/goodput.svg.
+//! docs/assets/goodput.svg.
 //!
 //! This simulates the job's time, not its ranks. Only the delay between restarts is Muster's own
 //! code; the constants below are assumptions. Failures are independent, each costs a node with its
@@ -128,7 +128,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let svg = plot(&rows)?;
     if is_measurement() {
-        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/images/goodput.svg"), svg)?;
+        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/assets/goodput.svg"), svg)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Finds the object that a name on the command line stands for. The rules are in
-//! `docs/command-line.md`.
+//! `docs/reference/object-names.md`.
 
 mod choice;
 mod replica;

@@ -1,4 +1,4 @@
-//! Generates `docs/environment-variables.md`, and checks it against the source code.
+//! Generates `docs/reference/environment-variables.md`, and checks it against the source code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,7 +24,10 @@ const SECTIONS: [Section; 5] = [
     Section {
         heading: "Other settings",
         variables: &[
-            ("MUSTER_ENVIRONMENTS", "The directory of a node's cached [environments](images.md)"),
+            (
+                "MUSTER_ENVIRONMENTS",
+                "The directory of a node's cached [environments](training/environments.md)",
+            ),
             ("MUSTER_UV", "The `uv` program that builds environments, or `off` to use pip"),
             (
                 "MUSTER_ISOLATE_GPUS",
@@ -33,48 +36,50 @@ const SECTIONS: [Section; 5] = [
             ),
             (
                 "MUSTER_FATAL_XIDS",
-                "XIDs to add to or remove from those that [withdraw a GPU](node-health.md#faults), \
-                 such as `109,-74`",
+                "XIDs to add to or remove from those that [withdraw a \
+                 GPU](cluster/node-health.md#faults), such as `109,-74`",
             ),
             (
                 "MUSTER_HEALTH_CHECK",
                 "A program that the agent runs as the node's \
-                 [health check](node-health.md#your-own-check)",
+                 [health check](cluster/node-health.md#your-own-check)",
             ),
             ("MUSTER_HEALTH_CHECK_SECONDS", "The seconds between its runs; 60 by default"),
             (
                 "MUSTER_STANDBY_AFTER",
-                "The seconds after which the agent prepares a job's [standby](warm-starts.md), or \
-                 `never`; 10 by default",
+                "The seconds after which the agent prepares a job's \
+                 [standby](training/warm-starts.md), or `never`; 10 by default",
             ),
             (
                 "MUSTER_OPEN_STORE",
-                "`1` lets anybody use the [rendezvous store](security.md#the-rendezvous-store) of \
-                 a job. The job's own value takes precedence",
+                "`1` lets anybody use the [rendezvous \
+                 store](security/access.md#the-rendezvous-store) of a job. The job's own value \
+                 takes precedence",
             ),
             (
                 "MUSTER_SYSFS",
-                "Where the agent reads the machine's [topology](gpus.md); `/sys` by default",
+                "Where the agent reads the machine's [topology](cluster/gpus.md); `/sys` by \
+                 default",
             ),
             (
                 "MUSTER_GPU_PROBE",
                 "In a job: with `0`, it starts without the [probe of its \
-                 GPUs](gpus.md#whether-a-job-can-use-its-gpus)",
+                 GPUs](cluster/gpus.md#whether-a-job-can-use-its-gpus)",
             ),
             (
                 "MUSTER_PEER_GPUS",
                 "In a job: with `1`, Docker and Podman give a replica [the cards of its \
-                 gang](gpus.md#shared-memory) on the node",
+                 gang](cluster/gpus.md#shared-memory) on the node",
             ),
             (
                 "MUSTER_PREFERRED_GPUS",
-                "In a job: the [GPUs](gpus.md#topology) that it gets if they are free, by index or \
-                 UUID",
+                "In a job: the [GPUs](cluster/gpus.md#topology) that it gets if they are free, by \
+                 index or UUID",
             ),
             (
                 "MUSTER_CHECKPOINT_UPLOAD",
                 "In a job: the default of `upload` in `muster.init`; see [checkpoint \
-                 storage](checkpoint-storage.md)",
+                 storage](training/checkpoint-storage.md)",
             ),
             (
                 "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS",
@@ -83,8 +88,8 @@ const SECTIONS: [Section; 5] = [
             ),
             (
                 "OTEL_EXPORTER_OTLP_ENDPOINT",
-                "Turns on the export of [traces](operations.md); the other standard `OTEL_` \
-                 variables apply too",
+                "Turns on the export of [traces](../operations/cluster.md); the other standard \
+                 `OTEL_` variables apply too",
             ),
         ],
     },
@@ -153,19 +158,19 @@ const SECTIONS: [Section; 5] = [
             ("MUSTER_FOLDER_COPY", "The path of the node's copy of the folder that was sent"),
             ("MUSTER_SIGNAL", "The signal that announces the time limit, such as `USR1`"),
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),
-            ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training-protocol.md)"),
+            ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training/protocol.md)"),
             ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
             ("MUSTER_MODEL_VERSION", "In a server: the number of its model's stored version"),
             (
                 "MUSTER_HUB_CONTENT",
-                "In the download of a [built-in initializer](job-steps.md): whether its `hf://` \
-                 address is a `dataset` or the `weights` of a model",
+                "In the download of a [built-in initializer](training/job-steps.md): whether its \
+                 `hf://` address is a `dataset` or the `weights` of a model",
             ),
             ("MUSTER_MODEL_RESULTS", "In the stock model server: the default of `--results`"),
             (
                 "MUSTER_GATEWAY",
                 "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls \
-                 services. [`muster shell-env`](workstation.md) prints it too",
+                 services. [`muster shell-env`](../guides/workstation.md) prints it too",
             ),
             ("MUSTER_NOTEBOOK_FOLDER", "In a notebook: the digest of the folder that was sent"),
             ("MUSTER_NOTEBOOK_IMAGE", "In a notebook: its image, for `muster run`"),
@@ -176,7 +181,7 @@ const SECTIONS: [Section; 5] = [
             ("MUSTER_BINARY", "The path of the `muster` binary"),
             (
                 "MUSTER_SSH",
-                "Set it to allow [SSH](editors.md#ssh) into a container that Docker or Podman runs",
+                "Set it to allow [SSH](ssh.md#ssh) into a container that Docker or Podman runs",
             ),
             (
                 "MUSTER_ENDPOINTS",
@@ -285,7 +290,7 @@ fn collect_used_names(path: &Path, names: &mut BTreeSet<String>) {
 
 #[test]
 fn the_page_is_up_to_date() {
-    let path = repository().join("docs/environment-variables.md");
+    let path = repository().join("docs/reference/environment-variables.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, render()).expect("the page is writable");
     }

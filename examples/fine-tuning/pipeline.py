@@ -2,7 +2,7 @@
 
     muster pipeline run pipeline.py -p data=$PWD/chat.jsonl
 
-The last step needs the Secret `publisher`; docs/fine-tuning.md shows how to create it.
+The last step needs the Secret `publisher`; docs/guides/fine-tuning.md shows how to create it.
 """
 
 from kfp import dsl, kubernetes

@@ -1253,7 +1253,7 @@ pub struct Refused {
     /// The position of the document, such as "document 2 (line 14)".
     #[prost(string, tag = "1")]
     pub document: ::prost::alloc::string::String,
-    /// A stable code with a page in docs/errors.
+    /// A stable code with a page in docs/reference/errors.
     #[prost(string, tag = "2")]
     pub code: ::prost::alloc::string::String,
     /// What is wrong and what to do, as text for people.
@@ -1386,7 +1386,7 @@ pub struct Refusal {
     pub kind: u32,
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// A stable code with a page in docs/errors; may be empty.
+    /// A stable code with a page in docs/reference/errors; may be empty.
     #[prost(string, tag = "3")]
     pub code: ::prost::alloc::string::String,
     /// The leader's HOST:PORT, if the member that was called is a follower and knows it.
@@ -2397,7 +2397,8 @@ pub struct LedgerRow {
     #[prost(uint64, tag = "9")]
     pub wait_ms: u64,
 }
-/// One attempt of a gang, or one run of an array's index. docs/usage.md describes the fields.
+/// One attempt of a gang, or one run of an array's index. docs/reference/scheduling/usage.md
+/// describes the fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedgerRecord {
     #[prost(message, optional, tag = "1")]

@@ -1,4 +1,5 @@
-//! The SDK's built-in trainer with the real torchtune, and the example in docs/fine-tuning.md.
+//! The SDK's built-in trainer with the real torchtune, and the example in
+//! docs/guides/fine-tuning.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -74,7 +75,7 @@ reply = client.chat.completions.create(model='chat', messages=messages, temperat
 print(reply.choices[0].message.content)";
     let Some(clients) = clients("model-clients") else { return };
     let instance = Instance::up();
-    let guide = include_str!("../../docs/fine-tuning.md");
+    let guide = include_str!("../../docs/guides/fine-tuning.md");
     let (_, rest) = guide.split_once("```sh\nTOKEN=").expect("the guide has the commands");
     let (commands, _) = rest.split_once("\n```").expect("the block ends");
     let commands = commands.replace("http://127.0.0.1:7450", &instance.server());

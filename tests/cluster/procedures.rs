@@ -1,4 +1,4 @@
-//! Runs the recovery procedures of docs/operations.md with the commands that it prints.
+//! Runs the recovery procedures of docs/operations/cluster.md with the commands that it prints.
 
 mod lab;
 

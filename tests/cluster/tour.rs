@@ -1,4 +1,4 @@
-//! Follows docs/tutorial.md with its own commands, and tests where its parts meet.
+//! Follows docs/getting-started/tutorial.md with its own commands, and tests where its parts meet.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 /// Returns the tutorial's shell block that contains `text`.
 fn block(text: &str) -> &'static str {
-    let tutorial = include_str!("../../docs/tutorial.md");
+    let tutorial = include_str!("../../docs/getting-started/tutorial.md");
     let mut blocks = tutorial.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     blocks.find(|block| block.contains(text)).expect("the tutorial has it")
 }

@@ -1,6 +1,6 @@
 //! The simulator. It runs whole clusters of the real coordinator and agent cores on one thread in
 //! simulated time, while networks, disks, clocks, processes and machines fail as a seed determines.
-//! `docs/testing.md` explains how to use it.
+//! `docs/development/testing.md` explains how to use it.
 
 mod agent;
 mod client;

@@ -162,9 +162,11 @@ fn reachable_folders<'a>(
     reached
 }
 
-/// Checks that the table of crates in `docs/architecture.md` lists every crate that has a layer.
+/// Checks that the table of crates in `docs/development/architecture.md` lists every crate that has
+/// a layer.
 fn check_documented(root: &Path, metadata: &Value) -> Findings {
-    let page = fs::read_to_string(root.join("docs/architecture.md")).unwrap_or_default();
+    let page =
+        fs::read_to_string(root.join("docs/development/architecture.md")).unwrap_or_default();
     let cells =
         page.lines().filter(|line| line.starts_with("| L")).filter_map(|row| row.split('|').nth(2));
     let documented: Vec<_> = cells.flat_map(|cell| cell.split(',')).map(str::trim).collect();
@@ -173,7 +175,7 @@ fn check_documented(root: &Path, metadata: &Value) -> Findings {
         .filter(|package| layer(package).is_some())
         .filter_map(|package| package["name"].as_str())
         .filter(|name| !documented.contains(name))
-        .map(|name| format!("docs/architecture.md does not list the crate {name}"))
+        .map(|name| format!("docs/development/architecture.md does not list the crate {name}"))
         .collect()
 }
 

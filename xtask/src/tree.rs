@@ -21,7 +21,8 @@ const PRINTED_SKIP: &str = "println!(\"skipped";
 
 pub(crate) fn check(root: &Path) -> Findings {
     let mut findings = Vec::new();
-    let dependencies = fs::read_to_string(root.join("docs/dependencies.md")).unwrap_or_default();
+    let dependencies =
+        fs::read_to_string(root.join("docs/development/dependencies.md")).unwrap_or_default();
     findings.extend(undocumented(root, &dependencies));
     for path in tracked_files(root) {
         findings.extend(check_file(root, &path));
@@ -89,7 +90,8 @@ fn is_ignored_without_tier(line: &str) -> bool {
     is_conditional || (line.contains("#[ignore") && !has_tier)
 }
 
-/// Dependencies of the workspace that `docs/dependencies.md` does not give a reason for.
+/// Dependencies of the workspace that `docs/development/dependencies.md` does not give a reason
+/// for.
 fn undocumented(root: &Path, documented: &str) -> Findings {
     let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap_or_default();
     let table = manifest.split("[workspace.dependencies]").nth(1).unwrap_or_default();
@@ -99,7 +101,7 @@ fn undocumented(root: &Path, documented: &str) -> Findings {
     names
         .filter(|name| !name.starts_with("muster-") && !name.starts_with('#'))
         .filter(|name| !documented.contains(&format!("`{name}`")))
-        .map(|name| format!("docs/dependencies.md does not say why `{name}` is there"))
+        .map(|name| format!("docs/development/dependencies.md does not say why `{name}` is there"))
         .collect()
 }
 

@@ -93,6 +93,6 @@ fn unknown(name: &str) -> Option<String> {
     };
     Some(match suggestion {
         Some(known) => format!("unknown annotation; did you mean \"{PREFIX}{known}\"?"),
-        None => "unknown annotation; docs/annotations.md lists the known ones".to_owned(),
+        None => "unknown annotation; docs/reference/annotations.md lists the known ones".to_owned(),
     })
 }

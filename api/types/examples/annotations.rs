@@ -1,5 +1,5 @@
 //! Prints the reference of annotations: `cargo run -q -p muster-model --example annotations >
-//! docs/annotations.md`.
+//! docs/reference/annotations.md`.
 
 fn main() {
     print!("{}", muster_model::annotations::reference());

@@ -1,10 +1,10 @@
 //! The `muster.dev/` keys of annotations, labels and taints, and the typed options that annotations
 //! set.
 //!
-//! [`KEYS`] describes every key, and `docs/annotations.md` is generated from it. Admission checks a
-//! manifest against it and stores the annotations of pods in their [`canonical`] spelling, which
-//! agents of every version understand. All other code reads annotations through [`PodOptions`],
-//! [`JobOptions`] and [`ExperimentOptions`].
+//! [`KEYS`] describes every key, and `docs/reference/annotations.md` is generated from it.
+//! Admission checks a manifest against it and stores the annotations of pods in their [`canonical`]
+//! spelling, which agents of every version understand. All other code reads annotations through
+//! [`PodOptions`], [`JobOptions`] and [`ExperimentOptions`].
 
 mod options;
 mod reference;

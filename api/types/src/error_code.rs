@@ -1,4 +1,4 @@
-//! Stable error codes. Each has a page in `docs/errors`, which `muster explain` prints.
+//! Stable error codes. Each has a page in `docs/reference/errors`, which `muster explain` prints.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Why the coordinator refuses a request. Every reason has a code with a page in `docs/errors/`,
-//! and a message that says what is wrong and what to do.
+//! Why the coordinator refuses a request. Every reason has a code with a page in
+//! `docs/reference/errors/`, and a message that says what is wrong and what to do.
 
 use std::fmt;
 

@@ -27,10 +27,10 @@ pub(crate) struct Explain {
     pub(crate) output: Output,
 }
 
-/// The pages of `docs/errors`, compiled in.
+/// The pages of `docs/reference/errors`, compiled in.
 macro_rules! pages {
     ($($code:literal),* $(,)?) => {
-        &[$(($code, include_str!(concat!("../../../docs/errors/", $code, ".md")))),*]
+        &[$(($code, include_str!(concat!("../../../docs/reference/errors/", $code, ".md")))),*]
     };
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     // Job names are lower case, so this cannot be a job.
     if ErrorCode::parse(&args.what).is_some() {
         return Err(Failure::usage(format!(
-            "unknown error code {}; docs/errors has a page for each code",
+            "unknown error code {}; docs/reference/errors has a page for each code",
             args.what
         )));
     }
@@ -213,7 +213,7 @@ mod tests {
                 "{code}"
             );
         }
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/errors");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors");
         for file in std::fs::read_dir(folder).unwrap() {
             let name = file.unwrap().file_name().into_string().unwrap();
             assert!(codes.iter().any(|code| name == format!("{code}.md")), "{name} has no code");

@@ -43,8 +43,9 @@
 //!   and what is trusted.
 //!
 //! This wraps the `raft` crate (TiKV's raft-rs 0.7, protobuf codec). None of its types leaves this
-//! crate, so that it can be replaced; `docs/adr/0004-raft-rs-behind-muster-consensus.md` says why
-//! it was chosen. Messages and membership entries use its encoding and are opaque to other crates.
+//! crate, so that it can be replaced;
+//! `docs/development/adr/0004-raft-rs-behind-muster-consensus.md` says why it was chosen. Messages
+//! and membership entries use its encoding and are opaque to other crates.
 
 mod boot;
 mod config;

@@ -145,7 +145,8 @@ async fn handle(context: &RestContext, received: ReceivedRequest) -> Result {
         ("POST", ["recurringruns", id], "disable") => recurring::enable(&request, id, false).await,
         (method, ..) => {
             let path = parts.join("/");
-            let message = format!("there is no {method} {ROOT}/{path}; see docs/pipelines.md");
+            let message =
+                format!("there is no {method} {ROOT}/{path}; see docs/reference/pipelines.md");
             Err(ApiStatus::new(StatusReason::NotFound, message))
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The owner of a [`Cluster`] tells it of every change and asks it for a [`Plan`]. The scheduler
 //! runs outside of the thread that drives Raft; the state machine checks each action again before
-//! it is committed. docs/scheduling.md describes the policy.
+//! it is committed. docs/reference/scheduling/policy.md describes the policy.
 
 mod cluster;
 mod holdings;

@@ -1,4 +1,4 @@
-//! The constants of the scheduling policy. docs/scheduling.md explains them.
+//! The constants of the scheduling policy. docs/reference/scheduling/policy.md explains them.
 
 use muster_model::Millis;
 

@@ -1,5 +1,6 @@
 //! Drives [`LeaderServices`] while this member is the leader: performs the tasks that they return,
-//! and reports the results back. See `docs/adr/0014-cut-off-agents.md` for leases and their expiry.
+//! and reports the results back. See `docs/development/adr/0014-cut-off-agents.md` for leases and
+//! their expiry.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

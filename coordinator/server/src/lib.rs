@@ -1,7 +1,7 @@
 //! L2: the coordinator daemon.
 //!
 //! Combines the Raft driver and the API server with the gRPC API, agent sessions, peer connections
-//! and the leader's loops. See `docs/architecture.md`.
+//! and the leader's loops. See `docs/development/architecture.md`.
 
 mod artifacts;
 mod backup;

@@ -3,7 +3,7 @@
 //! The job, status, gang, replica and event records of an archived job are absent from their
 //! tables, so a scan of those tables costs only as much as the recent jobs. Look-ups by id, such as
 //! [`State::job`], unpack the job. A decision that changes an archived job moves its records back.
-//! See `docs/adr/0038-archive.md`.
+//! See `docs/development/adr/0038-archive.md`.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};

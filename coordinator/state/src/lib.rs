@@ -11,7 +11,7 @@
 //! Only the leader makes decisions. Raft replicates puts and deletes of typed records, which apply
 //! mechanically. A refused command changes nothing, and applying a committed entry cannot fail.
 //! The time and all random values arrive inside the command. See
-//! `docs/architecture.md` for the whole picture.
+//! `docs/development/architecture.md` for the whole picture.
 
 mod accounts;
 mod archive;

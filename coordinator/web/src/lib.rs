@@ -1,4 +1,4 @@
-//! L2: the web page (`docs/web.md`): its static files and the API calls that it makes.
+//! L2: the web page (`docs/reference/web.md`): its static files and the API calls that it makes.
 //!
 //! A call arrives from the owner's browser on loopback, from a browser that has signed in over TLS,
 //! or from the `muster web` proxy at the gRPC port. The leader handles it.

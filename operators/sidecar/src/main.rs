@@ -2,7 +2,7 @@
 //!
 //! Every sidecar serves the training socket, as a shim does. The sidecar of rank 0, the leader,
 //! also runs the coordinator's state machine for this one generation, and the others follow its
-//! orders. See `docs/adr/0044-the-sidecar-of-rank-0-coordinates.md`.
+//! orders. See `docs/development/adr/0044-the-sidecar-of-rank-0-coordinates.md`.
 
 mod config;
 mod coordinator;

@@ -1,4 +1,4 @@
-//! A cluster that is set up and operated with the commands in docs/operations.md.
+//! A cluster that is set up and operated with the commands in docs/operations/cluster.md.
 
 use std::fs;
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::readme::Machines;
 
-pub(super) const MANUAL: &str = include_str!("../../../docs/operations.md");
+pub(super) const MANUAL: &str = include_str!("../../../docs/operations/cluster.md");
 
 /// The machine with the address 10.0.0.4, which has no daemon at first.
 pub(super) const SPARE: usize = 3;

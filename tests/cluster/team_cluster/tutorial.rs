@@ -1,4 +1,5 @@
-//! The pipeline of docs/tutorial.md, set up as its section on several machines says.
+//! The pipeline of docs/getting-started/tutorial.md, set up as its section on several machines
+//! says.
 
 use muster_tests::{Instance, Net, Outcome, TeamCluster, free_port, until};
 use serde_json::{Value, json};

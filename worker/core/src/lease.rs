@@ -1,9 +1,9 @@
 //! Tracks an agent's lease with the leader, and the deadlines at which it must fence its own
 //! replicas.
 //!
-//! There are two conflicting guarantees, and `docs/adr/0014-cut-off-agents.md` explains how both
-//! are kept: training continues through any coordinator outage, and no job ever has two live
-//! attempts. Every replica therefore has a deadline, which is extended
+//! There are two conflicting guarantees, and `docs/development/adr/0014-cut-off-agents.md` explains
+//! how both are kept: training continues through any coordinator outage, and no job ever has two
+//! live attempts. Every replica therefore has a deadline, which is extended
 //!
 //! * by a leader's reply to a heartbeat, to the fencing timeout after the heartbeat was *sent*;
 //! * by a query round that finds no leader, to the fencing timeout after the round *began*. All

@@ -1,5 +1,5 @@
 //! Decides when a replica is isolated, and when its watcher may report it as silent. See
-//! `docs/adr/0028-watchers.md`.
+//! `docs/development/adr/0028-watchers.md`.
 //!
 //! A shim and its watcher each send a byte on their connection whenever the previous one has been
 //! acknowledged. The kernel acknowledges it, so a process that is stopped or overloaded still

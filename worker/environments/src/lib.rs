@@ -2,7 +2,8 @@
 //!
 //! The process runtime does not run images. [`ImageMap`] maps a container's image to an
 //! environment, and [`EnvironmentStore`] builds that environment once per machine. All functions
-//! block, so async callers must use a thread. The user documentation is in `docs/images.md`.
+//! block, so async callers must use a thread. The user documentation is in
+//! `docs/reference/training/environments.md`.
 
 mod build;
 mod bytecode;

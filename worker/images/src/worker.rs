@@ -1,6 +1,6 @@
 //! `muster image-worker`: the processes that talk to registries and read layers for an agent that
 //! isolates users. A job chooses its registry, so root must not parse what that server sends.
-//! See `docs/adr/0031-jobs-run-as-accounts.md`.
+//! See `docs/development/adr/0031-jobs-run-as-accounts.md`.
 
 mod downloader;
 mod unpacker;

@@ -1,7 +1,8 @@
 //! L2: what root does to confine a process or a thread to an account.
 //!
 //! Every change of user or file ownership on a node that isolates users goes through this crate. It
-//! parses no input and opens no connection. See `docs/adr/0031-jobs-run-as-accounts.md`.
+//! parses no input and opens no connection. See
+//! `docs/development/adr/0031-jobs-run-as-accounts.md`.
 
 mod account;
 mod confinement;

@@ -1,7 +1,8 @@
 //! L2: the shim, a small process for each replica and generation that outlives the agent.
 //!
 //! It is the parent of everything that the replica runs, hosts its rendezvous store, collects its
-//! output, and records its exit status. See `docs/adr/0006-shim-per-replica-and-generation.md`.
+//! output, and records its exit status. See
+//! `docs/development/adr/0006-shim-per-replica-and-generation.md`.
 
 mod children;
 mod collector;

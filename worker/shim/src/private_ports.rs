@@ -5,7 +5,7 @@
 //! Each port that the replica binds is replaced by a free one on loopback, and its own connections
 //! follow. A `Guard` on the listening socket drops the packets of others. A replica without a TCP
 //! endpoint binds real ports, and only its connections to upstreams are redirected. See
-//! `docs/adr/0034-services.md`.
+//! `docs/development/adr/0034-services.md`.
 
 mod guard;
 mod handover;

@@ -1,4 +1,4 @@
-//! Standbys, which make restarts warm (`docs/adr/0029-standbys.md`).
+//! Standbys, which make restarts warm (`docs/development/adr/0029-standbys.md`).
 //!
 //! A standby is the replica of the next generation, prepared while the current one runs. It has a
 //! fresh interpreter for each Python process of the current replica, which has run the program's

@@ -1,5 +1,5 @@
 //! `muster warm PLAN ARGUMENT...`, which replaces `python` in a container with warm starts
-//! (`docs/adr/0024-warm-starts.md`).
+//! (`docs/development/adr/0024-warm-starts.md`).
 //!
 //! It requests a process from a fork server, forwards signals to it, and exits with its status. If
 //! anything fails before the program has started, it executes the real Python instead.

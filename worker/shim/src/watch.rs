@@ -1,7 +1,7 @@
 //! The shim's connection to its watcher, an agent on another node of the gang.
 //!
 //! While the connection is open, the shim kills its replica if it reaches neither the watcher nor,
-//! through its agent, the leader. See `docs/adr/0028-watchers.md`.
+//! through its agent, the leader. See `docs/development/adr/0028-watchers.md`.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

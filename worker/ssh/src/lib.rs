@@ -3,7 +3,7 @@
 //! Images rarely have an `sshd`, so `muster ssh-proxy` starts this server as `muster exec` starts
 //! any program. The coordinator has authorized the user by then, and the server has no more rights
 //! than that program. It therefore asks for no credentials, and it listens on no port. See
-//! `docs/adr/0066-ssh-over-exec.md`.
+//! `docs/development/adr/0066-ssh-over-exec.md`.
 
 mod connection;
 mod program;

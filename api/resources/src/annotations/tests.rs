@@ -55,7 +55,7 @@ fn mistakes_are_accepted_with_a_suggestion() {
         (
             "muster.dev/colour",
             "red",
-            "unknown annotation; docs/annotations.md lists the known ones",
+            "unknown annotation; docs/reference/annotations.md lists the known ones",
         ),
         ("muster.dev/spread", "ture", r#""ture" cannot be used; did you mean "true"?"#),
         (

@@ -1,8 +1,8 @@
 //! JAXJob (`kubeflow.org/v1`): defaults, validation, expansion.
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/jax`, `pkg/controller.v1/jax`);
-//! where Muster differs, `docs/divergences.md` says why. Worker 0 is the coordinator of
-//! `jax.distributed`.
+//! where Muster differs, `docs/compatibility/training-operator.md` says why. Worker 0 is the
+//! coordinator of `jax.distributed`.
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,8 @@
 //! JobSet (`jobset.x-k8s.io/v1alpha2`): replicated jobs, with an order between some of them.
 //!
-//! The contract is that of kubernetes-sigs/jobset; `docs/job-steps.md` explains the differences.
-//! Each Job of a replicated job is a role, named `<replicated job>-<index>`, so that the replicas
-//! have the host names of upstream's pods.
+//! The contract is that of kubernetes-sigs/jobset; `docs/reference/training/job-steps.md` explains
+//! the differences. Each Job of a replicated job is a role, named `<replicated job>-<index>`, so
+//! that the replicas have the host names of upstream's pods.
 
 mod labels;
 mod schema;

@@ -2,10 +2,10 @@
 //! `mpirun`, and Workers that wait for it to start ranks in them.
 //!
 //! The contracts are those of `kubeflow/mpi-operator` and of the v1 training operator
-//! (`pkg/controller.v1/mpi`); where Muster differs, `docs/divergences.md` says why. Upstream
-//! reaches the Workers by ssh (v2beta1) or `kubectl exec` (v1). Here `mpirun` is given
-//! [`files::RSH`] as its remote shell, which hands host and command to `muster rsh`. Hosts have the
-//! names that upstream gives them; nothing resolves them but `muster rsh`.
+//! (`pkg/controller.v1/mpi`); where Muster differs, `docs/compatibility/training-operator.md` says
+//! why. Upstream reaches the Workers by ssh (v2beta1) or `kubectl exec` (v1). Here `mpirun` is
+//! given [`files::RSH`] as its remote shell, which hands host and command to `muster rsh`. Hosts
+//! have the names that upstream gives them; nothing resolves them but `muster rsh`.
 //!
 //! Both versions are one kind: a job of one version and a job of the other cannot have the same
 //! name, as in a cluster with both operators.

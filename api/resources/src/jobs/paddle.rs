@@ -1,9 +1,10 @@
 //! PaddleJob (`kubeflow.org/v1`): defaults, validation, expansion.
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/paddlepaddle`,
-//! `pkg/controller.v1/paddlepaddle`); where Muster differs, `docs/divergences.md` says why. With a
-//! Master, which is a parameter server, the Workers are its trainers; without one they train
-//! collectively. Paddle's launcher numbers the replicas itself, so no rank variable is set.
+//! `pkg/controller.v1/paddlepaddle`); where Muster differs,
+//! `docs/compatibility/training-operator.md` says why. With a Master, which is a parameter server,
+//! the Workers are its trainers; without one they train collectively. Paddle's launcher numbers the
+//! replicas itself, so no rank variable is set.
 
 #[cfg(test)]
 mod tests;

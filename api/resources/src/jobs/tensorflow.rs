@@ -1,10 +1,10 @@
 //! TFJob (`kubeflow.org/v1`): defaults, validation, expansion.
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/tensorflow`,
-//! `pkg/controller.v1/tensorflow`); where Muster differs, `docs/divergences.md` says why. Ranks:
-//! the Chief (or Master) first, then the Workers, the parameter servers, the Evaluators.
-//! TensorFlow's servers find each other through `TF_CONFIG`, in which every replica has a port of
-//! its own.
+//! `pkg/controller.v1/tensorflow`); where Muster differs, `docs/compatibility/training-operator.md`
+//! says why. Ranks: the Chief (or Master) first, then the Workers, the parameter servers, the
+//! Evaluators. TensorFlow's servers find each other through `TF_CONFIG`, in which every replica has
+//! a port of its own.
 
 mod config;
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! TrainJob (`trainer.kubeflow.org/v1alpha1`): a trainer and the runtime that it runs in.
 //!
 //! The contract is that of kubeflow/trainer 2.0 to 2.3 (`pkg/runtime`, `pkg/webhooks`) on top of
-//! JobSet; `docs/divergences.md` explains the differences. A runtime is a blueprint of pod
-//! templates. The job's patches, initializers and trainer are applied to them, and each result is
-//! read like any other pod template; messages call it `runtime.<job>`. The gang is built at
-//! admission, so later changes to a runtime do not affect the job.
+//! JobSet; `docs/compatibility/training-operator.md` explains the differences. A runtime is a
+//! blueprint of pod templates. The job's patches, initializers and trainer are applied to them, and
+//! each result is read like any other pod template; messages call it `runtime.<job>`. The gang is
+//! built at admission, so later changes to a runtime do not affect the job.
 //!
 //! A runtime whose jobs are ordered expands into a [`Workflow`]. It also expands into a single
 //! gang, as which release 0.3 runs it: the trainer's job first, then the others in the runtime's

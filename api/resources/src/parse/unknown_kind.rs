@@ -38,30 +38,33 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         ("scheduling.volcano.sh", "Queue") => {
             "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: deserved \
              is nominalQuota, capability is nominalQuota plus borrowingLimit, parent is \
-             cohortName, and weight is fairSharing.weight (docs/queues.md)"
+             cohortName, and weight is fairSharing.weight (docs/reference/scheduling/queues.md)"
         }
         ("scheduling.run.ai", "Queue") => {
             "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: quota is \
              nominalQuota, limit is nominalQuota plus borrowingLimit, parentQueue is cohortName, \
-             and overQuotaWeight is fairSharing.weight (docs/queues.md)"
+             and overQuotaWeight is fairSharing.weight (docs/reference/scheduling/queues.md)"
         }
         ("scheduling.volcano.sh" | "scheduling.run.ai", "PodGroup") => {
             "the pods of a job are always placed together; remove the PodGroup, and name the queue \
              and the priority class in the job"
         }
         ("ray.io", "RayService") => {
-            "Ray Serve is not managed; serve the model with an InferenceService (docs/serving.md)"
+            "Ray Serve is not managed; serve the model with an InferenceService \
+             (docs/compatibility/kserve.md)"
         }
         ("ray.io", "RayCluster") => {
             "a Ray cluster runs for one driver; move this spec to the rayClusterSpec of a RayJob \
-             (docs/ray.md)"
+             (docs/compatibility/ray.md)"
         }
-        ("ray.io", "RayCronJob") => "submit its jobTemplate as a RayJob (docs/ray.md)",
+        ("ray.io", "RayCronJob") => {
+            "submit its jobTemplate as a RayJob (docs/compatibility/ray.md)"
+        }
         ("muster.dev", "Model") => crate::models::READ_ONLY_ADVICE,
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
         ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
             "use an InferenceService with the format huggingface, which runs vLLM on a GPU \
-             (docs/serving.md)"
+             (docs/compatibility/kserve.md)"
         }
         ("serving.kserve.io", "TrainedModel") => {
             "create an InferenceService for each model; with minReplicas: 0, idle ones use no \
@@ -69,7 +72,7 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         }
         ("serving.kserve.io", "ClusterStorageContainer") => {
             "nodes fetch models themselves; for another source, use an init container \
-             (docs/model-sources.md)"
+             (docs/reference/serving/sources.md)"
         }
         ("serving.kserve.io", kind) if kind.starts_with("LocalModel") => {
             "remove it; every node caches the models that it has fetched"

@@ -1,11 +1,11 @@
-//! Generates `docs/annotations.md`.
+//! Generates `docs/reference/annotations.md`.
 
 use super::registry::{KEYS, Key, Scope};
 
 const INTRODUCTION: &str = "\
 # Annotations
 
-<!-- Generated: cargo run -q -p muster-model --example annotations > docs/annotations.md -->
+<!-- Generated: cargo run -q -p muster-model --example annotations > docs/reference/annotations.md -->
 
 Annotations with the prefix `muster.dev/` set what the Kubernetes and Kubeflow schemas have no field for.
 Values are strings, so put numbers, `true` and `false` in quotes:

@@ -1,4 +1,5 @@
-//! The list of all keys. After a change, regenerate `docs/annotations.md`; a test says how.
+//! The list of all keys. After a change, regenerate `docs/reference/annotations.md`; a test says
+//! how.
 
 use std::fmt;
 
@@ -113,8 +114,8 @@ keys! {
         scopes: POD,
         value_type: ValueType::Environment,
         default: "the rule for the image",
-        description: "The [environment](images.md) to run in, whatever the image: `host` (the \
-            node's own programs), `none`, or a rule of the node's image map.",
+        description: "The [environment](training/environments.md) to run in, whatever the image: \
+            `host` (the node's own programs), `none`, or a rule of the node's image map.",
     }
     VIRTUAL_ENVIRONMENT = "muster.dev/virtual-environment" {
         scopes: POD,
@@ -168,22 +169,23 @@ keys! {
         scopes: POD,
         value_type: ValueType::FlagOrModules,
         default: "only restarts are warm",
-        description: "[Start Python warm](warm-starts.md), with these modules imported. `true` \
-            stands for numpy, torch and `torch._dynamo`.",
+        description: "[Start Python warm](training/warm-starts.md), with these modules imported. \
+            `true` stands for numpy, torch and `torch._dynamo`.",
     }
     PIN_MODEL = "muster.dev/pin-model" {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`true`, except for a folder that your own container reads in place",
-        description: "Whether a revision of a service [pins](model-sources.md#pins) the content of \
-            its models. With `false`, each replica takes what it finds.",
+        description: "Whether a revision of a service [pins](serving/sources.md#pins) the content \
+            of its models. With `false`, each replica takes what it finds.",
     }
     GPU_MODEL = "muster.dev/gpu-model" {
         scopes: POD,
         value_type: ValueType::List("GPU models"),
         default: "any model",
-        description: "Use only nodes with one of these [models](placement.md#gpu-models), such as \
-            `H100, A100`. Each is matched against whole words of the product name.",
+        description: "Use only nodes with one of these \
+            [models](scheduling/placement.md#gpu-models), such as `H100, A100`. Each is matched \
+            against whole words of the product name.",
     }
     SPREAD = "muster.dev/spread" {
         scopes: POD,
@@ -195,7 +197,7 @@ keys! {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "[Check the nodes](node-checks.md) of the gang whenever it is placed.",
+        description: "[Check the nodes](cluster/node-checks.md) of the gang whenever it is placed.",
     }
     SIGNAL = "muster.dev/signal" {
         scopes: POD,
@@ -209,33 +211,35 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "Arguments, quoted as in a shell, that the main container gets at every start \
-            but the first, so that it [resumes from its own files](own-checkpoints.md).",
+            but the first, so that it [resumes from its own files](training/own-checkpoints.md).",
     }
     CURVES = "muster.dev/curves" {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`true`",
-        description: "Record the job's [curves](curves.md).",
+        description: "Record the job's [curves](training/curves.md).",
     }
     EVENT_FILES = "muster.dev/event-files" {
         scopes: POD,
         value_type: ValueType::Text,
         default: "Muster searches for the files that the job's processes write",
-        description: "A folder that only this job writes [event files](curves.md#event-files) to.",
+        description: "A folder that only this job writes [event \
+            files](training/curves.md#event-files) to.",
     }
     ARRAY = "muster.dev/array" {
         scopes: POD,
         value_type: ValueType::Indexes,
         default: "",
-        description: "The numbers that the replicas of an [array](job-scheduling.md#arrays) get in \
-            `MUSTER_ARRAY_INDEX`, one for each. Set by `muster run --array`.",
+        description: "The numbers that the replicas of an \
+            [array](scheduling/job-options.md#arrays) get in `MUSTER_ARRAY_INDEX`, one for each. \
+            Set by `muster run --array`.",
     }
     LIGHTHOUSE = "muster.dev/lighthouse" {
         scopes: POD,
         value_type: ValueType::Name,
         default: "",
-        description: "The [torchft lighthouse](torchft.md) to use. Jobs of a namespace with the \
-            same name form one quorum.",
+        description: "The [torchft lighthouse](../compatibility/torchft.md) to use. Jobs of a \
+            namespace with the same name form one quorum.",
     }
     LIGHTHOUSE_MIN_REPLICAS = "muster.dev/lighthouse-min-replicas" {
         scopes: POD,
@@ -295,8 +299,8 @@ keys! {
         value_type: ValueType::Folder,
         default: "",
         description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's \
-            directory](running.md) to the nodes. Muster replaces the value with the digest of what \
-            was sent.",
+            directory](training/running.md) to the nodes. Muster replaces the value with the \
+            digest of what was sent.",
     }
     SUBMIT_DIR = "muster.dev/submit-dir" {
         scopes: SUBMITTED,
@@ -315,37 +319,38 @@ keys! {
         scopes: &[Scope::Job],
         value_type: ValueType::Text,
         default: "",
-        description: "An update that gives this annotation a new value [continues](resuming.md) a \
-            job that has ended, from its checkpoints. The same update may change the whole `spec` \
-            of an ended or suspended job.",
+        description: "An update that gives this annotation a new value \
+            [continues](training/resuming.md) a job that has ended, from its checkpoints. The same \
+            update may change the whole `spec` of an ended or suspended job.",
     }
     AFTER = "muster.dev/after" {
         scopes: &[Scope::Job],
         value_type: ValueType::List("jobs"),
         default: "",
-        description: "[Start only after](job-scheduling.md#dependencies) these jobs have \
+        description: "[Start only after](scheduling/job-options.md#dependencies) these jobs have \
             succeeded. `failure:JOB` waits for a failure, and `any:JOB` for any end.",
     }
     NOTIFY = "muster.dev/notify" {
         scopes: &[Scope::Job],
         value_type: ValueType::List("webhooks"),
         default: "",
-        description: "The [webhooks](notifications.md) to call when the job ends. `failure:NAME` \
-            is called only for a failure, and `success:NAME` only for a success.",
+        description: "The [webhooks](scheduling/notifications.md) to call when the job ends. \
+            `failure:NAME` is called only for a failure, and `success:NAME` only for a success.",
     }
     PREEMPTIBLE = "muster.dev/preemptible" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PipelineRun, Scope::PodTemplate],
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "The job may use any idle resources, and [gives way](scheduling.md) when \
-            another job needs them. Also on a pod template or a pipeline run.",
+        description: "The job may use any idle resources, and [gives way](scheduling/policy.md) \
+            when another job needs them. Also on a pod template or a pipeline run.",
     }
     KEEP_SUSPENDED = "muster.dev/keep-suspended" {
         scopes: &[Scope::Job],
         value_type: ValueType::Flag,
         default: "`false`",
         description: "Keep `suspend: true` in a job that is [submitted to a \
-            queue](job-scheduling.md#suspended-jobs), instead of letting the queue start it.",
+            queue](scheduling/job-options.md#suspended-jobs), instead of letting the queue start \
+            it.",
     }
     SIDECAR = "muster.dev/sidecar" {
         scopes: &[Scope::KubernetesJob],
@@ -438,7 +443,7 @@ keys! {
         scopes: &[Scope::ClusterQueue],
         value_type: ValueType::Duration,
         default: "the cluster's default, or else the maximum",
-        description: "The [time limit](queues.md#limits) of a job that sets none.",
+        description: "The [time limit](scheduling/queues.md#limits) of a job that sets none.",
     }
     MAX_RUN_TIME = "muster.dev/max-run-time" {
         scopes: &[Scope::ClusterQueue],
@@ -468,8 +473,8 @@ keys! {
         scopes: &[Scope::PriorityClass],
         value_type: ValueType::List("user names"),
         default: "everybody",
-        description: "[Reserves the class](queues.md#priorities) for these users, and for the \
-            allowed namespaces.",
+        description: "[Reserves the class](scheduling/queues.md#priorities) for these users, and \
+            for the allowed namespaces.",
     }
     ALLOWED_NAMESPACES = "muster.dev/allowed-namespaces" {
         scopes: &[Scope::PriorityClass],
@@ -513,28 +518,28 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "The agent sets it to `true` if the node has GPUs. Only such nodes get \
-            [fractions of a GPU](placement.md#shared-gpus).",
+            [fractions of a GPU](scheduling/placement.md#shared-gpus).",
     }
     SERVICES = "muster.dev/services" {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
         description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of \
-            [services](services.md).",
+            [services](serving/replicas.md).",
     }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],
         value_type: ValueType::Choice(&["own-account", "manifest-user", "root"]),
         default: "`own-account`",
-        description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for \
-            on nodes that isolate users. `muster account allow` sets it.",
+        description: "Which [accounts](security/teams.md#other-accounts) the namespace's jobs may \
+            ask for on nodes that isolate users. `muster account allow` sets it.",
     }
     MAX_QUEUE = "muster.dev/max-queue" {
         scopes: &[Scope::InferenceService],
         value_type: ValueType::Count("requests"),
         default: "1000",
         description: "How many requests may [wait for a \
-            replica](serving-gateway.md#queue-limits-and-failures) of one revision.",
+            replica](serving/gateway.md#queue-limits-and-failures) of one revision.",
     }
     IDLE_TIMEOUT = "muster.dev/idle-timeout" {
         scopes: &[Scope::Namespace, Scope::LocalQueue, Scope::ClusterQueue, Scope::Notebook],
@@ -548,28 +553,29 @@ keys! {
         scopes: &[Scope::Claim],
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "Each node has [its own directory](storage.md#a-directory-on-each-node) of \
-            the claim, as for a cache, and work that mounts it runs on any node.",
+        description: "Each node has [its own \
+            directory](cluster/storage.md#a-directory-on-each-node) of the claim, as for a cache, \
+            and work that mounts it runs on any node.",
     }
     SHARED_CLAIMS = "muster.dev/shared-claims" {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
         description: "The agent sets it to `true` if its `--claims-dir` is on a network file \
-            system. Work with [claims](storage.md#claims) then runs on any such node.",
+            system. Work with [claims](cluster/storage.md#claims) then runs on any such node.",
     }
     ISOLATES_USERS = "muster.dev/isolates-users" {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
         description: "The agent sets it to `true` if it runs each job as [its own \
-            account](security.md).",
+            account](security/access.md).",
     }
     SPARE = "muster.dev/spare" {
         scopes: &[Scope::NodeTaint],
         value_type: ValueType::Text,
         default: "",
-        description: "Keeps the node free as a [hot spare](restarts.md): it only replaces failed \
-            nodes.",
+        description: "Keeps the node free as a [hot spare](training/restarts.md): it only replaces \
+            failed nodes.",
     }
 }

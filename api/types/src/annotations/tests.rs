@@ -11,9 +11,9 @@ fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 fn the_reference_page_is_up_to_date_and_lists_every_key() {
     let page = reference();
     assert!(
-        include_str!("../../../../docs/annotations.md") == page,
-        "docs/annotations.md is stale; regenerate it with\n    \
-         cargo run -q -p muster-model --example annotations > docs/annotations.md"
+        include_str!("../../../../docs/reference/annotations.md") == page,
+        "docs/reference/annotations.md is stale; regenerate it with\n    \
+         cargo run -q -p muster-model --example annotations > docs/reference/annotations.md"
     );
     for key in KEYS {
         assert!(key.name.starts_with(PREFIX), "{}", key.name);

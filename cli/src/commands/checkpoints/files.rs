@@ -1,4 +1,5 @@
-//! Verifies and deletes the files of a checkpoint. See docs/training-protocol.md for their layout.
+//! Verifies and deletes the files of a checkpoint. See docs/reference/training/protocol.md for
+//! their layout.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Reads checkpoint folders without their jobs. See docs/training-protocol.md for their layout.
+//! Reads checkpoint folders without their jobs. See docs/reference/training/protocol.md for their
+//! layout.
 //!
 //! A folder has its final name only once it is committed. Since version 0.4 it also has a
 //! description.

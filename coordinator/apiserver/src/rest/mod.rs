@@ -2,7 +2,7 @@
 //!
 //! Reads are served from the [`Feed`], which follows the replicated state and caches rendered
 //! objects with a history for watches. Writes go through Raft, like those over gRPC.
-//! `docs/kubernetes-api.md` lists what is supported.
+//! `docs/compatibility/kubernetes.md` lists what is supported.
 
 mod access;
 mod archive;

@@ -3,8 +3,8 @@
 //!
 //! When an agent's session ends, its lease starts to run out. When the lease expires, the node is
 //! unreachable. Some time later the agent has stopped its replicas, as
-//! `docs/adr/0014-cut-off-agents.md` guarantees. Only the leader tracks this, on its own monotonic
-//! clock, so a new leader restarts the full timeout for every agent.
+//! `docs/development/adr/0014-cut-off-agents.md` guarantees. Only the leader tracks this, on its
+//! own monotonic clock, so a new leader restarts the full timeout for every agent.
 //!
 //! The time by which a silent agent must have stopped follows from what it could have heard:
 //!

@@ -1,5 +1,5 @@
 //! Collects the watchers' reports of silent replicas, and keeps those that prove that a replica has
-//! been killed. See `docs/adr/0028-watchers.md`.
+//! been killed. See `docs/development/adr/0028-watchers.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The rules of preemption as docs/queues.md states them, applied by brute force. It shares no code
-//! with the scheduler.
+//! The rules of preemption as docs/reference/scheduling/queues.md states them, applied by brute
+//! force. It shares no code with the scheduler.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

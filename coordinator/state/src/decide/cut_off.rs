@@ -1,5 +1,6 @@
 //! Marks the replicas of an unreachable node as lost once its agent's self-fencing timeout has
-//! passed, so that their gangs can restart elsewhere. See `docs/adr/0014-cut-off-agents.md`.
+//! passed, so that their gangs can restart elsewhere. See
+//! `docs/development/adr/0014-cut-off-agents.md`.
 //!
 //! The leader measures the timeout on its own clock. This module checks the conditions that are
 //! visible in the state:

@@ -61,7 +61,8 @@ impl std::fmt::Debug for Access {
 }
 
 /// Self-fencing timeout: the agent has stopped all its replicas this long after the leader's last
-/// reply, unless it has confirmed that there is no leader. See `docs/adr/0014-cut-off-agents.md`.
+/// reply, unless it has confirmed that there is no leader. See
+/// `docs/development/adr/0014-cut-off-agents.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CutOff {
     /// [`CutOff::DEFAULT_TIMEOUT`], or never if all coordinators are on loopback, where no network

@@ -1,5 +1,5 @@
 //! Watches the shims on other nodes of this node's gangs, and finds those whose machine is silent.
-//! See `docs/adr/0028-watchers.md`.
+//! See `docs/development/adr/0028-watchers.md`.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! The messages between a training process and its shim. See `docs/training-protocol.md`.
+//! The messages between a training process and its shim. See `docs/reference/training/protocol.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-# What well-known images become where no file says otherwise. The same format as a user's file: docs/images.md.
+# What well-known images become where no file says otherwise. The same format as a user's file: docs/reference/training/environments.md.
 # `**/` in front: the image may also come from a mirror or another registry.
 rules:
   # --- PyTorch -------------------------------------------------------------------------------------------

@@ -1,5 +1,6 @@
 //! Copies the files that a job has written before its program starts again, because the program
-//! may start from the beginning and overwrite its only checkpoint (`docs/own-checkpoints.md`).
+//! may start from the beginning and overwrite its only checkpoint
+//! (`docs/reference/training/own-checkpoints.md`).
 
 mod lease;
 mod snapshots;
