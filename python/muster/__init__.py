@@ -70,21 +70,30 @@ def init(
     """Joins the job. Returns the checkpoint to resume from, once all ranks have verified it.
 
     Args:
-        folder: Where this job creates its checkpoint folder. Without `upload`, all nodes should
-            share it.
+        folder: Where checkpoints are written. Each job uses a subfolder `JOB-UID`, such as
+            `train-38a635ae`, so jobs can share the folder. Without `upload` or `replicate`, all
+            nodes should share it, unless it is in the nodes' copy of the job's folder.
         name: Identifies this training among those that one job runs in turn. By default, its
             command and variables do.
         upload: A shared folder or `s3://bucket/prefix` to which checkpoints are uploaded in the
-            background. Defaults to the variable MUSTER_CHECKPOINT_UPLOAD.
+            background, from the nodes' own disks. Defaults to the variable
+            `MUSTER_CHECKPOINT_UPLOAD`.
         replicate: Whether each node has its own `folder`, so that checkpoints must be copied
             between the nodes. That is always so in the nodes' copy of the job's folder.
-        every: Seconds after a checkpoint at which `should_save` asks for the next one. A job
-            that is interrupted often is asked sooner.
-        keep: How many checkpoints are kept.
-        max_bytes: The maximum total size of the kept checkpoints. The latest is always kept.
+        every: Seconds after a checkpoint at which `should_save` asks for the next one. By default,
+            it does not ask on a schedule. After two failures without an exception, such as lost
+            nodes, it asks sooner if that loses less time: after
+            `sqrt(2 * pause for a checkpoint * time between failures)`, and at least 0.5 s.
+        keep: How many checkpoints are kept, from 1 to 100.
+        max_bytes: The maximum total size of the kept checkpoints. By default, there is no limit.
+            The latest is always kept, and the one being written needs additional space.
         timeout: Seconds that a checkpoint waits for its futures, and for its slowest rank.
-        hang_after: Seconds without a step after which the job is restarted.
+        hang_after: Seconds without a step after which the gang is restarted. By default, hangs
+            are not detected.
         pause_within: Seconds in which a `restartable` function has to notice a failure elsewhere.
+
+    Returns:
+        The checkpoint to resume from, or `None` if the training starts from the beginning.
 
     Raises:
         Error: The folder cannot be created, or the job has checkpoints and none is intact.
@@ -153,6 +162,9 @@ def restartable(train: _Function) -> _Function:
 def step(number: int, **values: SupportsFloat) -> None:
     """Reports a finished step. Its values, such as `loss=`, become the job's curves.
 
+    Steps count up across epochs; the first one that goes backwards gets a warning. Passing a
+    tensor as a value reads the tensor, which waits for the GPU.
+
     A program that needs no checkpoints may call this without `init`.
     """
     number = _validate_step(number)
@@ -170,18 +182,28 @@ def _format_value(value: SupportsFloat) -> str:
 
 
 def should_save() -> bool:
-    """Whether to save the step that was just reported. All ranks get the same answer."""
+    """Whether to save the step that was just reported. All ranks get the same answer.
+
+    A checkpoint is requested by `every`, `muster checkpoints save`, a suspension, a drain, a
+    preemption, and the job's time limit.
+    """
     return _require_session().should_save
 
 
 def should_stop() -> bool:
-    """Whether the job is being suspended or evicted, and has finished saving."""
+    """Whether the job is being suspended or evicted, and has finished saving.
+
+    The program should then exit. One that continues gets SIGTERM 2 s later.
+    """
     return _require_session().should_stop()
 
 
 @contextmanager
 def checkpoint(step: int) -> Iterator[NewCheckpoint]:
     """Writes this process's shard, which may be empty. The checkpoint needs those of all ranks.
+
+    Use it in a `with` statement, after any step. Every process must enter the block, even one
+    that writes nothing.
 
     The block waits for the commit, unless a rank has passed a future to `ckpt.wait_for` or has
     written a large shard. Then the training continues, and `ckpt.committed`, the next block and

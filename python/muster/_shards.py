@@ -28,7 +28,10 @@ _CHUNK_BYTES = 16 << 20
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """A committed checkpoint whose shards were verified."""
+    """A committed checkpoint whose shards were verified.
+
+    `step` is the step that it saved, and `folder` is the folder with its files.
+    """
 
     step: int
     folder: Path
