@@ -1,9 +1,8 @@
 //! Measures committed writes of three members on this machine, with fsync, by 1, 64 and 512
 //! clients, compared with etcd, with and without TLS.
 //!
-//! Muster gets two workloads. One submits a suspended PyTorchJob with a manifest of about 512
-//! bytes, which is parsed, validated and stored as six records. The other sets 512 bytes of labels
-//! on a node, which is one record. An etcd write is a put of 512 opaque bytes.
+//! A write to Muster sets 512 bytes of labels on a node. An etcd write is a put of 512 opaque
+//! bytes.
 //!
 //! All clients use the same gRPC library and write sequentially, over the stated number of
 //! connections to the leader (`--conns` and `--clients` of etcd's own benchmark). Muster's changes
@@ -16,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use muster_benches::{Etcd, Keys, Samples, cpu_times, describe_machine, is_measurement, rounds};
 use muster_client::{Client, Credentials, api};
-use muster_tests::{Instance, Job, Members};
+use muster_tests::{Instance, Members};
 use muster_trust::{Authority, Dialer, Identity, KeyAndRequest, Subject, key_and_certificates};
 
 mod kv;
@@ -53,23 +52,6 @@ const ROUND_COUNT: usize = 3;
 /// One write.
 trait Writer: Clone + Send + 'static {
     fn write(&self, number: u64) -> impl Future<Output = ()> + Send;
-}
-
-/// Submits jobs.
-#[derive(Clone)]
-struct Submit {
-    client: Client,
-    manifest: Arc<str>,
-}
-
-impl Writer for Submit {
-    async fn write(&self, number: u64) {
-        let manifest = self.manifest.replace("NUMBER", &number.to_string());
-        let request =
-            api::ApplyRequest { manifest: manifest.into(), ..api::ApplyRequest::default() };
-        let reply = self.client.apply(request).await.expect("the job is accepted");
-        assert!(reply.refused.is_empty(), "{:?}", reply.refused);
-    }
 }
 
 /// Labels a node.
@@ -198,10 +180,6 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
     let transport = if is_tls { "TLS" } else { "in the clear" };
     let members = if is_tls { Members::start_secure(3) } else { Members::start(3) };
     let leader = &members.instances[members.leader()];
-    let job = Job::shell("job-NUMBER", 0, "true");
-    let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));
-    let manifest: Arc<str> =
-        std::fs::read_to_string(job.write(leader.data())).expect("it is there").into();
     let folder = tempfile::tempdir().expect("room");
     let node = node(&members);
     let client = || {
@@ -218,15 +196,9 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
     });
 
     let comparison = Comparison { runtime, transport, etcd, dialer };
-    // Submit jobs last, because a hundred thousand of them would slow down the small changes.
     for load in Load::ALL {
         let label = || Label { client: client(), node: Arc::clone(&node) };
-        comparison.run(load, "small changes", label);
-    }
-
-    for load in Load::ALL {
-        let submit = || Submit { client: client(), manifest: Arc::clone(&manifest) };
-        comparison.run(load, "submitted jobs", submit);
+        comparison.run(load, label);
     }
 }
 
@@ -239,7 +211,7 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    fn run<W: Writer>(&self, load: Load, what: &str, connect: impl Fn() -> W) {
+    fn run<W: Writer>(&self, load: Load, connect: impl Fn() -> W) {
         let Self { runtime, transport, etcd, dialer } = self;
         let mut puts = Totals::default();
         let mut writes = Totals::default();
@@ -255,7 +227,7 @@ impl Comparison<'_> {
         if let Some(etcd) = etcd {
             print(&format!("{transport}: {}, puts", etcd.version), load, &puts);
         }
-        print(&format!("{transport}: Muster, {what}"), load, &writes);
+        print(&format!("{transport}: Muster, small changes"), load, &writes);
     }
 }
 

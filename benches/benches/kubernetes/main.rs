@@ -1,5 +1,6 @@
-//! Measures the Kubernetes API of one coordinator, with fsync: creations, watch latency, and a list
-//! of 10,000 pods.
+//! Measures the Kubernetes API of one coordinator, with fsync: creations beside a kube-apiserver,
+//! watch latency, and a list of 10,000 pods. An argument selects one part: `jobs`, `config-maps` or
+//! `reads`. Each part starts its own servers.
 //!
 //! Clients share the machine with the coordinator. Like kubectl they use TLS, each over its own
 //! connection.
@@ -7,10 +8,15 @@
 use std::time::{Duration, Instant};
 
 use muster_benches::{Api, Cluster, Samples, compare, describe_machine, is_measurement, rounds};
-use muster_tests::{Job, KubeApiserver};
+use muster_tests::Job;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::task::JoinSet;
+
+use crate::creations::Workload;
+
+mod creations;
+mod peer;
 
 const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 const JOBS_PATH: &str = "/apis/kubeflow.org/v1/namespaces/default/pytorchjobs";
@@ -19,62 +25,42 @@ fn print(what: &str, took: &Samples) {
     println!("{what}: p50 {:.2} ms, p99 {:.2} ms", took.median() * 1e3, took.quantile(0.99) * 1e3);
 }
 
-/// Clients that create one object after the other, for a while.
-async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usize) -> f64 {
-    let span = Duration::from_millis(if is_measurement() { 4_000 } else { 200 });
-    let mut tasks = JoinSet::new();
-    let begin = Instant::now();
-    for client in 0..clients {
-        let api = api.clone();
-        let path = path.to_owned();
-        let mut object = object.clone();
-        let prefix = what.replace(' ', "-").to_lowercase();
-        tasks.spawn(async move {
-            let mut connection = api.connect().await;
-            let mut took = Vec::new();
-            // On a slow machine, connecting can take the whole span.
-            while took.is_empty() || begin.elapsed() < span {
-                let name = format!("{prefix}-{clients}-{client}-{}", took.len());
-                object["metadata"]["name"] = name.into();
-                let body = object.to_string();
-                let start = Instant::now();
-                connection.request("POST", &path, &body).await;
-                took.push(start.elapsed());
-            }
-            took
-        });
-    }
+/// Measures the submission of jobs. They are suspended, so neither server has pods to create.
+async fn jobs() {
+    let job = Job::shell("job", 1, "true").with("/spec/runPolicy", json!({"suspend": true}));
+    let workload = Workload {
+        kind: "PyTorchJobs",
+        path: JOBS_PATH,
+        object: job.manifest(),
+        checked_field: "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0/command",
+    };
 
-    let mut took = Samples::default();
-    let mut count = 0_u32;
-    while let Some(done) = tasks.join_next().await {
-        for duration in done.expect("no client panics") {
-            took.add(duration);
-            count += 1;
-        }
-    }
-
-    let rate = f64::from(count) / begin.elapsed().as_secs_f64();
-    print(&format!("{what} by {clients} clients: {rate:.0}/s"), &took);
-    rate
+    let cluster = Cluster::start(0, "");
+    let Some(mut server) = peer::start() else {
+        return creations::measure(&workload, &cluster, None).await;
+    };
+    peer::install_definitions(&mut server);
+    let theirs = Api::beside(&server).await;
+    creations::measure(&workload, &cluster, Some(&theirs)).await;
 }
 
-/// Measures both servers alternately: creations, and a list of 5,000 objects.
-async fn beside(ours: &Api, theirs: &Api, map: &Value) {
-    for clients in [1, 64, 512] {
-        let mut ratios = Vec::new();
-        for round in 0..5 {
-            let muster =
-                create(ours, &format!("muster {round}"), CONFIG_MAPS_PATH, map, clients).await;
-            let other =
-                create(theirs, &format!("kubernetes {round}"), CONFIG_MAPS_PATH, map, clients)
-                    .await;
-            ratios.push(muster / other);
-        }
-        ratios.sort_by(f64::total_cmp);
-        println!("config maps by {clients} clients: {:.2} times ({ratios:.2?})", ratios[2]);
-    }
-    let mut here = ours.connect().await;
+/// Measures the creation of ConfigMaps, and a list of 5,000 of them.
+async fn config_maps() {
+    let workload = Workload {
+        kind: "ConfigMaps",
+        path: CONFIG_MAPS_PATH,
+        object: json!({"metadata": {}, "data": {"text": "x".repeat(400)}}),
+        checked_field: "/data/text",
+    };
+
+    let cluster = Cluster::start(0, "");
+    let Some(server) = peer::start() else {
+        return creations::measure(&workload, &cluster, None).await;
+    };
+    let theirs = Api::beside(&server).await;
+    creations::measure(&workload, &cluster, Some(&theirs)).await;
+
+    let mut here = Api::of(&cluster).connect().await;
     let mut there = theirs.connect().await;
     let path = format!("{CONFIG_MAPS_PATH}?limit=5000");
     let mut took = [Samples::default(), Samples::default()];
@@ -85,7 +71,7 @@ async fn beside(ours: &Api, theirs: &Api, map: &Value) {
             took.add(start.elapsed());
         }
     }
-    compare("a list of 5,000 config maps", &took[0], "kube-apiserver", &took[1]);
+    compare("a list of 5,000 ConfigMaps", &took[0], "kube-apiserver", &took[1]);
 }
 
 /// Measures the time from an update request until each watcher has received it.
@@ -151,6 +137,16 @@ async fn list(api: &Api, cluster: &Cluster) {
     println!("a list of {} pods, {} KiB: {took}", jobs * each, size >> 10);
 }
 
+/// Measures watches and a list of pods.
+async fn reads() {
+    let cluster = Cluster::start(0, "");
+    let api = Api::of(&cluster);
+    for watchers in [1, 100, 1_000] {
+        fan_out(&api, watchers).await;
+    }
+    list(&api, &cluster).await;
+}
+
 fn main() {
     println!("{}", describe_machine());
     // Each of the thousand watchers needs a file descriptor.
@@ -160,28 +156,17 @@ fn main() {
 
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let cluster = Cluster::start(0, "");
-    let api = Api::of(&cluster);
-    let manifest = Job::shell("job", 0, "true")
-        .with("/spec/runPolicy", json!({"suspend": true}))
-        .write(cluster.path());
-    let manifest = std::fs::read(manifest).expect("it was written");
-    let job: Value = serde_json::from_slice(&manifest).expect("it is JSON");
+    let runtime = runtime.expect("a runtime");
 
-    let map = json!({"metadata": {}, "data": {"text": "x".repeat(400)}});
-    runtime.expect("a runtime").block_on(async {
-        match is_measurement().then(KubeApiserver::start) {
-            Some(Ok(server)) => beside(&api, &Api::beside(&server).await, &map).await,
-            Some(Err(reason)) => eprintln!("skipped: a kube-apiserver beside it: {reason}"),
-            None => {}
-        }
-        for watchers in [1, 100, 1_000] {
-            fan_out(&api, watchers).await;
-        }
-        for clients in [1, 64, 512] {
-            create(&api, "config maps", CONFIG_MAPS_PATH, &map, clients).await;
-            create(&api, "suspended PyTorchJobs", JOBS_PATH, &job, clients).await;
-        }
-        list(&api, &cluster).await;
-    });
+    let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
+    let is_selected = |part: &str| only.as_deref().is_none_or(|only| only == part);
+    if is_selected("jobs") {
+        runtime.block_on(Box::pin(jobs()));
+    }
+    if is_selected("config-maps") {
+        runtime.block_on(Box::pin(config_maps()));
+    }
+    if is_selected("reads") {
+        runtime.block_on(Box::pin(reads()));
+    }
 }
