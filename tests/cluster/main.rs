@@ -56,6 +56,7 @@ mod predictors;
 mod procedures;
 mod programs;
 mod queues;
+mod quick_start;
 mod readme;
 mod recovery;
 mod released;

@@ -199,7 +199,7 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
 
 #[test]
 #[ignore = "verify: needs scikit-learn and curl"]
-fn the_readme_leads_from_a_training_to_a_prediction() {
+fn the_guide_leads_from_a_training_to_a_prediction() {
     if !has_programs(&["curl"]) {
         return;
     }
@@ -210,7 +210,7 @@ fn the_readme_leads_from_a_training_to_a_prediction() {
     let muster = |words: &[&str]| {
         Outcome::of(instance.command(words).current_dir(folder.path()).output().expect("it runs"))
     };
-    let block = crate::readme::block("muster serve");
+    let block = crate::readme::block("docs/guides/serving.md", "muster serve iris.joblib");
     let [train, serve, call] = block.lines().collect::<Vec<_>>()[..] else { panic!("{block}") };
     let [_, served] =
         [train, serve].map(|line| muster(&line.split(' ').skip(1).collect::<Vec<_>>()).ok());

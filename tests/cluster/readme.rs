@@ -1,4 +1,39 @@
-//! Runs the commands in README.md as printed, on machines without a Muster installation.
+//! Runs the commands in README.md and the first commands of the manual's guides as printed, on
+//! machines without a Muster installation.
+//!
+//! Each promise of the README has a test on the team's cluster. The table names its module below
+//! `team_cluster`, or the beginning of its name.
+//!
+//! | promise | test |
+//! |---|---|
+//! | the first command trains a model | `readme::the_first_example_trains` |
+//! | scripts for torchrun run unchanged | `a_training_in_the_full_environment` |
+//! | the nodes get a copy of the folder | `the_member_uses_tls_is_no_admin` |
+//! | Kubeflow's manifests run | `readme::the_first_example_trains`, `job_steps` |
+//! | a job resumes after a killed rank | `resuming::a_killed_ddp_script`, `launchers` |
+//! | and after a lost node or coordinator | `readme::a_job_outlives_its_coordinator` |
+//! | a standby makes the restart warm | `warm_restarts` |
+//! | searches | `an_experiment_finds_the_best_value`, `tutorial` |
+//! | pipelines | `a_pipeline_passes_an_artifact`, `artifacts` |
+//! | serving | `a_service_answers_the_member`, `predictors` |
+//! | notebooks | `notebook_projects::jupyterlab_works_on_the_project` |
+//! | kubectl and the SDKs work | `workstation::kubectl_and_the_sdks_work` |
+//! | teams have roles, queues and quotas | `people`, `gpu_quotas`, `a_job_waits_in_the_queue` |
+//! | single sign-on | `single_sign_on` |
+//! | users are kept apart | `the_member_uses_tls_is_no_admin`, `store_access` |
+//! | Secrets are encrypted | `secrets` |
+//! | the web page | `browser`, `results_table` |
+//! | `muster doctor --gpu-test` | `gpu_test` |
+//!
+//! The remaining promises need another kind of cluster:
+//!
+//! | promise | test |
+//! |---|---|
+//! | three coordinators tolerate a failure | `machines::a_job_trains_through_everything` |
+//! | the nodes get the user's packages | `submitting::a_node_that_shares_no_files` |
+//! | jobs run in images | `containers`, `images` |
+//! | Muster runs on Kubernetes | `operator::installation`, `helm_chart` |
+//! | the packages install and train | `packages` |
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -118,11 +153,14 @@ impl Drop for Machines {
     }
 }
 
-/// Returns the README's shell block that contains `text`.
-pub(crate) fn block(text: &str) -> String {
-    let readme = include_str!("../../README.md");
-    let mut blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.find(|block| block.contains(text)).expect("README.md has it").to_owned()
+/// Returns the first shell block of a page that contains `text`. `page` is relative to the
+/// repository's root.
+pub(crate) fn block(page: &str, text: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
+    let content = fs::read_to_string(path).unwrap_or_else(|error| panic!("{page}: {error}"));
+    let mut blocks = content.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let found = blocks.find(|block| block.contains(text));
+    found.unwrap_or_else(|| panic!("{page} has no shell block with {text:?}")).to_owned()
 }
 
 #[test]
@@ -139,7 +177,7 @@ fn the_pipeline() {
         outside.command(&["pipeline", "run", &example("preprocess_train").replace(".yaml", ".py")]);
     run.env("PATH", &machines.path).env("MUSTER_ENVIRONMENTS", environments());
     Outcome::of(run.output().expect("muster runs")).ok();
-    machines.run(0, &block("muster pipeline run"));
+    machines.run(0, &block("docs/guides/pipelines.md", "muster pipeline lineage first"));
     machines.run(0, "muster down");
     for line in ["Output=3", "epoch 29: slope", "train.model"] {
         assert!(machines.output(0).contains(line), "{}", machines.output(0));
@@ -149,7 +187,7 @@ fn the_pipeline() {
 #[test]
 #[ignore = "verify: needs torch"]
 fn the_first_command_trains_a_model_with_no_one_or_many_gpus() {
-    let command = block("cargo run -- run");
+    let command = block("README.md", "cargo run -- run");
     let arguments: Vec<&str> = command.split_whitespace().skip(3).collect();
 
     for cards in [0, 1, 8] {
@@ -183,7 +221,7 @@ fn status_says_whether_the_coordinator_is_unoptimized() {
 #[ignore = "verify: needs root and torch"]
 fn the_training_of_a_script() {
     let Some(machines) = Machines::new(1) else { return };
-    machines.run(0, &block("-- python examples/train.py"));
+    machines.run(0, &block("docs/guides/training.md", "-- python examples/train.py"));
     machines.run(0, "muster down");
     for rank in 0..2 {
         let line = format!("[worker-0 {rank}] rank {rank} of 2 on cpu: loss 0.0");
@@ -195,7 +233,8 @@ fn the_training_of_a_script() {
 #[ignore = "long: needs root, kubectl and torch"]
 fn the_session_with_kubectl() {
     let Some(machines) = Machines::new(1) else { return };
-    let mut shell = machines.shell(0, &block("muster kubeconfig")).spawn().expect("a shell");
+    let session = block("docs/guides/from-kubeflow.md", "get pytorchjobs -w");
+    let mut shell = machines.shell(0, &session).spawn().expect("a shell");
     // The block ends with a watch, which never exits.
     until("the job succeeds", || machines.output(0).contains("Succeeded").then_some(()));
     shell.kill().expect("the child can be killed");
@@ -206,7 +245,7 @@ fn the_session_with_kubectl() {
 #[ignore = "verify: needs root"]
 fn three_machines_and_a_workstation() {
     let Some(mut machines) = Machines::new(4) else { return };
-    let mut text = block("--role member");
+    let mut text = block("docs/operations/cluster.md", "muster run --nodes 3");
     for machine in 0..3 {
         text = text.replace(&format!("10.0.0.{}", machine + 1), &Net::address(machine));
     }

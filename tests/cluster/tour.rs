@@ -7,17 +7,11 @@ use std::process::Command;
 use muster_tests::{Instance, Outcome, free_port, muster_binary};
 use serde_json::{Value, json};
 
-/// Returns the tutorial's shell block that contains `text`.
-fn block(text: &str) -> &'static str {
-    let tutorial = include_str!("../../docs/getting-started/tutorial.md");
-    let mut blocks = tutorial.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.find(|block| block.contains(text)).expect("the tutorial has it")
-}
-
 /// Runs the tutorial's shell block that contains `text`, with `options` after that text.
 pub(crate) fn run_block(instance: &Instance, text: &str, options: &str) {
+    let block = crate::readme::block("docs/getting-started/tutorial.md", text);
     // The test starts and stops the instance itself.
-    let block = block(text).replace("muster up -d", "").replace("muster down", "");
+    let block = block.replace("muster up -d", "").replace("muster down", "");
     shell(instance, &block.replace(text, &format!("{text} {options}")));
 }
 

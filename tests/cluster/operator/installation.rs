@@ -116,15 +116,17 @@ pub(super) fn assert_bad_input_is_refused(cluster: &Kubernetes) {
 }
 
 #[test]
-#[ignore = "long: the README's commands for Kubernetes"]
-fn the_readme_leads_from_helm_to_a_training_that_resumes() {
+#[ignore = "long: the manual's commands for Kubernetes"]
+fn the_manual_leads_from_helm_to_a_training_that_resumes() {
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.load_operator_image();
     cluster.load_image(&Image::python(TORCH_IMAGE, ""));
     create_volume(&cluster);
     let programs = kubernetes_programs().expect("the cluster is made of them");
     let mut shell = cluster.command("sh");
-    shell.args(["-ec", &crate::readme::block("helm install").replace("REGISTRY/", "")]);
+    let page = "docs/operations/kubernetes.md";
+    let commands = crate::readme::block(page, "kubectl delete pod train-worker-0");
+    shell.args(["-ec", &commands.replace("REGISTRY/", "")]);
     shell.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     shell.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let printed = Outcome::of(shell.output().expect("a shell")).ok().stdout;
