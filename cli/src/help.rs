@@ -50,7 +50,7 @@ fn first_page(root: &Command) -> StyledStr {
 }
 
 /// Returns the visible commands by group.
-fn groups(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
+pub(crate) fn groups(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
     let mut ungrouped: Vec<&Command> =
         root.get_subcommands().filter(|command| !command.is_hide_set()).collect();
     let mut groups = Vec::new();
@@ -89,7 +89,7 @@ fn add_examples(command: Command, path: &str) -> Command {
 }
 
 /// Returns the path of each command that has examples, and their text.
-fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
     let sections = EXAMPLES.strip_prefix('[').unwrap_or_default().split("\n[");
     sections.filter_map(|section| section.split_once("]\n"))
 }

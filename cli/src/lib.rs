@@ -8,11 +8,15 @@ mod allocator;
 mod args;
 mod cluster;
 mod commands;
+#[cfg(test)]
+mod commands_reference;
 mod connect;
 mod daemon;
 mod discovery;
 mod exit;
 mod files;
+#[cfg(test)]
+mod generated_pages;
 mod help;
 #[cfg(test)]
 mod help_snapshot;

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Command, CommandFactory as _};
 
 use crate::commands::Cli;
+use crate::generated_pages::{self, repository};
 
 const PREFIX: &str = "MUSTER_";
-const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p muster variables_reference";
 const PRODUCT_FOLDERS: [&str; 7] =
     ["api", "cli", "coordinator", "operators", "python", "support", "worker"];
 
@@ -222,10 +222,6 @@ const SECTIONS: [Section; 5] = [
     },
 ];
 
-fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
 /// Collects a table row for each variable that a flag of `command` or its subcommands reads.
 fn collect_flag_rows(command: &Command, rows: &mut BTreeMap<String, String>) {
     for argument in command.get_arguments() {
@@ -240,12 +236,12 @@ fn collect_flag_rows(command: &Command, rows: &mut BTreeMap<String, String>) {
 }
 
 fn render() -> String {
-    let mut page = format!(
-        "# Environment variables\n\n<!-- Generated: {REGENERATE} -->\n\n\
-         Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and \
+    let mut page = generated_pages::header("Environment variables");
+    page.push_str(
+        "Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and \
          `TF_CONFIG`.\n\n\
          ## Defaults for flags\n\nA flag on the command line takes precedence.\n\n\
-         | variable | flag | meaning |\n|---|---|---|\n"
+         | variable | flag | meaning |\n|---|---|---|\n",
     );
     let mut rows = BTreeMap::new();
     collect_flag_rows(&Cli::command(), &mut rows);
@@ -290,11 +286,7 @@ fn collect_used_names(path: &Path, names: &mut BTreeSet<String>) {
 
 #[test]
 fn the_page_is_up_to_date() {
-    let path = repository().join("docs/reference/environment-variables.md");
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&path, render()).expect("the page is writable");
-    }
-    assert!(fs::read_to_string(path).is_ok_and(|page| page == render()), "run: {REGENERATE}");
+    generated_pages::assert_up_to_date("docs/reference/environment-variables.md", &render());
 }
 
 #[test]

@@ -202,7 +202,28 @@ fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::Write as _;
+
     use super::*;
+    use crate::generated_pages;
+
+    /// The page that lists the codes.
+    const INDEX: &str = "README.md";
+
+    #[test]
+    fn the_page_is_up_to_date() {
+        let mut index = generated_pages::header("Error codes");
+        index.push_str(
+            "Each code has a page that says what is wrong and what to do. \
+             `muster explain CODE` prints the same page in a terminal.\n\n\
+             | code | meaning |\n|---|---|\n",
+        );
+        for (code, page) in PAGES {
+            let (_, title) = page.lines().next().unwrap().split_once(": ").unwrap();
+            let _ = writeln!(index, "| [{code}]({code}.md) | {title} |");
+        }
+        generated_pages::assert_up_to_date(&format!("docs/reference/errors/{INDEX}"), &index);
+    }
 
     #[test]
     fn every_code_has_a_page_and_every_page_a_code() {
@@ -216,7 +237,8 @@ mod tests {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors");
         for file in std::fs::read_dir(folder).unwrap() {
             let name = file.unwrap().file_name().into_string().unwrap();
-            assert!(codes.iter().any(|code| name == format!("{code}.md")), "{name} has no code");
+            let has_code = codes.iter().any(|code| name == format!("{code}.md"));
+            assert!(has_code || name == INDEX, "{name} has no code");
         }
         assert!(page("m1001").is_some());
         assert!(page("M9999").is_none());
