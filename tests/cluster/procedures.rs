@@ -1,4 +1,4 @@
-//! Runs the recovery procedures of docs/operations/cluster.md with the commands that it prints.
+//! Runs the recovery procedures of docs/operations/backup-and-recovery.md as they are printed.
 
 mod lab;
 

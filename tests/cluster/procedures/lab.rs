@@ -1,4 +1,4 @@
-//! A cluster that is set up and operated with the commands in docs/operations/cluster.md.
+//! A cluster that is set up and operated with the commands in docs/operations.
 
 use std::fs;
 use std::process::Stdio;
@@ -8,7 +8,11 @@ use serde_json::Value;
 
 use crate::readme::Machines;
 
-pub(super) const MANUAL: &str = include_str!("../../../docs/operations/cluster.md");
+const PAGES: [&str; 3] = [
+    include_str!("../../../docs/operations/cluster.md"),
+    include_str!("../../../docs/operations/nodes.md"),
+    include_str!("../../../docs/operations/backup-and-recovery.md"),
+];
 
 /// The machine with the address 10.0.0.4, which has no daemon at first.
 pub(super) const SPARE: usize = 3;
@@ -17,7 +21,8 @@ pub(super) const NODES: [usize; 2] = [4, 5];
 
 /// Returns the text below a heading of the manual, up to the next heading.
 pub(super) fn section(heading: &str) -> &'static str {
-    let (_, rest) = MANUAL.split_once(&format!("# {heading}\n")).expect("the manual has it");
+    let line = format!("## {heading}\n");
+    let (_, rest) = PAGES.iter().find_map(|page| page.split_once(&line)).expect("a page has it");
     rest.split("\n##").next().expect("some text")
 }
 
@@ -87,7 +92,7 @@ impl Lab {
     }
 
     pub(super) fn add_node(&mut self, machine: usize) {
-        let [create_token, agent] = commands("Nodes");
+        let [create_token, agent] = commands("Adding a node");
         self.run(0, &create_token);
         self.copy(0, machine, "agent.token");
         self.start(machine, &as_node(machine, &agent));
