@@ -139,7 +139,8 @@ impl GangSpec {
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The position in the metric's sequence of values, starting at 1.
+    /// The position among the values of the current attempt, starting at 1. An extreme from an
+    /// earlier attempt has 0.
     pub number: u64,
     /// When it was measured.
     pub at: Timestamp,

@@ -15,8 +15,8 @@ use muster_model::curves::JobCurves;
 use muster_model::routes::Routing;
 use muster_model::{
     Dependency, Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric,
-    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, PersonId, Rank, Reason, ReplicaId, RequestId,
-    Severity, StepOutputs, Timestamp, TokenId, Uid, UserName,
+    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, PersonId, Rank, Reason, ReplicaId, ReplicaPhase,
+    RequestId, Severity, StepOutputs, Timestamp, TokenId, Uid, UserName,
 };
 
 use crate::accounts::NamespaceAccount;
@@ -26,6 +26,7 @@ use crate::command::Notice;
 use crate::data::{self, DataKey, DataRecord, NodeStorage};
 use crate::encryption::Encryption;
 use crate::level::{Feature, Level};
+use crate::metrics;
 use crate::people::Person;
 use crate::policy::Policy;
 use crate::quorum::Quorum;
@@ -340,7 +341,7 @@ impl<'a> Draft<'a> {
                 data::forget_namespace(self, &key.name);
             }
             if let Some(uid) = self.objects.get(key.clone()).map(|old| old.uid.clone()) {
-                self.set_metrics(uid, None);
+                self.remove_metrics(uid);
             }
             self.remove_object_events(&key);
         }
@@ -472,8 +473,17 @@ impl<'a> Draft<'a> {
         self.contents.set(job, contents);
     }
 
-    pub(crate) fn set_metrics(&mut self, owner: Uid, metrics: Option<Vec<Metric>>) {
-        self.metrics.set(owner, metrics);
+    pub(crate) fn metrics(&self, key: &Uid) -> Option<&Vec<Metric>> {
+        self.metrics.get(key.clone())
+    }
+
+    pub(crate) fn set_metrics(&mut self, key: Uid, metrics: Vec<Metric>) {
+        self.metrics.set(key, Some(metrics));
+    }
+
+    fn remove_metrics(&mut self, owner: Uid) {
+        self.metrics.set(metrics::earlier_key(&owner), None);
+        self.metrics.set(owner, None);
     }
 
     pub(crate) fn curves(&self, job: JobId) -> Option<&JobCurves> {
@@ -603,6 +613,9 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn set_replica(&mut self, id: ReplicaId, replica: Option<Replica>) {
+        if replica.as_ref().is_some_and(|new| new.phase == ReplicaPhase::Assigned) {
+            metrics::on_assigned(self, id);
+        }
         self.replicas.set(id, replica);
     }
 
@@ -760,7 +773,7 @@ impl<'a> Draft<'a> {
         if let Some(job) = self.base.job(job)
             && self.base.metrics_owner(job) == job.uid
         {
-            self.set_metrics(job.uid.clone(), None);
+            self.remove_metrics(job.uid.clone());
         }
 
         self.set_job(job, None);

@@ -138,6 +138,8 @@ pub enum Feature {
     CurveSummaries,
     /// The records of the data on the nodes' disks.
     DataRecords,
+    /// The metrics of a job's earlier attempts, in a row that older members would never delete.
+    EarlierMetrics,
     /// EFA ports in the topology of nodes.
     EfaPorts,
     /// Gangs whose size changes.
@@ -272,6 +274,7 @@ impl Feature {
             | Self::ModelPins
             | Self::ModelVersions
             | Self::NodeFaults
+            | Self::EarlierMetrics
             | Self::EfaPorts
             | Self::Encryption
             | Self::Evictions
@@ -321,6 +324,7 @@ impl fmt::Display for Feature {
             Self::Curves => "curves of its values",
             Self::CurveSummaries => "curves of its output and event files",
             Self::DataRecords => "the records of data on nodes",
+            Self::EarlierMetrics => "the metrics of earlier attempts",
             Self::EfaPorts => "the EFA ports of nodes",
             Self::ElasticScaling => "elastic scaling",
             Self::Encryption => "encrypted Secrets",

@@ -35,6 +35,7 @@ pub mod invariants;
 mod level;
 mod lifecycle;
 mod messages;
+mod metrics;
 mod model_pins;
 mod notifications;
 mod own_checkpoints;

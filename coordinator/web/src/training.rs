@@ -110,7 +110,9 @@ pub(super) fn point_json(step: u64, value: f64) -> Value {
 /// Returns the curves of collected metrics, over the numbers of their reports.
 pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
     let curve = |metric: &Metric| {
-        let extremes = [&metric.min, &metric.max].into_iter().flatten();
+        // The extremes of earlier attempts have no place on this axis.
+        let extremes =
+            [&metric.min, &metric.max].into_iter().flatten().filter(|sample| sample.number > 0);
         let mut samples: Vec<_> =
             metric.curve.iter().chain(extremes).chain([&metric.latest]).collect();
         samples.sort_by_key(|sample| sample.number);

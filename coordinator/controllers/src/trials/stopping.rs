@@ -107,6 +107,8 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
         let trials = owned.objects_since(TRIALS, phase.as_str(), Index(0)).rev();
         for key in trials.filter(|key| *key != view.key).take(MAX_COMPARED_TRIALS) {
             let uid = view.state.tables().objects.get(key).map(|trial| &trial.uid);
+            // A trial that has continued from a checkpoint looks better than it was at that count.
+            let uid = uid.filter(|uid| !view.state.has_earlier_metrics(uid));
             let reports = uid.and_then(|uid| reports(view, uid, metric));
             others.extend(reports.map(|reports| (reports, phase == TrialPhase::Succeeded)));
         }

@@ -33,12 +33,14 @@ pub(super) async fn metrics(
 fn to_wire(metric: &Metric) -> wire::MeasuredMetric {
     let extremes = [&metric.min, &metric.max].into_iter().flatten();
     let samples = metric.points().chain(extremes).chain([&metric.latest]);
-    let samples: BTreeMap<u64, _> = samples.map(|sample| (sample.number, sample)).collect();
-    let value = |(number, sample): (u64, &muster_model::Sample)| wire::MeasuredValue {
-        number,
+    // Both extremes have the number 0 if they are from earlier attempts.
+    let samples: BTreeMap<_, _> =
+        samples.map(|sample| ((sample.number, sample.at.0, &sample.value), sample)).collect();
+    let value = |sample: &muster_model::Sample| wire::MeasuredValue {
+        number: sample.number,
         at_ms: sample.at.0,
         value: sample.value.clone(),
     };
-    let values = samples.into_iter().map(value).collect();
+    let values = samples.into_values().map(value).collect();
     wire::MeasuredMetric { name: metric.name.clone(), values }
 }

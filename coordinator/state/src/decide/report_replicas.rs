@@ -3,7 +3,7 @@
 //! orders correct it.
 
 use muster_model::{
-    Exit, ExitStatus, JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
+    Exit, ExitStatus, JobId, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
 };
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
@@ -11,6 +11,7 @@ use crate::curves;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
+use crate::metrics;
 use crate::model_pins;
 use crate::record::{JobStatus, Replica, Survivor};
 use crate::restore;
@@ -59,7 +60,7 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Metrics(metrics) if draft.expect_job(id.job).gang.has_outputs() => {
             return set_outputs(draft, id.job, StepOutputs::from_metrics(metrics));
         }
-        Reported::Metrics(metrics) => return set_metrics(draft, id.job, metrics),
+        Reported::Metrics(reported) => return metrics::on_reported(draft, id.job, reported),
         Reported::Curves(report) => return curves::on_reported(draft, id, report),
         Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
         Reported::Training(report) => return training::on_reported(draft, id, report),
@@ -122,20 +123,11 @@ fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {
     }
 }
 
-/// Replaces the job's metrics. Each report contains everything measured since the generation
-/// started.
-fn set_metrics(draft: &mut Draft<'_>, job: JobId, metrics: &[Metric]) {
-    if draft.supports_or_warn(job, Feature::Metrics) {
-        let owner = draft.base.metrics_owner(draft.expect_job(job));
-        draft.set_metrics(owner, Some(metrics.to_vec()));
-    }
-}
-
 fn set_outputs(draft: &mut Draft<'_>, job: JobId, outputs: StepOutputs) {
     if draft.supports(Feature::StepOutputs) {
         draft.set_outputs(job, Some(outputs));
     } else {
-        set_metrics(draft, job, &outputs.into_metrics());
+        metrics::on_reported(draft, job, &outputs.into_metrics());
     }
 }
 

@@ -2,8 +2,8 @@
 
 use muster_model::curves::{Axis, CurveReport, Point, ReportedCurve, Series, Source};
 use muster_model::{
-    ExitStatus, Metric, Progress, Rank, ReplicaId, StepOutputs, Timestamp, TrainingReport,
-    TrainingStep,
+    ExitStatus, JobId, Metric, MetricsSource, MetricsSpec, Millis, Progress, Rank, ReplicaId,
+    StepOutputs, Timestamp, TrainingReport, TrainingStep,
 };
 use muster_state::{Accepted, Apply, Body, Reported};
 
@@ -57,6 +57,85 @@ fn metrics_last_as_long_as_the_job_that_nobody_owns() {
     world.delete("ddp").expect("it may go");
     world.settle();
     assert_eq!(world.state.tables().metrics.get(&uid), None);
+}
+
+fn submit_measured(world: &mut World) -> JobId {
+    let mut body = world.create("trial", &Shape::ddp(1));
+    let Body::Apply(all) = &mut body else { panic!("it applies") };
+    let Apply::Create(create) = &mut all[0] else { panic!("it creates") };
+    create.gang.metrics = Some(MetricsSpec {
+        rank: Rank(0),
+        names: vec!["loss".into()],
+        source: MetricsSource::Pushed,
+        interval: Millis(1_000),
+    });
+    let Ok(Accepted::Applied(jobs)) = world.command(body).into_result() else {
+        panic!("it is accepted")
+    };
+    world.settle();
+    jobs[0]
+}
+
+/// Reports all values of the current attempt. Returns the stored minimum, maximum and latest value.
+fn report_loss(world: &mut World, id: ReplicaId, values: &[&str]) -> [String; 3] {
+    let mut reported: Vec<Metric> = Vec::new();
+    for value in values {
+        match reported.first_mut() {
+            Some(loss) => loss.push(Timestamp(1), (*value).into()),
+            None => reported.push(Metric::new("loss".into(), Timestamp(1), (*value).into())),
+        }
+    }
+    let replica = world.state.replica(id).expect("it is placed").clone();
+    world.report(replica.node, id, replica.fence, Reported::Metrics(reported));
+
+    let uid = &world.state.job(id.job).expect("it is there").uid;
+    let loss = world.state.tables().metrics.get(uid).expect("it has reported")[0].clone();
+    [loss.min.unwrap().value, loss.max.unwrap().value, loss.latest.value]
+}
+
+fn restart(world: &mut World, id: ReplicaId) {
+    let fence = world.state.replica(id).expect("it is placed").fence;
+    world.end(id, ExitStatus::Signal(9));
+    world.settle();
+    world.advance(Millis::from_secs(10));
+    world.settle();
+    assert_ne!(world.state.replica(id).expect("it is placed").fence, fence);
+}
+
+#[test]
+fn the_extremes_of_metrics_cover_all_attempts() {
+    let mut world = World::with_nodes(&[2, 2]);
+    crate::owners::announce(&mut world, "0.4.0").expect("it may");
+    let id = ReplicaId { job: submit_measured(&mut world), rank: Rank(0) };
+    let uid = world.state.job(id.job).expect("it is there").uid.clone();
+    assert_eq!(report_loss(&mut world, id, &["9", "2", "3"]), ["2", "9", "3"]);
+    assert!(!world.state.has_earlier_metrics(&uid));
+
+    restart(&mut world, id);
+    assert!(world.state.has_earlier_metrics(&uid));
+    assert_eq!(report_loss(&mut world, id, &[]), ["2", "9", "3"]);
+    assert_eq!(report_loss(&mut world, id, &["nan"]), ["2", "9", "nan"]);
+    assert_eq!(report_loss(&mut world, id, &["1"]), ["1", "9", "1"]);
+    // The shim withdraws values when their file is written anew.
+    assert_eq!(report_loss(&mut world, id, &["10", "4"]), ["2", "10", "4"]);
+
+    restart(&mut world, id);
+    assert_eq!(report_loss(&mut world, id, &["5"]), ["2", "10", "5"]);
+
+    world.delete("trial").expect("it may go");
+    world.settle();
+    assert_eq!(world.state.tables().metrics.len(), 0);
+}
+
+#[test]
+fn metrics_of_earlier_attempts_are_not_stored_while_a_member_would_ignore_them() {
+    let mut world = World::with_nodes(&[2, 2]);
+    crate::owners::announce(&mut world, "0.3.0").expect("it may");
+    let id = ReplicaId { job: submit_measured(&mut world), rank: Rank(0) };
+    report_loss(&mut world, id, &["2"]);
+    restart(&mut world, id);
+    assert_eq!(report_loss(&mut world, id, &["5"]), ["5", "5", "5"]);
+    assert_eq!(world.state.tables().metrics.len(), 1);
 }
 
 #[test]
