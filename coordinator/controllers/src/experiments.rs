@@ -155,7 +155,7 @@ impl Experiment<'_> {
         tally: &Tally,
         outcome: &mut Outcome,
     ) -> Result<(), UnreadableStatus> {
-        let was_suspended = status.is_suspended();
+        let was_suspended = status.has_suspension();
         self.complete_if_done(status, tally)?;
         if status.is_completed() {
             // Nothing would resume a suspended trial.

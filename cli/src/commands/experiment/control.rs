@@ -39,7 +39,7 @@ pub(crate) async fn change(
 
     let request = get_request(EXPERIMENTS, &global.namespace, name);
     let waiting = wait_until(client, &request, |status| match verb {
-        Verb::Suspend => status.is_suspended() || status.is_completed(),
+        Verb::Suspend => status.has_suspension() || status.is_completed(),
         Verb::Resume => !status.is_suspended() || status.waiting_for.is_some(),
         Verb::Stop => status.is_completed() && status.counts.trials == status.counts.ended(),
     });
@@ -47,6 +47,13 @@ pub(crate) async fn change(
     let status = ExperimentStatus::of(&experiment)?;
     if verb == Verb::Suspend && status.is_completed() {
         return Err(ended(&experiment, &status));
+    }
+    if verb == Verb::Suspend
+        && !status.is_suspended()
+        && let Some(obstacle) = &status.waiting_for
+    {
+        let message = format!("{name} starts no more trials, but is not suspended: {obstacle}");
+        return Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message));
     }
 
     report(client, request, &format!("{name} {}", verb.outcome(has_changed)), format).await?;

@@ -13,20 +13,37 @@ impl Experiment<'_> {
     /// Suspends the next jobs. A trial that gets its job later is suspended then.
     pub(super) fn suspend(&self, status: &mut ExperimentStatus, step: &mut Step) {
         let limit = max_copies(MAX_COMMAND_BYTES, self.template_bytes()).min(MAX_TRIALS_PER_STEP);
-        let updates =
-            self.unfinished_jobs().filter_map(|id| set_suspend(self.view.state, id, true));
-        step.update.extend(updates.take(limit));
-        status.mark_suspended(None, self.view.now);
+        let mut obstacle = None;
+        for id in self.unfinished_jobs() {
+            if step.update.len() >= limit {
+                break;
+            }
+            match set_suspend(self.view.state, id, true) {
+                Ok(update) => step.update.extend(update),
+                Err(error) => obstacle = obstacle.or(Some(error)),
+            }
+        }
+
+        match obstacle {
+            None => status.mark_suspended(None, self.view.now),
+            Some(obstacle) => status.mark_not_suspended(&obstacle.to_string(), self.view.now),
+        }
     }
 
     /// Resumes the next job, or removes the condition `Suspended` if there is none. Each job has a
     /// step of its own, because a quota may have room for only some of them.
     pub(super) fn resume(&self, status: &mut ExperimentStatus, step: &mut Step) {
-        let next = self.unfinished_jobs().find_map(|id| set_suspend(self.view.state, id, false));
-        let Some(update) = next else {
-            status.conditions.remove(ConditionType::Suspended);
-            status.waiting_for = None;
-            return;
+        let mut jobs = self.unfinished_jobs();
+        let update = match jobs.find_map(|id| set_suspend(self.view.state, id, false).transpose()) {
+            Some(Ok(update)) => update,
+            Some(Err(obstacle)) => {
+                return status.mark_suspended(Some(&obstacle.to_string()), self.view.now);
+            }
+            None => {
+                status.conditions.remove(ConditionType::Suspended);
+                status.waiting_for = None;
+                return;
+            }
         };
 
         let refusal = self.view.refused.map(ToString::to_string);
@@ -40,20 +57,35 @@ impl Experiment<'_> {
     }
 }
 
-/// Returns the update that suspends or resumes a job. There is none if the job is in that state
-/// already, or if its kind cannot be suspended.
-fn set_suspend(state: &State, id: JobId, suspend: bool) -> Option<UpdateJob> {
-    let job = state.job(id).filter(|job| job.gang.run_policy.suspend != suspend)?;
-    // Only manifests that parsed are stored.
-    let mut manifest: Value = serde_json::from_str(&job.manifest).ok()?;
-    let action = if suspend { "suspend" } else { "resume" };
-    Resource::of_manifest(&manifest).ok()?.action(action)?.apply(&mut manifest, None);
+/// Why a job can be neither suspended nor resumed.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("the manifest of the job {job} cannot be read ({cause}); delete that job")]
+    Unreadable { job: String, cause: String },
+    #[error("the kind of the job {job} cannot be suspended; let it end, or delete it")]
+    Unsupported { job: String },
+}
+
+/// Returns the update that suspends or resumes a job, or `None` if it is in that state already.
+fn set_suspend(state: &State, id: JobId, suspend: bool) -> Result<Option<UpdateJob>, Obstacle> {
+    let job = state.job(id).filter(|job| job.gang.run_policy.suspend != suspend);
+    let Some((job, based_on)) = job.zip(state.tables().jobs.version(&id)) else { return Ok(None) };
+
+    let unreadable = |cause: String| Obstacle::Unreadable { job: job.key.name.to_string(), cause };
+    let mut manifest: Value =
+        serde_json::from_str(&job.manifest).map_err(|error| unreadable(error.to_string()))?;
+    let resource =
+        Resource::of_manifest(&manifest).map_err(|error| unreadable(error.to_string()))?;
+    let Some(action) = resource.action(if suspend { "suspend" } else { "resume" }) else {
+        return Err(Obstacle::Unsupported { job: job.key.name.to_string() });
+    };
+    action.apply(&mut manifest, None);
 
     let mut gang = job.gang.clone();
     gang.run_policy.suspend = suspend;
-    Some(UpdateJob {
+    Ok(Some(UpdateJob {
         key: job.key.clone(),
-        based_on: state.tables().jobs.version(&id)?,
+        based_on,
         manifest: manifest.to_string(),
         managed: None,
         gang,
@@ -61,5 +93,5 @@ fn set_suspend(state: &State, id: JobId, suspend: bool) -> Option<UpdateJob> {
         reopens: false,
         owner: None,
         held: job.held,
-    })
+    }))
 }

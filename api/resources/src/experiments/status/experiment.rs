@@ -152,6 +152,21 @@ impl ExperimentStatus {
         self.waiting_for = wait_reason.map(str::to_owned);
     }
 
+    /// Records that the experiment should be suspended, but that a trial runs on.
+    pub fn mark_not_suspended(&mut self, obstacle: &str, now: Timestamp) {
+        if self.is_suspended() || !self.has_suspension() {
+            // `Running` has to be added again, because the last condition gives the state.
+            self.conditions.remove(ConditionType::Running);
+        }
+        self.conditions.set(ConditionType::Suspended, false, ("TrialNotSuspended", obstacle), now);
+        self.mark_running(Some(obstacle), now);
+    }
+
+    /// Whether the controller has acted on `spec.suspend`, even if a trial runs on.
+    pub fn has_suspension(&self) -> bool {
+        self.conditions.get(ConditionType::Suspended).is_some()
+    }
+
     /// Ends an experiment that a user has stopped. It succeeds only if it has a result.
     pub fn stop(&mut self, now: Timestamp) {
         let (kind, message) = if self.best_trial().is_some() {

@@ -103,6 +103,37 @@ fn suspended_trials_free_their_room_and_continue_under_another_leader() {
 }
 
 #[test]
+fn an_experiment_is_not_suspended_while_a_trial_runs_that_cannot_be() {
+    let mut manifest = experiment();
+    let template = &mut manifest["spec"]["trialTemplate"];
+    let pod = template["trialSpec"]["spec"]["template"]["spec"].take();
+    template["trialSpec"] = json!({"apiVersion": "v1", "kind": "Pod", "spec": pod});
+    for (field, kind) in [("successCondition", "Succeeded"), ("failureCondition", "Failed")] {
+        let path = format!(r##"status.conditions.#(type=="{kind}")#|#(status=="True")#"##);
+        template[field] = path.into();
+    }
+    let mut world = World::new(&manifest);
+    world.member.upgrade();
+    world.linger();
+    world.set("suspend", true.into());
+    world.linger();
+
+    assert_eq!(world.jobs_in(JobPhase::Running).len(), 3);
+    let (reason, message) = world.last_condition();
+    assert_eq!(reason, "ExperimentRunning");
+    assert!(message.contains("cannot be suspended"), "{message}");
+
+    world.run(distance);
+    world.linger();
+    assert_eq!(world.last_condition().0, "ExperimentSuspended");
+    assert_eq!(world.count("trials"), 3);
+
+    world.set("suspend", false.into());
+    world.linger();
+    assert_eq!(world.count("trials"), 6);
+}
+
+#[test]
 fn trials_resume_as_far_as_a_quota_allows() {
     let mut world = World::in_second_round();
     world.set("suspend", true.into());
