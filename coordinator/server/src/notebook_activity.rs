@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const ACTIVITY_HEADER: &str = "x-muster-activity";
 const MAX_ACTIVITY_BYTES: usize = 1 << 20;
 /// The readings of one check span 15 seconds, so that the bursts of an idle server average out.
-const READINGS: usize = 6;
+const READINGS_PER_CHECK: usize = 6;
 const READING_INTERVAL: Duration = Duration::from_secs(3);
 /// An idle JupyterLab with open tabs stays well below this share of one core.
 const BUSY_CPU_PERCENT: u64 = 10;
@@ -46,7 +46,7 @@ pub(crate) async fn activity(
 
     let mut readings = Vec::new();
     let mut ticks = tokio::time::interval(READING_INTERVAL);
-    for _ in 0..READINGS {
+    for _ in 0..READINGS_PER_CHECK {
         ticks.tick().await;
         let Some(reading) = measure(agents, &replica).await else {
             return Answer::Unavailable("the notebook's node does not report its usage".into());

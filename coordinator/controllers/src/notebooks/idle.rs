@@ -95,6 +95,17 @@ pub(super) fn check(
     };
 
     status.last_activity_check = Some(rfc3339(view.now));
+    if let (Answer::Unavailable(cause), Some(timeout)) = (answer, timeout) {
+        outcome.step.events.push(Notice {
+            severity: Severity::Warning,
+            reason: "ActivityUnknown".into(),
+            message: format!(
+                "The notebook counts as busy, so its idle timeout of {timeout} starts again, \
+                 because {cause}."
+            ),
+        });
+    }
+
     // Without an answer, the notebook may well be in use.
     let latest = match answer {
         Answer::Activity(Activity { is_busy: false, latest }) => latest.map(|at| at.min(view.now)),

@@ -186,3 +186,18 @@ fn only_a_notebook_that_is_known_to_be_idle_is_stopped() {
     assert!(cluster.is_stopped());
     assert_eq!(cluster.status()["phase"], "Stopped");
 }
+
+#[test]
+fn a_warning_says_why_the_idle_timeout_cannot_apply() {
+    let mut cluster = Cluster::with_notebook();
+    cluster.member.reply = Answer::Unavailable("its node is silent".into());
+    cluster.annotate(&key("namespaces", "", "team"), json!({"muster.dev/idle-timeout": "30m"}));
+    for _ in 0..3 {
+        cluster.advance(20);
+    }
+
+    assert!(!cluster.is_stopped());
+    let events = cluster.member.state.tables().object_events.iter();
+    let warnings = events.filter(|(_, event)| event.message.contains("its node is silent"));
+    assert_eq!(warnings.count(), 1, "repeated warnings share an event");
+}

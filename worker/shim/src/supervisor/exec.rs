@@ -78,7 +78,7 @@ impl Supervisor {
     }
 
     fn run_in_process(
-        &self,
+        &mut self,
         index: usize,
         open: &wire::ExecOpen,
         input: Input<'_>,

@@ -1,6 +1,8 @@
 //! What the shim does only for notebooks.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 
 use muster_model::ResourceName;
 use muster_privileges::untrusted;
@@ -15,16 +17,21 @@ const MAX_VARIABLES_BYTES: u64 = 64 << 10;
 
 impl Supervisor {
     /// Returns the variables with which a command in a container gets the Python of the kernels.
-    pub(super) fn kernel_variables(&self, container: usize) -> BTreeMap<String, String> {
+    pub(super) fn kernel_variables(&mut self, container: usize) -> BTreeMap<String, String> {
         if !is_notebook(&self.container(container).spec.command) {
             return BTreeMap::new();
         }
 
-        // The file is missing until the server has prepared the home. Commands must work without
-        // it, because they may have to repair that home.
+        // Commands must work without the variables, because they may have to repair the notebook.
         let file = self.directory.join(ENDPOINT_DIR).join(VARIABLES_FILE);
-        let bytes = untrusted::read(&file, MAX_VARIABLES_BYTES).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        read_variables(&file).unwrap_or_else(|error| {
+            self.control.notice(format!(
+                "commands run without the Python and the variables of the kernels, because {} \
+                 cannot be read: {error}; stop the notebook and start it again",
+                file.display()
+            ));
+            BTreeMap::new()
+        })
     }
 
     /// Reports the processes of a notebook that were killed for lack of memory. The notebook keeps
@@ -48,5 +55,41 @@ impl Supervisor {
             "a kernel or another process was killed because {cause} ({kills} since the start); the \
              others keep running"
         ));
+    }
+}
+
+fn read_variables(file: &Path) -> io::Result<BTreeMap<String, String>> {
+    let bytes = match untrusted::read(file, MAX_VARIABLES_BYTES) {
+        // The file is missing until the server has prepared the home.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+        read => read?,
+    };
+    // The parser's message may quote a value, which may be a secret.
+    serde_json::from_slice(&bytes).map_err(|_| {
+        let limit = MAX_VARIABLES_BYTES >> 10;
+        io::Error::other(format!("it is damaged, or larger than {limit} KiB"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_a_missing_file_means_that_there_are_no_variables() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join(VARIABLES_FILE);
+        assert!(read_variables(&file).unwrap().is_empty());
+
+        fs::write(&file, r#"{"PATH": "/bin"}"#).unwrap();
+        assert_eq!(read_variables(&file).unwrap()["PATH"], "/bin");
+
+        for damaged in ["", r#"{"PATH": "/b"#, r#""secret""#] {
+            fs::write(&file, damaged).unwrap();
+            let error = read_variables(&file).unwrap_err();
+            assert_eq!(error.to_string(), "it is damaged, or larger than 64 KiB");
+        }
     }
 }
