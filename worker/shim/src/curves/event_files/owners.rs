@@ -40,9 +40,8 @@ pub(super) struct Owners {
 
 impl Owners {
     pub(super) fn new(started: SystemTime) -> Self {
-        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Self {
-            host: host.trim().to_owned(),
+            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             started: seconds(started),
             last_seen: BTreeMap::new(),
             folders: BTreeSet::new(),
@@ -174,5 +173,11 @@ mod tests {
             let path = PathBuf::from(format!("/runs/events.out.tfevents.{name}"));
             assert_eq!(owners.has_created(&path), is_own, "{name}");
         }
+    }
+
+    #[test]
+    fn the_host_is_the_one_that_programs_see() {
+        let output = std::process::Command::new("uname").arg("-n").output().unwrap();
+        assert_eq!(Owners::new(UNIX_EPOCH).host, String::from_utf8_lossy(&output.stdout).trim());
     }
 }
