@@ -357,6 +357,19 @@ export const outputSource = (input, producerTask, output) =>
     : { taskOutputParameter: { producerTask, outputParameterKey: output } };
 
 /**
+ * Returns the outputs of the pipeline that a step provides.
+ * @param {Draft} draft
+ * @param {string} path
+ */
+export function pipelineOutputsFrom(draft, path) {
+  return GROUPS.flatMap((group) =>
+    entriesAt(draft, 'pipeline', 'root', 'dag', 'outputs', group)
+      .filter(([, source]) => mentions(source, 'producerSubtask', path))
+      .map(([name]) => ({ group, name })),
+  );
+}
+
+/**
  * Removes a step that is in no frame, with its connections and the outputs of the pipeline that it
  * provides.
  * @param {Draft} original
@@ -387,12 +400,9 @@ export function removeStep(original, path) {
   }
   draft = withValue(draft, [...TASKS, path], undefined);
 
-  for (const group of GROUPS) {
-    for (const [name, source] of entriesAt(draft, 'pipeline', 'root', 'dag', 'outputs', group)) {
-      if (!mentions(source, 'producerSubtask', path)) continue;
-      draft = withValue(draft, ['pipeline', 'root', 'dag', 'outputs', group, name], undefined);
-      draft = withValue(draft, ['pipeline', 'root', 'outputDefinitions', group, name], undefined);
-    }
+  for (const { group, name } of pipelineOutputsFrom(draft, path)) {
+    draft = withValue(draft, ['pipeline', 'root', 'dag', 'outputs', group, name], undefined);
+    draft = withValue(draft, ['pipeline', 'root', 'outputDefinitions', group, name], undefined);
   }
 
   // Components and executors go with the last step that uses them.

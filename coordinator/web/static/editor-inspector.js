@@ -480,10 +480,13 @@ function scriptFile(session, path, command) {
  * @param {EditorStep} step
  */
 export function deleteStep(session, { path, name }) {
+  const outputs = edits.pipelineOutputsFrom(session.draft, path).map((one) => `“${one.name}”`);
   if (!session.change((draft) => edits.removeStep(draft, path))) return;
   session.select(undefined);
   const undo = { label: 'Undo', act: () => session.undo() };
-  session.say(`Deleted “${name}” and its connections.`, 'Succeeded', [undo]);
+  const noun = outputs.length === 1 ? 'output' : 'outputs';
+  const loss = outputs.length ? ` The pipeline has lost its ${noun} ${outputs.join(', ')}.` : '';
+  session.say(`Deleted “${name}” and its connections.${loss}`, 'Succeeded', [undo]);
 }
 
 /**

@@ -318,3 +318,32 @@ fn a_component_of_kfp_1_is_converted_as_by_the_sdk_and_can_be_extended() {
     };
     assert_eq!(done.ok().stdout, "command fit-a-model import-data train\n");
 }
+
+#[test]
+#[ignore = "long: needs Chromium"]
+fn deleting_a_step_names_the_outputs_that_the_pipeline_loses() {
+    let Some(browser) = Browser::start() else { return };
+    let instance = Instance::up();
+    let outputs = json!({"parameters": {"score": {"parameterType": "STRING"}}});
+    let source = json!({"producerSubtask": "work", "outputParameterKey": "score"});
+    let dag = json!({
+        "tasks": {"work": {"componentRef": {"name": "work"}}},
+        "outputs": {"parameters": {"score": {"valueFromParameter": source}}},
+    });
+    let command = json!(["touch", "{{$.outputs.parameters['score'].output_file}}"]);
+    let executor = json!({"container": {"image": "python", "command": command}});
+    let scored = json!({
+        "pipelineInfo": {"name": "scored"},
+        "schemaVersion": "2.1.0",
+        "root": {"dag": dag, "outputDefinitions": outputs},
+        "components": {"work": {"executorLabel": "work", "outputDefinitions": outputs}},
+        "deploymentSpec": {"executors": {"work": executor}},
+    });
+    upload(&instance, &write(&instance, "scored.json", &scored.to_string()), "scored");
+
+    let tab = log_in(&browser, &instance);
+    edit(&tab, "scored");
+    tab.click("[data-path='work'] .step", "");
+    tab.click(".inspector button", "Delete");
+    tab.wait_for_text(".notice", "The pipeline has lost its output “score”.");
+}
