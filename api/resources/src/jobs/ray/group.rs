@@ -25,6 +25,7 @@ const RESERVED_OPTIONS: [&str; 8] = [
     "port",
     "ray-client-server-port",
 ];
+const TOKEN_VARIABLE: &str = "RAY_AUTH_TOKEN";
 /// The packages that stand in for the image `rayproject/ray`.
 const IMAGE_PACKAGES: &str = "ray[data,default,train,tune]";
 /// Runs its first argument, and then the launcher. A command that ended or replaced this shell
@@ -64,11 +65,29 @@ pub(super) fn read<'m>(
     // A standby would hold the imports of the launcher, and not those of Ray's processes.
     pod.annotations.insert(WARM.to_owned(), "false".to_owned());
 
+    note_own_tokens(&template.field("spec"), findings);
     if let Some(container) = template.field("spec").field("containers").items().next() {
         run_launcher(&mut pod, &container, findings);
         install_ray(&mut pod);
     }
     ReplicaSpec { role, node: group.clone(), declared_count: Some(count), restart, pod }
+}
+
+/// Warns about each variable that the shim replaces with the token of the cluster.
+fn note_own_tokens(pod: &JsonCursor<'_>, findings: &mut Findings) {
+    for list in ["initContainers", "containers"] {
+        for container in pod.field(list).items() {
+            for variable in container.field("env").items() {
+                if variable.field("name").text() == Some(TOKEN_VARIABLE) {
+                    let sentence = format!(
+                        "{TOKEN_VARIABLE} has no effect, because Muster creates a token for each \
+                         start of the cluster"
+                    );
+                    findings.note(variable.path(), sentence);
+                }
+            }
+        }
+    }
 }
 
 /// As in KubeRay, the container's own words are a shell command that runs before Ray starts.

@@ -57,6 +57,17 @@ fn the_head_decides_and_the_workers_serve() {
 }
 
 #[test]
+fn a_token_in_the_manifest_gets_a_warning_that_does_not_show_it() {
+    let variables = json!([{"name": "RAY_AUTH_TOKEN", "value": "hunter2"}]);
+    for group in [HEAD_GROUP, WORKERS] {
+        let found = warnings(&changed(group, "template.spec.containers.0.env", variables.clone()));
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].contains("RAY_AUTH_TOKEN has no effect"), "{found:?}");
+        assert!(!found[0].contains("hunter2"), "{found:?}");
+    }
+}
+
+#[test]
 fn ray_is_told_the_resources_of_its_container() {
     let expected = json!({"memory": "1073741824", "num-cpus": "2", "num-gpus": "4"});
     assert_eq!(settings(&job(), 1)["options"], expected);
