@@ -38,6 +38,10 @@ _WORKSPACE = Path("/workspace")
 _SOURCE_FILE = ".source"
 _RESULT = "model"
 _DATA_DIGEST = "muster.data"
+_MODEL_DIGEST = "muster.model"
+_INPUT_NAMES = {_DATA_DIGEST: "the training data", _MODEL_DIGEST: "the base model"}
+# In the order in which Transformers prefers them.
+_WEIGHT_FILES = ("model*.safetensors", "pytorch_model*.bin")
 
 
 class InputError(Exception):
@@ -71,23 +75,58 @@ class _Arguments:
     run: RunArguments
 
 
-class _SameDataCallback(transformers.TrainerCallback):
-    """Refuses to resume with other rows. The Trainer would skip as many as it has seen before, and
-    return the old model if it had finished."""
+class _SameInputCallback(transformers.TrainerCallback):
+    """Refuses to resume with another input. With other rows, the Trainer would skip as many as it
+    has seen before. With another base model, it would load an adapter that does not fit."""
 
-    def __init__(self, rows: Any) -> None:
-        digest = hashlib.sha256()
-        for batch in rows.with_format("arrow").iter(batch_size=1000):
-            digest.update(ascii(batch.to_pydict()).encode())
-        self._digest = digest.hexdigest()
+    def __init__(self, digests: dict[str, str]) -> None:
+        self._digests = digests
 
     def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        # The Trainer keeps this dictionary in its checkpoints.
-        if state.stateful_callbacks.setdefault(_DATA_DIGEST, self._digest) != self._digest:
-            raise InputError(
-                f"the training data has changed since the checkpoint of step {state.global_step}; "
-                "restore the data, or start a new training without resuming"
-            )
+        for key, digest in self._digests.items():
+            # The Trainer keeps this dictionary in its checkpoints.
+            if state.stateful_callbacks.setdefault(key, digest) != digest:
+                raise InputError(
+                    f"{_INPUT_NAMES[key]} has changed since the checkpoint of step "
+                    f"{state.global_step}; restore it, or start a new training without resuming"
+                )
+
+
+def _digest_inputs(trainer: Any, arguments: _Arguments, splits: Any) -> dict[str, str]:
+    digests = {}
+    if not arguments.data.dataset_streaming:
+        digests[_DATA_DIGEST] = _digest_rows(splits[arguments.data.dataset_train_split])
+    # The ranks of a node load the same files.
+    if trainer.is_local_process_zero():
+        name = arguments.model.model_name_or_path
+        digests[_MODEL_DIGEST] = _digest_weights(name, arguments.model.model_revision)
+    return digests
+
+
+def _digest_rows(rows: Any) -> str:
+    digest = hashlib.sha256()
+    for batch in rows.with_format("arrow").iter(batch_size=1000):
+        digest.update(ascii(batch.to_pydict()).encode())
+    return digest.hexdigest()
+
+
+def _digest_weights(name: str, revision: str | None) -> str:
+    """Hashes the files of a loaded model. Its tensors would depend on sharding and quantization."""
+    config_file = transformers.utils.cached_file(
+        name, "config.json", revision=revision, local_files_only=True
+    )
+    folder = Path(str(config_file)).parent
+    files = next(filter(None, (sorted(folder.glob(pattern)) for pattern in _WEIGHT_FILES)), [])
+    if not files:
+        print(f"warning: a change of {name} will go unnoticed: no weights are in {folder}")
+
+    digest = hashlib.sha256()
+    for file in files:
+        print(f"Computing the checksum of {file.name}.", flush=True)
+        with file.open("rb") as weights:
+            while block := weights.read(1 << 20):
+                digest.update(block)
+    return digest.hexdigest()
 
 
 def main(words: list[str]) -> None:
@@ -217,8 +256,7 @@ def _train(arguments: _Arguments, splits: Any, scratch: Path) -> None:
     trainer = _create_trainer(arguments, splits)
     callback = MusterCallback(trainer, resume)
     trainer.add_callback(callback)
-    if not arguments.data.dataset_streaming:
-        trainer.add_callback(_SameDataCallback(splits[arguments.data.dataset_train_split]))
+    trainer.add_callback(_SameInputCallback(_digest_inputs(trainer, arguments, splits)))
     print(f"rank {config.process_index} (pid {os.getpid()}) starts", end=" ")
     print(f"at step {resume.step + 1 if resume else 1}", flush=True)
     trainer.train(callback.resume_path or config.resume_from_checkpoint)

@@ -93,3 +93,35 @@ print(reply.choices[0].message.content)";
     let answer = Outcome::of(chat.output().expect("Python runs")).ok().stdout;
     assert!(answer.starts_with("Ahoy!"), "{answer}");
 }
+
+#[test]
+#[ignore = "long: installs TRL"]
+fn a_training_resumes_with_its_base_model_anywhere_but_not_with_other_weights() {
+    let python = python_of(&Instance::new(), TRL_IMAGE);
+    let folder = tempfile::tempdir().expect("a directory");
+    let run = |command: &mut Command| {
+        command.env("PYTHONPATH", Path::new(env!("CARGO_MANIFEST_DIR")).join("../python"));
+        command.env("HF_HUB_OFFLINE", "1").current_dir(folder.path());
+        Outcome::of(command.output().expect("Python runs"))
+    };
+    let train = |model: &str| {
+        let mut command = Command::new(&python);
+        command.args(["-B", "-m", "muster.trl", "--max_steps=2", "--dataset_name=chat.jsonl"]);
+        run(command.args(["--model_name_or_path", model]))
+    };
+    let chat = include_str!("../../examples/fine-tuning/chat.jsonl");
+    fs::write(folder.path().join("chat.jsonl"), chat).expect("room");
+    run(Command::new(&python).arg(script_path("tiny_language_model.py")).arg("base")).ok();
+    train("base").ok();
+
+    fs::rename(folder.path().join("base"), folder.path().join("moved")).expect("it exists");
+    let resumed = train("moved").ok().stdout;
+    assert!(resumed.contains("starts at step 3"), "{resumed}");
+
+    let file = folder.path().join("moved/model.safetensors");
+    let mut weights = fs::read(&file).expect("it exists");
+    *weights.last_mut().expect("it is not empty") ^= 1;
+    fs::write(&file, weights).expect("room");
+    let errors = train("moved").stderr;
+    assert!(errors.contains("InputError: the base model has changed"), "{errors}");
+}
