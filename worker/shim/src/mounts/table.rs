@@ -11,6 +11,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use muster_model::MODEL_DIR;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::{fchdir, pivot_root};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, mkdirat, openat, symlinkat};
@@ -183,8 +184,7 @@ impl MountTable {
             "files that the replica creates there are deleted with it"
         } else {
             self.read_only.push(directory.to_owned());
-            // Nobody expects to create files there, and every notebook has a home below it.
-            if directory == Path::new("/home") {
+            if is_routine_cover(directory, &wanted) {
                 return Ok(());
             }
             "the replica cannot create files directly in it"
@@ -326,4 +326,22 @@ pub(super) fn restrict(path: &Path, extra_flags: MsFlags) -> nix::Result<()> {
         }
     }
     mount(None::<&str>, path, None::<&str>, flags, None::<&str>)
+}
+
+/// Whether a covered directory needs no notice, because nobody expects to create files in it and
+/// Muster has chosen the mount point: the home of a notebook, or the folder of a model.
+fn is_routine_cover(directory: &Path, mount_point: &Path) -> bool {
+    directory == Path::new("/home") || mount_point == Path::new(MODEL_DIR)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_mount_points_that_users_choose_get_a_notice() {
+        assert!(is_routine_cover(Path::new("/mnt"), Path::new("/mnt/models")));
+        assert!(is_routine_cover(Path::new("/home"), Path::new("/home/jovyan")));
+        assert!(!is_routine_cover(Path::new("/mnt"), Path::new("/mnt/data")));
+    }
 }
