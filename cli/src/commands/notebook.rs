@@ -164,6 +164,10 @@ impl Notebooks<'_> {
 
     /// Changes the resources of a notebook that has no kernels to lose.
     async fn resize(&self, name: &str, options: &ResourceOptions) -> Result<(), Failure> {
+        for warning in options.warnings() {
+            print_message(warning);
+        }
+
         let mut problems = Vec::new();
         let vendor = nodes::gpu_vendor(&self.client).await?;
         let resources = Resources::read(options, vendor, &mut problems);

@@ -10,6 +10,8 @@ use crate::size::{self, Size};
 
 /// The value of `--memory-limit` that removes the limit.
 const NO_LIMIT: &str = "none";
+/// No notebook runs in less memory, so the unit of a smaller size is missing or wrong.
+const MIN_PLAUSIBLE_BYTES: u64 = 1 << 20;
 
 /// The options for the size of a notebook.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -22,12 +24,32 @@ pub struct ResourceOptions {
     /// value. [default: 500m]
     #[arg(long, value_name = "N")]
     pub cpus: Option<String>,
-    /// The memory to reserve, such as 8Gi. `start` keeps the previous value. [default: 1Gi]
+    /// The memory to reserve, as in Kubernetes: 8Gi is binary, 8G is decimal, and 8 is bytes.
+    /// `start` keeps the previous value. [default: 1Gi]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
     /// The most memory that the notebook may use, or `none`. A kernel that needs more is killed.
     #[arg(long, value_name = "SIZE")]
     pub memory_limit: Option<String>,
+}
+
+impl ResourceOptions {
+    /// Returns a warning for each size that is valid, but too small to be meant.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (option, text) in [("--memory", &self.memory), ("--memory-limit", &self.memory_limit)] {
+            if let Some(text) = text
+                && let Some(bytes) = text.parse::<Quantity>().ok().and_then(Quantity::units)
+                && (1..MIN_PLAUSIBLE_BYTES).contains(&bytes)
+            {
+                warnings.push(format!(
+                    "warning: {option} {text} is less than 1 MiB, because a plain number counts \
+                     bytes and m means thousandths; write a size such as 8Gi or 500Mi"
+                ));
+            }
+        }
+        warnings
+    }
 }
 
 /// Checked [`ResourceOptions`]. What they leave out stays as it is in a manifest.
@@ -207,5 +229,13 @@ mod tests {
 
         resize(&mut manifest, &gpus("0"));
         assert!(!manifest.to_string().contains("gpu"), "{manifest}");
+    }
+
+    #[test]
+    fn a_size_without_a_plausible_unit_gets_a_warning() {
+        for (text, count) in [("8", 1), ("500m", 1), ("0", 0), ("8G", 0), ("8589934592", 0)] {
+            let options = ResourceOptions { memory: Some(text.into()), ..Default::default() };
+            assert_eq!(options.warnings().len(), count, "{text}");
+        }
     }
 }

@@ -22,6 +22,10 @@ pub(super) async fn create(
     global: &Global,
     args: &CreateNotebook,
 ) -> Result<(), Failure> {
+    for warning in args.resources.warnings() {
+        print_message(warning);
+    }
+
     let name = &args.open.notebook.name;
     let flags = program_flags(args);
     let (nodes, known) = known_names::with_nodes(client, &global.namespace, &flags).await?;
