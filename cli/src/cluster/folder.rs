@@ -209,7 +209,10 @@ async fn scan_and_send(
         let scan = scan_folder(root, additions.clone(), &scan_cache).await?;
         attempts += 1;
         let reason = match upload_missing(client, global, &scan, directory).await {
-            Ok(sent_bytes) => {
+            Ok(Upload::Interrupted(error)) => {
+                format!("a file changes while it is sent ({error}); add it to .musterignore")
+            }
+            Ok(Upload::Complete { sent_bytes }) => {
                 print_summary(directory, &scan, sent_bytes);
                 return Ok(scan.digest.to_string());
             }
@@ -244,13 +247,22 @@ async fn scan_folder(
     read.map_err(|error: Error| Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string()))
 }
 
-/// Uploads the parts that the coordinator is missing. Returns the number of bytes sent.
+/// How an upload has ended.
+enum Upload {
+    Complete {
+        sent_bytes: usize,
+    },
+    /// A file can no longer be read as it was scanned, so the folder has to be scanned again.
+    Interrupted(Error),
+}
+
+/// Uploads the parts that the coordinator is missing.
 async fn upload_missing(
     client: &Client,
     global: &Global,
     scan: &Arc<Scan>,
     directory: &Path,
-) -> Result<usize, ClientError> {
+) -> Result<Upload, ClientError> {
     let digest = scan.digest.to_bytes();
     let namespace = global.namespace.clone();
     let name = api::FolderName { digest, namespace };
@@ -276,12 +288,11 @@ async fn upload_missing(
 
         missing = with_progress(client.send_folder(messages), scan, directory, &sent).await?;
         if let Ok(Err(error)) = reading.await {
-            // The file was deleted after the scan; the next scan picks that up.
-            tracing::debug!(%error, "a file could not be sent");
+            return Ok(Upload::Interrupted(error));
         }
     }
 
-    Ok(sent.load(Ordering::Relaxed))
+    Ok(Upload::Complete { sent_bytes: sent.load(Ordering::Relaxed) })
 }
 
 /// Waits for an upload, and shows its progress if it takes long.

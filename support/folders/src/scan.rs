@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -119,10 +120,11 @@ impl Scan {
     ) -> Result<Self, Error> {
         let since = SystemTime::now();
         let walked = Walked::new(root, additions, limits)?;
-        let Walked { mut entries, files, bytes, left_out, links_out } = walked;
+        let Walked { mut entries, files, left_out, links_out, .. } = walked;
         let cache = DigestCache::read(cache_file);
-        let contents = hash(&files, &cache)?;
-        let paths = files.iter().map(|file| &file.path);
+        let files = hash(files, additions, &cache)?;
+        let bytes = files.iter().map(|(file, _)| file.metadata.size()).sum();
+        let paths = files.iter().map(|(file, _)| &file.path);
         let mut credentials: Vec<String> = paths
             .filter(|path| may_hold_credentials(path))
             .map(|path| path.display().to_string())
@@ -134,7 +136,7 @@ impl Scan {
         let mut has_new_files = false;
         let count = files.len();
 
-        for (File { path, source, metadata }, content) in files.into_iter().zip(contents) {
+        for (File { path, source, metadata }, content) in files {
             has_new_files |= cache.content(&path, &metadata).is_none();
             // A file that is being written is not cached, so the next scan hashes it again.
             if content.size() == metadata.len() {
@@ -221,6 +223,7 @@ impl Walked {
         for entry in untracked.chain(walk_tracked(root, additions)) {
             let entry = match entry {
                 Ok(entry) => entry,
+                Err(error) if error.io_error().is_some_and(has_vanished) => continue,
                 Err(error) => {
                     errors.push(unreadable(&error));
                     continue;
@@ -288,7 +291,10 @@ impl Walked {
 
     /// Adds the link `source` as `path`. `roots` are the folder's absolute paths.
     fn add_link(&mut self, path: PathBuf, source: &Path, roots: &[&Path]) -> Result<(), Error> {
-        let to = fs::read_link(source).map_err(Error::io(source))?;
+        let to = match fs::read_link(source) {
+            Err(error) if has_vanished(&error) => return Ok(()),
+            read => read.map_err(Error::io(source))?,
+        };
         let parent = path.parent().unwrap_or(Path::new(""));
         let to = match resolve_link(&to, parent, roots) {
             Some(_) if to.is_relative() => to,
@@ -419,8 +425,17 @@ fn too_large(root: &Path, bytes: u64, limit: u64, sizes: BTreeMap<PathBuf, u64>)
     )
 }
 
-/// Hashes files in parallel, and returns their contents in the same order.
-fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
+/// Whether an entry was deleted after it was listed. It is left out, as if it had gone earlier.
+fn has_vanished(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+}
+
+/// Hashes files in parallel, and returns those that still exist with their contents.
+fn hash(
+    files: Vec<File>,
+    additions: &Additions,
+    cache: &DigestCache,
+) -> Result<Vec<(File, Content)>, Error> {
     let next = AtomicUsize::new(0);
     let work = || {
         let mut hashed = Vec::new();
@@ -447,16 +462,51 @@ fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
         results
     });
     results.sort_by_key(|(index, _)| *index);
+    assert_eq!(results.len(), files.len(), "every file was hashed");
 
-    let name = |index: usize| files[index].path.display().to_string();
-    let failed = results.iter().filter_map(|(index, content)| {
-        content.as_ref().err().map(|error| format!("{} ({error})", name(*index)))
-    });
-    let failed: Vec<String> = failed.collect();
-    if !failed.is_empty() {
-        return Err(Error::Unreadable(failed));
+    let mut hashed = Vec::new();
+    let mut failed = Vec::new();
+    for (file, (_, content)) in files.into_iter().zip(results) {
+        match content {
+            Ok(content) => hashed.push((file, content)),
+            Err(error) if !has_vanished(&error) => {
+                failed.push(format!("{} ({error})", file.path.display()));
+            }
+            // The caller has asked for this very file.
+            Err(error) if additions.files.contains_key(&file.path) => {
+                return Err(Error::io(&file.source)(error));
+            }
+            Err(_) => {}
+        }
+    }
+    if failed.is_empty() { Ok(hashed) } else { Err(Error::Unreadable(failed)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the names of the hashed files, of which one is deleted after the walk.
+    fn hash_after_deletion(is_addition: bool) -> Result<Vec<PathBuf>, Error> {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path();
+        for name in ["gone", "kept"] {
+            fs::write(root.join(name), name).unwrap();
+        }
+        let mut additions = Additions::default();
+        if is_addition {
+            additions.files.insert("gone".into(), root.join("gone"));
+        }
+
+        let walked = Walked::new(root, &additions, Limits { bytes: 100, entries: 100 }).unwrap();
+        fs::remove_file(root.join("gone")).unwrap();
+        let hashed = hash(walked.files, &additions, &DigestCache::default())?;
+        Ok(hashed.into_iter().map(|(file, _)| file.path).collect())
     }
 
-    assert_eq!(results.len(), files.len(), "every file was hashed");
-    Ok(results.into_iter().filter_map(|(_, content)| content.ok()).collect())
+    #[test]
+    fn a_file_that_vanishes_is_left_out_unless_it_was_asked_for() {
+        assert_eq!(hash_after_deletion(false).unwrap(), [Path::new("kept")]);
+        assert!(matches!(hash_after_deletion(true), Err(Error::Io { .. })));
+    }
 }
