@@ -29,7 +29,7 @@ pub const ROUTE_PREFIX: &str = "tensorboard.";
 const IMAGE: &str = "python";
 /// Some releases of TensorBoard import `pkg_resources`, which newer setuptools lack.
 const SERVER_PACKAGES: [&str; 2] = ["tensorboard", "setuptools<82"];
-const PORT: u16 = 6006;
+const SERVER_PORT: u16 = 6006;
 const START_TIMEOUT_SECS: u32 = 300;
 const MAX_NAME_CHARS: usize = 63;
 
@@ -133,7 +133,7 @@ impl<'a> LogsPath<'a> {
 
 /// Returns the server's port, which is private to its pod.
 pub fn endpoint() -> Endpoint {
-    Endpoint { name: route::ENDPOINT.into(), port: PORT, is_socket: false }
+    Endpoint { name: route::ENDPOINT.into(), port: SERVER_PORT, is_socket: false }
 }
 
 /// Renders the pod template of an admitted Tensorboard. The folder of a job is not part of it.
@@ -148,7 +148,7 @@ pub fn pod_template(tensorboard: &Value, logs: LogsPath<'_>) -> Value {
         LogsPath::Bucket { uri, .. } => uri.to_owned(),
     };
 
-    let request = json!({"path": format!("{prefix}/data/environment"), "port": PORT});
+    let request = json!({"path": format!("{prefix}/data/environment"), "port": SERVER_PORT});
     let mut spec = json!({"containers": [{
         "name": "tensorboard",
         "image": IMAGE,
@@ -159,7 +159,7 @@ pub fn pod_template(tensorboard: &Value, logs: LogsPath<'_>) -> Value {
             format!("--path_prefix={prefix}"),
             format!("--window_title={name}"),
             "--host=127.0.0.1",
-            format!("--port={PORT}"),
+            format!("--port={SERVER_PORT}"),
             // The fast loader listens on a port that the kernel chooses, which is not private.
             "--load_fast=false",
         ],

@@ -11,7 +11,7 @@ const NAME: &str = "check";
 const TRAINING_COMMAND: [&str; 3] = ["torchrun", "-m", "muster.trl"];
 const CHECK_COMMAND: [&str; 4] = ["python", "-m", "muster.trl", "--check_only"];
 /// Bad input fails again, but the hub or the node may have failed once.
-const RESTARTS: u32 = 1;
+const CHECK_BACKOFF_LIMIT: u32 = 1;
 
 /// Adds the step if the trainer runs `muster.trl`. Errors in its template, which is a copy of the
 /// trainer's, are mapped to the same fields.
@@ -33,7 +33,7 @@ pub(super) fn add(blueprint: &mut Blueprint, path_mappings: &mut Vec<PathMapping
     let Some(jobs) = blueprint.job_set["replicatedJobs"].as_array_mut() else { return };
     let earlier = items(&jobs[index]["dependsOn"]).to_vec();
     let mut written = json!({"name": NAME, "dependsOn": earlier, "template": {"spec": job}});
-    written["template"]["spec"]["backoffLimit"] = RESTARTS.into();
+    written["template"]["spec"]["backoffLimit"] = CHECK_BACKOFF_LIMIT.into();
     let dependency = json!({"name": NAME, "status": "Complete"});
     jobs[index]["dependsOn"] = earlier.into_iter().chain([dependency]).collect();
     jobs.insert(index, written);
