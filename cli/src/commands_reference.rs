@@ -5,11 +5,21 @@ use std::fmt::Write as _;
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use crate::commands::Cli;
-use crate::{generated_pages, help};
+use crate::{exit, generated_pages, help};
 
 const INTRODUCTION: &str = "This page lists every command of `muster` with its options. \
     `muster COMMAND --help` prints the same in a terminal.\n\
     The [quick start](../getting-started/quick-start.md) shows the main commands in use.\n";
+const EXIT_CODES: [(u8, &str); 8] = [
+    (0, "Success. For `run` and `wait`, the job has succeeded or the condition is met"),
+    (exit::EXIT_JOB_FAILED, "The job or a check has failed"),
+    (exit::EXIT_USAGE, "The command line is invalid"),
+    (exit::EXIT_REFUSED, "The request was refused: invalid input, a missing object or a conflict"),
+    (exit::EXIT_UNREACHABLE, "The coordinator cannot be reached or started, or it has no leader"),
+    (exit::EXIT_TIMED_OUT, "A wait has timed out"),
+    (exit::EXIT_EXCLUDED, "The cluster excludes this member, so a restart does not help"),
+    (exit::EXIT_INTERRUPTED, "The command was interrupted"),
+];
 /// A word with one of these characters is set as code, so that Markdown does not interpret it.
 const MARKUP: [char; 12] = ['_', '*', '<', '>', '[', ']', '$', '~', '&', '\\', '|', '='];
 
@@ -30,6 +40,11 @@ fn render() -> String {
     built.build();
     for argument in built.get_arguments() {
         write_argument(&mut page, argument);
+    }
+
+    page.push_str("\n## Exit codes\n\n| code | meaning |\n|---|---|\n");
+    for (code, meaning) in EXIT_CODES {
+        let _ = writeln!(page, "| {code} | {meaning} |");
     }
 
     for (title, commands) in groups {
@@ -97,6 +112,8 @@ fn write_arguments(page: &mut String, command: &Command) {
 
         let heading = if argument.is_positional() {
             "Arguments"
+        } else if argument.is_global_set() {
+            "Options, also for the subcommands"
         } else {
             argument.get_help_heading().unwrap_or("Options")
         };

@@ -21,10 +21,10 @@ use muster_model::ErrorCode;
 
 /// The job failed.
 pub(crate) const EXIT_JOB_FAILED: u8 = 1;
-const EXIT_USAGE: u8 = 2;
+pub(crate) const EXIT_USAGE: u8 = 2;
 /// The request was refused: it is invalid, in conflict, or for something that does not exist.
 pub(crate) const EXIT_REFUSED: u8 = 3;
-const EXIT_UNREACHABLE: u8 = 4;
+pub(crate) const EXIT_UNREACHABLE: u8 = 4;
 /// A wait timed out.
 pub(crate) const EXIT_TIMED_OUT: u8 = 5;
 /// The member's data directory has no place in the cluster. The systemd units name this code.
