@@ -40,7 +40,7 @@ pub(crate) async fn change(
     let request = get_request(EXPERIMENTS, &global.namespace, name);
     let waiting = wait_until(client, &request, |status| match verb {
         Verb::Suspend => status.has_suspension() || status.is_completed(),
-        Verb::Resume => !status.is_suspended() || status.waiting_for.is_some(),
+        Verb::Resume => has_reacted_to_resume(status),
         Verb::Stop => status.is_completed() && status.counts.trials == status.counts.ended(),
     });
     let experiment = Spinner::show_during("waiting for the trials", waiting).await?;
@@ -68,6 +68,12 @@ pub(crate) async fn change(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Whether the experiment has resumed, or says why it cannot. The reason why a trial could not be
+/// suspended dates from before the request, so it does not count.
+fn has_reacted_to_resume(status: &ExperimentStatus) -> bool {
+    !status.has_suspension() || (status.is_suspended() && status.waiting_for.is_some())
+}
+
 /// Sets the field for a verb, and returns whether that has changed it.
 fn apply(experiment: &mut Value, verb: Verb) -> Result<bool, Failure> {
     let status = ExperimentStatus::of(experiment)?;
@@ -78,6 +84,11 @@ fn apply(experiment: &mut Value, verb: Verb) -> Result<bool, Failure> {
         Verb::Stop => is_stopped || has_active_trials || !status.is_completed(),
         Verb::Suspend | Verb::Resume => !is_stopped && !status.is_completed(),
     };
+    if !is_possible && verb == Verb::Stop {
+        let name = experiment["metadata"]["name"].as_str().unwrap_or_default();
+        let message = format!("{name} has already ended; {}", results_advice(name));
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
+    }
     if !is_possible {
         return Err(ended(experiment, &status));
     }
@@ -185,4 +196,24 @@ fn apply_budget(experiment: &mut Value, args: &Budget) -> Result<bool, Failure> 
         return Err(ended(experiment, &status));
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_resume_waits_until_the_obstacle_to_the_suspension_is_withdrawn() {
+        let mut status = ExperimentStatus::default();
+        assert!(has_reacted_to_resume(&status));
+
+        status.mark_not_suspended("a Pod runs on", Timestamp(1));
+        assert!(!has_reacted_to_resume(&status));
+        status.mark_suspended(None, Timestamp(2));
+        assert!(!has_reacted_to_resume(&status));
+        status.mark_suspended(Some("the quota is used up"), Timestamp(3));
+        assert!(has_reacted_to_resume(&status));
+    }
 }
