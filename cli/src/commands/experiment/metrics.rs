@@ -21,7 +21,9 @@ pub(crate) async fn show(client: &Client, trial: &Value) -> Result<(), Failure> 
 }
 
 fn row(metric: &api::MeasuredMetric) -> Vec<String> {
-    let numbers = metric.values.iter().filter_map(|value| value.value.trim().parse().ok());
+    // The extremes of earlier attempts have the number 0, and no place on the curve.
+    let current = metric.values.iter().filter(|value| value.number > 0);
+    let numbers = current.filter_map(|value| value.value.trim().parse().ok());
     let numbers: Vec<f64> = numbers.filter(|number: &f64| number.is_finite()).collect();
     let last = metric.values.last().cloned().unwrap_or_default();
     vec![format!("  {}", metric.name), last.number.to_string(), last.value, sparkline(&numbers)]
