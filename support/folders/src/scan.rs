@@ -123,6 +123,9 @@ impl Scan {
         let Walked { mut entries, files, left_out, links_out, .. } = walked;
         let cache = DigestCache::read(cache_file);
         let files = hash(files, additions, &cache)?;
+        // If the folder itself was moved or deleted, its files must not count as left out.
+        fs::metadata(root).map_err(Error::io(root))?;
+
         let bytes = files.iter().map(|(file, _)| file.metadata.size()).sum();
         let paths = files.iter().map(|(file, _)| &file.path);
         let mut credentials: Vec<String> = paths
