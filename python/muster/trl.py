@@ -42,6 +42,8 @@ _MODEL_DIGEST = "muster.model"
 _INPUT_NAMES = {_DATA_DIGEST: "the training data", _MODEL_DIGEST: "the base model"}
 # In the order in which Transformers prefers them.
 _WEIGHT_FILES = ("model*.safetensors", "pytorch_model*.bin")
+# The options of `from_pretrained` that decide where a model's files are.
+_LOCATION_OPTIONS = ("revision", "cache_dir", "subfolder")
 
 
 class InputError(Exception):
@@ -99,7 +101,7 @@ def _digest_inputs(trainer: Any, arguments: _Arguments, splits: Any) -> dict[str
     # The ranks of a node load the same files.
     if trainer.is_local_process_zero():
         name = arguments.model.model_name_or_path
-        digests[_MODEL_DIGEST] = _digest_weights(name, arguments.model.model_revision)
+        digests[_MODEL_DIGEST] = _digest_weights(name, arguments.training.model_init_kwargs)
     return digests
 
 
@@ -110,10 +112,11 @@ def _digest_rows(rows: Any) -> str:
     return digest.hexdigest()
 
 
-def _digest_weights(name: str, revision: str | None) -> str:
+def _digest_weights(name: str, loading_options: dict[str, Any]) -> str:
     """Hashes the files of a loaded model. Its tensors would depend on sharding and quantization."""
+    location = {key: loading_options[key] for key in _LOCATION_OPTIONS if key in loading_options}
     config_file = transformers.utils.cached_file(
-        name, "config.json", revision=revision, local_files_only=True
+        name, "config.json", local_files_only=True, **location
     )
     folder = Path(str(config_file)).parent
     files = next(filter(None, (sorted(folder.glob(pattern)) for pattern in _WEIGHT_FILES)), [])
