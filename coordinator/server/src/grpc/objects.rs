@@ -317,8 +317,9 @@ impl ApiContext {
                 .map(|workload| to_wire(&workload))
                 .collect(),
             Source::Nodes => {
-                let nodes = state.tables().nodes.iter();
-                nodes.filter_map(|(id, _)| self.node(state, *id)).collect()
+                let mut nodes: Vec<_> = state.tables().nodes.iter().collect();
+                nodes.sort_by_key(|&(_, node)| &node.name);
+                nodes.into_iter().filter_map(|(id, _)| self.node(state, *id)).collect()
             }
             Source::Events => {
                 let mut events = self.events(state, &selection.parents(state));
