@@ -88,8 +88,8 @@ const SECTIONS: [Section; 5] = [
             ),
             (
                 "OTEL_EXPORTER_OTLP_ENDPOINT",
-                "Turns on the export of [traces](../operations/cluster.md); the other standard \
-                 `OTEL_` variables apply too",
+                "Turns on the export of [traces](../operations/monitoring.md#traces); the other \
+                 standard `OTEL_` variables apply too",
             ),
         ],
     },

@@ -15,7 +15,7 @@ use crate::args::{Format, Global, Output};
 use crate::connect::{connect, data_dir};
 use crate::daemon::{self, Endpoint, Locked};
 use crate::exit::Failure;
-use crate::output::{Spinner, line, print_message, print_value};
+use crate::output::{Spinner, counted, line, print_message, print_value};
 
 /// `muster backup`
 #[derive(Debug, Args)]
@@ -215,8 +215,9 @@ fn print_restored(restored: &Restored, data: &Path, format: Format) -> Result<Ex
         return Ok(ExitCode::SUCCESS);
     }
 
-    let Restored { jobs, nodes, .. } = restored;
-    line(format!("restored {jobs} jobs and {nodes} nodes into {}", data.display()));
+    let jobs = counted(restored.jobs, "job");
+    let nodes = counted(restored.nodes, "node");
+    line(format!("restored {jobs} and {nodes} into {}", data.display()));
     if let Some(source) = &restored.source {
         print_message(format!("the backup is {}", source.display()));
     }

@@ -220,7 +220,10 @@ impl Notebooks<'_> {
         loop {
             let notebook = self.get(name).await?;
             let status = NotebookStatus::of(&notebook)?;
-            let message = if status.message.is_empty() {
+            // Until the controller has acted, the status still describes a running notebook.
+            let message = if phase == NotebookPhase::Stopped {
+                "The notebook is stopping."
+            } else if status.message.is_empty() {
                 "The notebook is starting."
             } else {
                 &status.message
@@ -237,7 +240,11 @@ impl Notebooks<'_> {
                 let message = format!("notebook {name} keeps being restarted. {message}");
                 return Err(Failure::usage(message).with_exit(EXIT_JOB_FAILED));
             }
-            let message = self.pod_detail(name).await.unwrap_or_else(|| message.to_owned());
+            let detail = match phase {
+                NotebookPhase::Stopped => None,
+                _ => self.pod_detail(name).await,
+            };
+            let message = detail.unwrap_or_else(|| message.to_owned());
             if message != shown {
                 match &spinner {
                     Some(spinner) => spinner.set_message(&message),

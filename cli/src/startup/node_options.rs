@@ -168,8 +168,8 @@ pub(crate) struct Node {
     pub(crate) no_cgroups: bool,
     /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s,
     /// 5m, or never. The coordinator then restarts them on other nodes. Setting it turns off the
-    /// faster detection by the other nodes of a gang. [default: 60s; never, if the coordinator is
-    /// on this machine]
+    /// faster detection by the other nodes of a gang. [default: 60s; never, if all addresses of
+    /// the coordinator are loopback addresses]
     #[arg(long, value_parser = cut_off, value_name = "TIME")]
     pub(crate) cut_off_after: Option<CutOff>,
     /// The port on which other agents ask this agent whether it can reach a leader. [default: any]
