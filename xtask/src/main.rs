@@ -18,9 +18,10 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
-  verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, clippy, build, tests;
+  verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, manual, licenses, clippy, build, tests;
            --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
-  lint     check layers, features, copies of clippy.toml, file sizes, names, style and leftover debug code
+  lint     check layers, features, copies of clippy.toml, file sizes, names, style, paths of pages and leftover debug code
+  manual   serve the manual on this machine, and rebuild it when a page changes
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
   image [--debug]   build only the image of Muster, for its Helm chart
   operator-image [--debug]   build only the image of the Kubernetes operator
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
     let findings = match &*task {
         "verify" => verify::verify(&root(), &arguments, &mut results),
         "lint" => lint(),
+        "manual" => scripts::serve_manual(&root()),
         "dist" => dist::dist(&root(), &arguments),
         "image" => dist::muster_image(&root(), &arguments),
         "operator-image" => dist::operator_image(&root(), &arguments),

@@ -1,4 +1,5 @@
-//! Checks the Python and JavaScript files, with pinned tools that are installed below `target/`.
+//! Checks the Python and JavaScript files, the manual and the licences of dependencies, with pinned
+//! tools that are installed below `target/`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +8,22 @@ use std::process::Command;
 use crate::Findings;
 
 const UNCHECKED: &str = include_str!("../scripts/unchecked.txt");
-const REQUIREMENTS: &str = include_str!("../scripts/requirements.txt");
+const CARGO_DENY: &str = "cargo-deny=0.19.0";
 const NODE_PACKAGES: [&str; 2] = ["oxlint@1.99.0", "typescript@5.9.3"];
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --target es2022 --module es2022 \
     --moduleResolution bundler --lib es2023,dom,dom.iterable --pretty false";
+
+/// A virtual environment with pinned packages. Paths are relative to the workspace.
+struct PythonTools {
+    folder: &'static str,
+    requirements: &'static str,
+}
+
+const PYTHON_TOOLS: PythonTools =
+    PythonTools { folder: "target/python-tools", requirements: "xtask/scripts/requirements.txt" };
+/// Separate, so that a change to a page does not install the libraries of the tests.
+const MANUAL_TOOLS: PythonTools =
+    PythonTools { folder: "target/manual-tools", requirements: "xtask/manual/requirements.txt" };
 
 /// Runs ruff, mypy and pytest.
 pub(crate) fn python(root: &Path) -> Findings {
@@ -22,10 +35,49 @@ pub(crate) fn javascript(root: &Path) -> Findings {
     check_javascript(root).unwrap_or_else(|error| vec![error])
 }
 
+/// Tests the hook of the manual, and builds the manual, which checks its links.
+pub(crate) fn manual(root: &Path) -> Findings {
+    let lines = ["unittest discover --start-directory xtask/manual/tests", "mkdocs build --strict"];
+    lines.iter().filter_map(|line| run_manual_tool(root, line).err()).collect()
+}
+
+/// Serves the manual until it is interrupted.
+pub(crate) fn serve_manual(root: &Path) -> Findings {
+    run_manual_tool(root, "mkdocs serve --livereload").err().into_iter().collect()
+}
+
+/// Runs the checks of cargo-deny that need no database of advisories.
+pub(crate) fn licenses(root: &Path) -> Findings {
+    check_licenses(root).err().into_iter().collect()
+}
+
+/// Runs a Python module. Its name and its arguments are separated by spaces.
+fn run_manual_tool(root: &Path, line: &str) -> Result<(), String> {
+    let tools = install_python_tools(root, &MANUAL_TOOLS)?;
+    let mut command = Command::new(tools.join("bin/python"));
+    command.arg("-m").args(line.split(' ')).current_dir(root);
+    run(command.env("PYTHONPYCACHEPREFIX", tools.join("bytecode")))
+}
+
+fn check_licenses(root: &Path) -> Result<(), String> {
+    let tools = root.join("target/cargo-deny");
+    let prefix = tools.join("environment");
+    install_once(&tools, CARGO_DENY, || {
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge"]);
+        create.env("MAMBA_ROOT_PREFIX", tools.join("cache"));
+        run(create.arg("--prefix").arg(&prefix).arg(CARGO_DENY))
+    })?;
+
+    let mut command = super::command(prefix.join("bin/cargo-deny"));
+    command.args(["--workspace", "--locked", "check", "licenses", "bans", "sources"]);
+    run(command.current_dir(root))
+}
+
 fn check_python(root: &Path) -> Result<Findings, String> {
     let files = checked_files(root, &["*.py"])?;
     let sources: Vec<String> = files.iter().filter(|file| is_source(file)).cloned().collect();
-    let tools = install_python_tools(root)?;
+    let tools = install_python_tools(root, &PYTHON_TOOLS)?;
 
     let mut findings = Vec::new();
     for (line, paths) in [
@@ -114,17 +166,18 @@ fn is_source(file: &str) -> bool {
 }
 
 /// Returns the virtual environment that has the requirements.
-fn install_python_tools(root: &Path) -> Result<PathBuf, String> {
-    let tools = root.join("target/python-tools");
-    install_once(&tools, REQUIREMENTS, || {
-        let python = tools.join("bin/python");
-        run(Command::new("python3").args(["-m", "venv"]).arg(&tools))?;
+fn install_python_tools(root: &Path, tools: &PythonTools) -> Result<PathBuf, String> {
+    let folder = root.join(tools.folder);
+    let requirements = root.join(tools.requirements);
+    let versions = fs::read_to_string(&requirements)
+        .map_err(|error| format!("{}: {error}", requirements.display()))?;
+    install_once(&folder, &versions, || {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
 
         let options = ["-m", "pip", "install", "--quiet", "--no-compile", "-r"];
-        let requirements = root.join("xtask/scripts/requirements.txt");
-        run(Command::new(&python).args(options).arg(requirements))
+        run(Command::new(folder.join("bin/python")).args(options).arg(&requirements))
     })?;
-    Ok(tools)
+    Ok(folder)
 }
 
 /// Fills `folder` anew, unless an installation of `versions` has finished there.

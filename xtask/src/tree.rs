@@ -1,5 +1,5 @@
-//! Lints the source tree: overlong files, vague folder names, style, leftover debug code and
-//! undocumented dependencies.
+//! Lints the source tree: overlong files, vague folder names, style, leftover debug code,
+//! undocumented dependencies and paths of pages that do not exist.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +26,7 @@ pub(crate) fn check(root: &Path) -> Findings {
     findings.extend(undocumented(root, &dependencies));
     for path in tracked_files(root) {
         findings.extend(check_file(root, &path));
+        findings.extend(missing_pages(root, &path));
     }
     findings
 }
@@ -84,6 +85,37 @@ fn check_file(root: &Path, path: &Path) -> Findings {
     findings
 }
 
+/// Reports the pages that a file names and that do not exist. The build of the manual checks the
+/// links in Markdown.
+fn missing_pages(root: &Path, path: &Path) -> Findings {
+    let mut findings = Vec::new();
+    if path.extension().is_some_and(|extension| extension == "md") {
+        return findings;
+    }
+
+    // Binary files and those that are being deleted name nothing.
+    let text = fs::read_to_string(root.join(path)).unwrap_or_default();
+    for (number, line) in text.lines().enumerate() {
+        for page in named_pages(line) {
+            if !root.join(page).exists() {
+                findings.push(format!("{}:{}: {page} does not exist", path.display(), number + 1));
+            }
+        }
+    }
+    findings
+}
+
+/// Returns the paths below `docs/` in a line, without anchors. URLs of other sites do not count.
+fn named_pages(line: &str) -> Vec<&str> {
+    if !line.contains("docs/") {
+        return Vec::new();
+    }
+    line.split(|character: char| !character.is_alphanumeric() && !"/._-".contains(character))
+        .map(|word| word.trim_start_matches(['.', '/']).trim_end_matches('.'))
+        .filter(|word| word.starts_with("docs/"))
+        .collect()
+}
+
 fn is_ignored_without_tier(line: &str) -> bool {
     let is_conditional = line.contains("#[cfg_attr(") && line.contains(", ignore");
     let has_tier = TIER_ATTRIBUTES.iter().any(|attribute| line.contains(attribute));
@@ -108,6 +140,18 @@ fn undocumented(root: &Path, documented: &str) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_of_pages_are_found_in_messages_comments_and_includes() {
+        for line in [
+            "see docs/reference/web.md.",
+            "/// (`docs/reference/web.md#charts`)",
+            r#"include_str!("../../docs/reference/web.md")"#,
+        ] {
+            assert_eq!(named_pages(line), ["docs/reference/web.md"], "{line}");
+        }
+        assert!(named_pages("https://example.org/docs/a.md and vendor/docs/b.md").is_empty());
+    }
 
     #[test]
     fn an_ignored_test_must_name_its_tier() {

@@ -54,13 +54,19 @@ const BUILD: &str = "build --bins --examples --tests";
 /// Adds the packages that only the long tests need.
 const BUILD_WORKSPACE: &str = "build --workspace --bins --examples --tests";
 const BENCHES: &str = "test --no-fail-fast --workspace --exclude=muster-sim --bench=*";
+/// Warnings are denied here and not in cargo's configuration, where a warning that a newer Rust
+/// adds would reach a user's commands.
+const DOCUMENTATION: &str = "doc --workspace --no-deps --document-private-items \
+    --config=build.rustdocflags=['--deny=warnings']";
 
-const PARTS: [Part; 16] = [
+const PARTS: [Part; 18] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
     part("generated-code", Runs::Every, Action::Function(crate::proto::check)),
     part("python", Runs::Every, Action::Function(crate::scripts::python)),
     part("javascript", Runs::Every, Action::Function(crate::scripts::javascript)),
+    part("manual", Runs::Every, Action::Function(crate::scripts::manual)),
+    part("licenses", Runs::Every, Action::Function(crate::scripts::licenses)),
     part("clippy", Runs::Every, Action::Cargo("clippy --workspace --all-targets -- -Dwarnings")),
     part("build", Runs::Every, Action::Cargo(BUILD)),
     part("tests", Runs::Default, Action::Tests(Selection::UpTo(Tier::Verify))),
@@ -72,11 +78,7 @@ const PARTS: [Part; 16] = [
         Runs::All,
         Action::Function(|root| sim::sim(root, &["--seeds".into(), SEED_RANGE.into()])),
     ),
-    part(
-        "documentation",
-        Runs::All,
-        Action::Cargo("doc --workspace --no-deps --document-private-items"),
-    ),
+    part("documentation", Runs::All, Action::Cargo(DOCUMENTATION)),
     part("doc-tests", Runs::All, Action::Cargo("test --workspace --doc")),
     part("benches", Runs::All, Action::Benches),
     part("burn-in", Runs::All, Action::Function(burn_in)),
@@ -261,6 +263,8 @@ mod tests {
                 "generated-code",
                 "python",
                 "javascript",
+                "manual",
+                "licenses",
                 "clippy",
                 "build",
                 "tests"
