@@ -10,7 +10,9 @@ const PAGE: &str = "docs/getting-started/quick-start.md";
 
 /// Returns the page's block that contains `text`. The page's first machine is machine 0.
 fn block(text: &str) -> String {
-    readme::block(PAGE, text).replace("10.0.0.1", &Net::address(0))
+    let commands = readme::block(PAGE, text).replace("10.0.0.1", &Net::address(0));
+    // The machines share their cores, so their ranks must not each start a thread for every core.
+    commands.replace("--nodes 2", "--nodes 2 --env OMP_NUM_THREADS=1")
 }
 
 /// Runs a block on the first machine, in the page's folder, and returns what it has printed.
