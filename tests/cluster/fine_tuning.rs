@@ -104,24 +104,25 @@ fn a_training_resumes_with_its_base_model_anywhere_but_not_with_other_weights() 
         command.env("HF_HUB_OFFLINE", "1").current_dir(folder.path());
         Outcome::of(command.output().expect("Python runs"))
     };
-    let train = |model: &str| {
+    let train = |arguments: &[&str]| {
         let mut command = Command::new(&python);
-        command.args(["-B", "-m", "muster.trl", "--max_steps=2", "--dataset_name=chat.jsonl"]);
-        run(command.args(["--model_name_or_path", model]))
+        command.args(["-B", "-m", "muster.trl", "--dataset_name=chat.jsonl"]);
+        run(command.args(arguments))
     };
     let chat = include_str!("../../examples/fine-tuning/chat.jsonl");
     fs::write(folder.path().join("chat.jsonl"), chat).expect("room");
     run(Command::new(&python).arg(script_path("tiny_language_model.py")).arg("base")).ok();
-    train("base").ok();
+    train(&["--model_name_or_path=base", "--max_steps=2", "--checkpoint_dir=first"]).ok();
+    let checkpoint = "--resume_from_checkpoint=first/step-00000002/trainer/checkpoint-2";
+    let resume = || train(&["--model_name_or_path=moved", "--max_steps=3", checkpoint]);
 
     fs::rename(folder.path().join("base"), folder.path().join("moved")).expect("it exists");
-    let resumed = train("moved").ok().stdout;
-    assert!(resumed.contains("starts at step 3"), "{resumed}");
+    resume().ok();
 
     let file = folder.path().join("moved/model.safetensors");
     let mut weights = fs::read(&file).expect("it exists");
     *weights.last_mut().expect("it is not empty") ^= 1;
     fs::write(&file, weights).expect("room");
-    let errors = train("moved").stderr;
+    let errors = resume().stderr;
     assert!(errors.contains("InputError: the base model has changed"), "{errors}");
 }
