@@ -21,7 +21,9 @@ theme:
     - search.highlight
 
 plugins:
-  - search
+  - search:
+      # Punctuation separates words, so that `should_save` finds `muster.should_save()`.
+      separator: '[\s\-.,:=/()\[\]]+'
 
 hooks:
   - xtask/manual/repository_links.py

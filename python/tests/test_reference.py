@@ -120,7 +120,7 @@ def attributes(constructor):
     return items
 
 
-def class_section(tree, path, definition):
+def class_section(tree, definition):
     """Leaves out methods without a docstring, which are the hooks that a framework calls."""
     methods = {node.name: node for node in definition.body if isinstance(node, ast.FunctionDef)}
     constructor = methods.get("__init__")
@@ -138,7 +138,7 @@ def class_section(tree, path, definition):
     for name, method in methods.items():
         if name.startswith("_") or not ast.get_docstring(method):
             continue
-        blocks.append(f"#### {path}.{name}")
+        blocks.append(f"#### {definition.name}.{name}")
         if "property" in map(ast.unparse, method.decorator_list):
             blocks.append(code(f"{name}: {ast.unparse(method.returns)}"))
         else:
@@ -156,10 +156,9 @@ def module_section(module):
     # The module's own definitions come first, in the order of its source.
     exported.sort(key=lambda found: found[1].lineno if found[0] is tree else float("inf"))
     for home, definition in exported:
-        path = f"{prefix}.{definition.name}"
-        blocks.append(f"### {path}")
+        blocks.append(f"### {prefix}.{definition.name}")
         if isinstance(definition, ast.ClassDef):
-            blocks += class_section(home, path, definition)
+            blocks += class_section(home, definition)
         else:
             blocks += [signature(home, definition.name, definition), *description(definition)]
     return blocks
