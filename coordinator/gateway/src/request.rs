@@ -1,6 +1,5 @@
 //! Turns a request into a call: identifies its sender, finds its route, and cleans its headers.
 
-use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use muster_apiserver::{Caller, UntrustedOrigin, check_headers, check_program};
 use muster_model::{AccessRole, Namespace};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_trust::{Peer, UserToken};
+use muster_trust::Peer;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use tokio::sync::OnceCell;
@@ -209,16 +208,10 @@ async fn serve(gateway: &Arc<Gateway>, address: Address<'_>, call: &mut Call) ->
     gateway.call(address, call).await
 }
 
-/// Returns a request's token. It may be written as `muster token create` prints it.
-pub(crate) fn bearer_of(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+/// Returns a request's token.
+pub(crate) fn bearer_of(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| as_bearer(token))
-}
-
-/// Converts a token as `muster token create` prints it to the form that the guard checks.
-pub(crate) fn as_bearer(token: &str) -> Cow<'_, str> {
-    let whole = UserToken::has_prefix(token).then(|| UserToken::parse(token).ok()).flatten();
-    whole.map_or(token.into(), |whole| whole.bearer().into())
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
 async fn authenticate(
@@ -234,8 +227,7 @@ async fn authenticate(
     });
 
     if has_token || peer.subject.is_some() {
-        let admitted =
-            gateway.api.guard.admit(Some(peer), bearer_of(&call.headers).as_deref(), GUARD_PATH);
+        let admitted = gateway.api.guard.admit(Some(peer), bearer_of(&call.headers), GUARD_PATH);
         return admitted.map_err(|status| {
             Refusal::Unauthenticated(format!(
                 "the credentials are not accepted; send a token of this cluster as \

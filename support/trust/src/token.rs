@@ -267,8 +267,12 @@ impl UserToken {
         format!("msu1.{}.{}", self.name, self.secret.expose())
     }
 
-    /// Parses the form that clients send, and returns the name and the token's hash.
+    /// Parses a token that a client has sent, and returns its name and hash. Other programs send
+    /// the whole token, whose fingerprint only serves the client and is not compared.
     pub fn parse_bearer(text: &str) -> Option<(String, TokenHash)> {
+        if let Ok(whole) = Self::parse(text) {
+            return Some((whole.name.clone(), whole.hash()));
+        }
         let (name, secret) = text.strip_prefix("msu1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;
         Some((name.to_owned(), secret.hash(USER_PREFIX, name)))
@@ -300,6 +304,15 @@ mod tests {
             !join.secret.expose().starts_with(&join.id),
             "the id reveals nothing about the secret"
         );
+    }
+
+    #[test]
+    fn a_whole_user_token_is_a_bearer_token() {
+        let user = UserToken::new("ada", &Seed::random(), Fingerprint::of(b"x"));
+        let whole = user.expose();
+        assert_eq!(UserToken::parse_bearer(&whole), Some(("ada".into(), user.hash())));
+        assert_eq!(UserToken::parse_bearer(&whole[..whole.len() - 1]), None);
+        assert_eq!(UserToken::parse_bearer(&whole.replacen("msu1", "mst1", 1)), None);
     }
 
     #[test]

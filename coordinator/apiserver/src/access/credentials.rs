@@ -95,10 +95,7 @@ fn new_token(state: &State, request: &CredentialRequest) -> UserToken {
 /// Returns the basis for redeeming an invitation, or `None` if `text` does not have the form of
 /// one.
 pub fn invitation_basis(text: &str) -> Option<Basis> {
-    let (name, hash) = match UserToken::parse(text) {
-        Ok(token) => (token.name.clone(), token.hash()),
-        Err(_) => UserToken::parse_bearer(text.trim())?,
-    };
+    let (name, hash) = UserToken::parse_bearer(text.trim())?;
     let is_invitation = name.strip_prefix(CredentialKind::Invitation.name())?.starts_with('_');
     is_invitation.then(|| Basis::Invitation { id: TokenId::of_user_token(&name), hash: hash.0 })
 }

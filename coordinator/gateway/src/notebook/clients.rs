@@ -16,7 +16,7 @@ use crate::address::Address;
 use crate::call::Call;
 use crate::gateway::Gateway;
 use crate::refusal::Refusal;
-use crate::request::{as_bearer, bearer_of};
+use crate::request::bearer_of;
 
 /// Tells these tokens from those of the cluster, and from those of an image's own server.
 const TOKEN_PREFIX: &str = "muster-notebook-";
@@ -115,8 +115,7 @@ async fn check_token(
 fn cluster_credentials(entrance: Entrance<'_>, headers: &HeaderMap) -> Option<Credentials> {
     let Entrance::Listener { peer, .. } = entrance else { return None };
     // A browser sends the token of an image's own server in Jupyter's form.
-    let bearer =
-        if is_browser(headers) { bearer_of(headers) } else { header_token(headers).map(as_bearer) };
+    let bearer = if is_browser(headers) { bearer_of(headers) } else { header_token(headers) };
 
     let is_presented = bearer.is_some() || peer.subject.is_some();
     let bearer = bearer.map(String::from);
