@@ -100,8 +100,8 @@ impl<'a> Service<'a> {
         if let Some(folder) = &location.folder {
             annotations.insert(FOLDER, folder.clone());
         }
-        // The address may be the same as last time, and hold another model.
-        if !location.is_sent {
+        // A new value creates a revision, which reads the address again.
+        if location.may_have_changed() {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             annotations.insert("serving.muster.dev/requested-at", now.as_millis().to_string());
         }
@@ -173,7 +173,21 @@ fn default_name(title: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    #[test]
+    fn only_an_address_whose_content_can_change_forces_a_revision() {
+        for uri in ["model://iris@1", "model://iris@production", "model://iris@1/model.joblib"] {
+            assert!(!Location::at(uri.into()).may_have_changed(), "{uri}");
+        }
+        assert!(!Location::sent(Path::new("iris.joblib")).may_have_changed());
+
+        for uri in ["s3://models/iris", "checkpoint://train", "file:///models/iris"] {
+            assert!(Location::at(uri.into()).may_have_changed(), "{uri}");
+        }
+    }
 
     #[test]
     fn any_title_gives_a_valid_name() {

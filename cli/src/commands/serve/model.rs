@@ -49,6 +49,12 @@ impl Location {
     pub(super) fn sent(path: &Path) -> Self {
         Self { is_sent: true, ..Self::at(path.display().to_string()) }
     }
+
+    /// Whether the same address may hold another model than at the last rollout. A stored version
+    /// never changes, and the coordinator follows an alias by itself.
+    pub(super) fn may_have_changed(&self) -> bool {
+        !self.is_sent && !matches!(StorageUri::parse(&self.uri), Ok(StorageUri::Version { .. }))
+    }
 }
 
 impl Model {
