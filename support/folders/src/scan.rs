@@ -249,8 +249,14 @@ impl Walked {
             } else if kind.is_dir() {
                 walked.entries.push(Entry { path, kind: EntryKind::Directory });
             } else if kind.is_file() {
-                // Skip a file that has just been deleted.
-                let Ok(metadata) = entry.metadata() else { continue };
+                let metadata = match entry.metadata() {
+                    Ok(metadata) => metadata,
+                    Err(error) if error.io_error().is_some_and(has_vanished) => continue,
+                    Err(error) => {
+                        errors.push(unreadable(&error));
+                        continue;
+                    }
+                };
                 walked.bytes += metadata.size();
                 let top =
                     path.components().next().map(|component| PathBuf::from(component.as_os_str()));
@@ -511,5 +517,27 @@ mod tests {
     fn a_file_that_vanishes_is_left_out_unless_it_was_asked_for() {
         assert_eq!(hash_after_deletion(false).unwrap(), [Path::new("kept")]);
         assert!(matches!(hash_after_deletion(true), Err(Error::Io { .. })));
+    }
+
+    #[test]
+    fn a_listed_file_whose_metadata_cannot_be_read_is_an_error() {
+        // Permissions do not stop root, so the file gets a path above the limit of 4096 bytes.
+        let folder = tempfile::tempdir().unwrap();
+        let mut deep = folder.path().to_owned();
+        while deep.as_os_str().len() < 3900 {
+            deep.push("d".repeat(100));
+        }
+        fs::create_dir_all(&deep).unwrap();
+
+        let name = "f".repeat(250);
+        let shallow = folder.path().join("data");
+        fs::create_dir(&shallow).unwrap();
+        fs::write(shallow.join(&name), "rows").unwrap();
+        fs::rename(&shallow, deep.join("data")).unwrap();
+
+        let limits = Limits { bytes: 100, entries: 100 };
+        let walked = Walked::new(folder.path(), &Additions::default(), limits);
+        let Err(Error::Unreadable(files)) = walked else { panic!("the file was not reported") };
+        assert!(files.iter().any(|file| file.contains(&name)), "{files:?}");
     }
 }
