@@ -40,8 +40,8 @@ _RESULT = "model"
 _DATA_DIGEST = "muster.data"
 _MODEL_DIGEST = "muster.model"
 _INPUT_NAMES = {_DATA_DIGEST: "the training data", _MODEL_DIGEST: "the base model"}
-# In the order in which Transformers prefers them.
-_WEIGHT_FILES = ("model*.safetensors", "pytorch_model*.bin")
+# In the order in which Transformers prefers them. An index or a configuration may name others.
+_WEIGHT_FILES = ("model*.safetensors", "pytorch_model*.bin", "*.safetensors")
 # The options of `from_pretrained` that decide where a model's files are.
 _LOCATION_OPTIONS = ("revision", "cache_dir", "subfolder")
 
@@ -121,6 +121,7 @@ def _digest_weights(name: str, loading_options: dict[str, Any]) -> str:
     folder = Path(str(config_file)).parent
     files = next(filter(None, (sorted(folder.glob(pattern)) for pattern in _WEIGHT_FILES)), [])
     if not files:
+        # The model has loaded, so it can train. The empty checksum still differs from any other.
         print(f"warning: a change of {name} will go unnoticed: no weights are in {folder}")
 
     digest = hashlib.sha256()
