@@ -196,7 +196,7 @@ fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
         (
             &[][..],
             &fails[..],
-            "; --max-restarts would start it again.",
+            "; it is not restarted without --max-restarts.",
             "; restartPolicy ExitCode takes",
         ),
         (&["--max-restarts", "0"], &fails, "; --max-restarts is 0.", "; restartPolicy is Never."),

@@ -324,10 +324,17 @@ fn describe_exit(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
         | ExitStatus::Evicted { .. }) => {
             format!("{name} {status}{others}")
         }
-        status => match &failure.message {
-            Some(message) => format!("{name} ended with {status}{others}: {message}"),
-            None => format!("{name} ended with {status}{others}"),
-        },
+        status => {
+            let verb = match status {
+                ExitStatus::OutOfMemory => "ran",
+                ExitStatus::Lost | ExitStatus::NeverStarted => "was",
+                _ => "ended with",
+            };
+            match &failure.message {
+                Some(message) => format!("{name} {verb} {status}{others}: {message}"),
+                None => format!("{name} {verb} {status}{others}"),
+            }
+        }
     }
 }
 
@@ -343,7 +350,7 @@ pub(crate) fn failure_is_final(draft: &Draft<'_>, job: JobId) -> String {
         (origin, Some(RestartPolicy::ExitCode)) => origin
             .choose(
                 "restartPolicy ExitCode takes exit codes 1 to 127 as permanent",
-                "--max-restarts would start it again",
+                "it is not restarted without --max-restarts",
             )
             .to_owned(),
         (JobOrigin::CommandLine, Some(RestartPolicy::Never)) => "--max-restarts is 0".to_owned(),
