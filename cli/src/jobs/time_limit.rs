@@ -8,13 +8,21 @@ use serde_json::{Value, json};
 
 use crate::output::elapsed;
 
+const MINUTE_MS: u64 = 60_000;
+/// From this time on, [`elapsed`] leaves out the minutes.
+const LONG_TIME_MS: u64 = 8 * 60 * MINUTE_MS;
+
 fn left_ms(summary: &api::JobSummary) -> Option<u64> {
     let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
     summary.deadline_ms.map(|at| at.saturating_sub(now)).or(summary.time_left_ms)
 }
 
+/// Keeps the minutes of a long time, so that a limit of `12h` does not start with `11h` left.
 fn rounded(millis: u64) -> String {
-    elapsed(Duration::from_millis(millis))
+    if millis < LONG_TIME_MS {
+        return elapsed(Duration::from_millis(millis));
+    }
+    exact(millis - millis % MINUTE_MS)
 }
 
 /// Formats a limit to the second, such as `1h30m`.
@@ -82,7 +90,11 @@ mod tests {
 
         summary.time_limit_ms = Some(90_015_000);
         summary.time_left_ms = Some(40_000_000);
-        assert_eq!(cell(&summary).unwrap(), "11h");
-        assert_eq!(describe(&summary).unwrap(), "1h30m for each index; in all 1d1h15s (11h left)");
+        assert_eq!(cell(&summary).unwrap(), "11h6m");
+        assert_eq!(
+            describe(&summary).unwrap(),
+            "1h30m for each index; in all 1d1h15s (11h6m left)"
+        );
+        assert_eq!([43_199_500, 90_500].map(rounded), ["11h59m", "90s"]);
     }
 }
