@@ -1,7 +1,7 @@
 //! TrainJob (`trainer.kubeflow.org/v1alpha1`): a trainer and the runtime that it runs in.
 //!
 //! The contract is that of kubeflow/trainer 2.0 to 2.3 (`pkg/runtime`, `pkg/webhooks`) on top of
-//! JobSet; `docs/compatibility/training-operator.md` explains the differences. A runtime is a
+//! JobSet; `docs/compatibility/trainer.md` explains the differences. A runtime is a
 //! blueprint of pod templates. The job's patches, initializers and trainer are applied to them, and
 //! each result is read like any other pod template; messages call it `runtime.<job>`. The gang is
 //! built at admission, so later changes to a runtime do not affect the job.

@@ -51,7 +51,7 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         }
         ("ray.io", "RayService") => {
             "Ray Serve is not managed; serve the model with an InferenceService \
-             (docs/compatibility/kserve.md)"
+             (docs/reference/serving/inference-service.md)"
         }
         ("ray.io", "RayCluster") => {
             "a Ray cluster runs for one driver; move this spec to the rayClusterSpec of a RayJob \
@@ -64,7 +64,7 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
         ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
             "use an InferenceService with the format huggingface, which runs vLLM on a GPU \
-             (docs/compatibility/kserve.md)"
+             (docs/reference/serving/language-models.md)"
         }
         ("serving.kserve.io", "TrainedModel") => {
             "create an InferenceService for each model; with minReplicas: 0, idle ones use no \

@@ -211,7 +211,8 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "Arguments, quoted as in a shell, that the main container gets at every start \
-            but the first, so that it [resumes from its own files](training/own-checkpoints.md).",
+            but the first, so that it [resumes from its own \
+            files](training/restarts.md#scripts-with-their-own-checkpoints).",
     }
     CURVES = "muster.dev/curves" {
         scopes: POD,

@@ -1,7 +1,7 @@
 //! Job (`batch/v1`): a number of completions of one pod template.
 //!
 //! The contract is that of `k8s.io/api/batch/v1` and its validation;
-//! `docs/compatibility/training-operator.md` explains the differences. A Job with more completions
+//! `docs/compatibility/kubernetes.md` explains the differences. A Job with more completions
 //! than `parallelism`, or with the policy `basic`, is an array, whose pods start and fail one by
 //! one. Any other Job is a gang.
 

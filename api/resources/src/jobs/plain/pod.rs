@@ -1,7 +1,7 @@
 //! A bare Pod (`v1`), run as a job with one replica of the same name.
 //!
 //! Restart policies follow `k8s.io/api/core/v1`, except that a pod that succeeds is not restarted;
-//! see `docs/compatibility/training-operator.md`.
+//! see `docs/compatibility/kubernetes.md`.
 
 mod columns;
 #[cfg(test)]

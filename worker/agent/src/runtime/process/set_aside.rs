@@ -1,6 +1,6 @@
 //! Copies the files that a job has written before its program starts again, because the program
 //! may start from the beginning and overwrite its only checkpoint
-//! (`docs/reference/training/own-checkpoints.md`).
+//! (`docs/reference/training/restarts.md#copies-of-files-before-a-restart`).
 
 mod lease;
 mod snapshots;
