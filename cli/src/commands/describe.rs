@@ -69,10 +69,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     }
 
     print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
-    // The UID of a node, such as `node-1`, reads like the name of another node.
-    if object["kind"] != "Node" {
-        print_field("UID:", &text(&object["metadata"]["uid"]));
-    }
+    print_field("UID:", &text(&object["metadata"]["uid"]));
     match &found.summary {
         Some(summary) => {
             let reference = found.r#ref.clone().unwrap_or_default();
