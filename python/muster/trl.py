@@ -2,8 +2,9 @@
 
     torchrun -m muster.trl --model_name_or_path OWNER/MODEL --dataset_name chat.jsonl
 
-The arguments are those of `trl sft`, and those of `RunArguments`. The result is the folder `model`
-in the last checkpoint.
+The arguments are those of `trl sft`, plus `--checkpoint_dir` (the folder for checkpoints),
+`--checkpoint_every` (the seconds between them) and `--check_only` (check the input and exit).
+The result is the folder `model` in the last checkpoint.
 """
 
 from __future__ import annotations
