@@ -2,7 +2,6 @@
 //! that each server has stored them.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use muster_benches::{Api, Cluster, Samples, cpu_time, is_measurement, rounds};
@@ -107,7 +106,8 @@ impl<'a> Server<'a> {
             if token.is_empty() {
                 break;
             }
-            page_path = format!("{path}?limit=2000&continue={}", percent_encode(token));
+            let encoded: String = form_urlencoded::byte_serialize(token.as_bytes()).collect();
+            page_path = format!("{path}?limit=2000&continue={encoded}");
         }
 
         assert!(missing.is_empty(), "{} has lost {} {kind}", self.name, missing.len());
@@ -135,14 +135,6 @@ fn summary(values: &[f64], digits: usize) -> String {
     let least = sorted[0];
     let greatest = sorted[count - 1];
     format!("{median:.digits$} ({least:.digits$} to {greatest:.digits$}, n = {count})")
-}
-
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        write!(encoded, "%{byte:02X}").expect("a string accepts any text");
-    }
-    encoded
 }
 
 /// Waits until the coordinator uses less than a quarter of a core, so that work left over from its
