@@ -23,6 +23,8 @@ pub struct KnownNames {
     pub default_gpus: Option<String>,
     /// Whose GPUs the cluster has, for a user who may not list its nodes.
     pub gpu_vendor: GpuVendor,
+    /// Whether it is known that no ready node has a GPU, for a user who may not list nodes.
+    pub has_no_gpus: bool,
     /// The GPU models of the cluster, if the flags name any. `None` if they are not known.
     pub gpu_models: Option<BTreeMap<String, GpuVendor>>,
     /// Whether the coordinator matches the short names of GPU models itself.

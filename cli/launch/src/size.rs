@@ -52,7 +52,8 @@ impl Size {
             && requested_gpus > Some(max_gpus)
         {
             let advice = match max_gpus {
-                0 => "leave it out to train on the cores".to_owned(),
+                // The number may be the default of the queue, which cannot be left out.
+                0 => "use --gpus 0 to train on the cores".to_owned(),
                 max_gpus => format!("ask for {max_gpus} or fewer"),
             };
             problems
@@ -386,6 +387,11 @@ mod tests {
                 &[("nproc", "gpu")],
                 &[0],
                 "--nproc-per-node gpu: no node has a GPU; give a number to train on its cores",
+            ),
+            (
+                &[("gpus", "1")],
+                &[0],
+                "--gpus 1: no node has a GPU; use --gpus 0 to train on the cores",
             ),
             (
                 &[("gpus", "3"), ("nodes", "2")],

@@ -98,6 +98,12 @@ pub fn build(
     if let Some(message) = default_gpus.describe(size.gpus) {
         notify(&message);
     }
+    if known.has_no_gpus && size.gpus > 0 {
+        notify(
+            "warning: no ready node has a GPU, so the job waits until one has; to train on the \
+             cores, use --gpus 0",
+        );
+    }
     if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
         notify(
             "warning: these GPUs are MIG slices, between which NCCL works only experimentally; use \
@@ -106,6 +112,7 @@ pub fn build(
     }
     processes::announce(flags, &size, &program.command, &directory, notify);
     hints::about_rank_variables(flags, &given, notify);
+    hints::about_own_checkpoints(flags, size.nodes, is_shared, notify);
 
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };

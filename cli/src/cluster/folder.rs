@@ -345,7 +345,11 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
         };
         let names =
             scan.left_out.iter().take(MAX_NAMES_SHOWN).map(String::as_str).collect::<Vec<_>>();
-        text.push_str(&format!("; without {}{more}", names.join(", ")));
+        text.push_str(&format!(
+            "; without {}{more} (ignored paths and virtual environments; to send an ignored path, \
+             add `!/PATH` to .musterignore)",
+            names.join(", ")
+        ));
     }
 
     print_message(text);

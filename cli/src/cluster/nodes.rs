@@ -35,6 +35,17 @@ pub(crate) async fn gpu_vendor(client: &Client) -> Result<GpuVendor, Failure> {
     Ok(if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia })
 }
 
+/// Returns whether the coordinator says that no schedulable node has a GPU. One that is too old, or
+/// refuses the user, says nothing.
+pub(crate) async fn has_no_gpus(client: &Client) -> Result<bool, Failure> {
+    match client.capacity("").await {
+        Ok(reply) => Ok(reply.gpu_models.iter().all(|model| model.total == 0)),
+        Err(error) if error.is_unimplemented() => Ok(false),
+        Err(error @ Error::Refused { .. }) if !error.is_transient() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// The GPU models of a cluster.
 pub(crate) struct GpuModels {
     /// The vendor of each product name.

@@ -268,6 +268,23 @@ fn what_is_ignored_or_useless_elsewhere_stays() {
 }
 
 #[test]
+fn a_directory_and_the_ignored_files_in_it_each_need_an_exception() {
+    for (ignored, exceptions, left_out) in [
+        ("*.bin\n", "!/data\n", &["data/set/train.bin"][..]),
+        ("*.bin\n", "!/data/set/train.bin\n", &[]),
+        ("*.bin\n", "!/data/**\n", &[]),
+        ("/data\n*.bin\n", "!/data/**\n", &["data"]),
+        ("/data\n*.bin\n", "!/data\n!/data/**\n", &[]),
+    ] {
+        let fixture = Fixture::new();
+        fixture.write("data/set/train.bin", "x");
+        fixture.write(".gitignore", ignored);
+        fixture.write(".musterignore", exceptions);
+        assert_eq!(fixture.scan().unwrap().left_out, left_out, "{ignored:?} {exceptions:?}");
+    }
+}
+
+#[test]
 fn a_folder_that_is_too_large_says_what_is() {
     let fixture = Fixture::new();
     fixture.write("data/1", &"x".repeat(2 << 20));

@@ -219,3 +219,24 @@ fn a_team_with_only_amd_gpus_lists_them_and_gets_one_by_default() {
     let queue = member(&cluster, "get localqueue default -o json").ok().json();
     assert_eq!(queue["metadata"]["annotations"]["muster.dev/default-gpus"], "1");
 }
+
+#[test]
+#[ignore = "long: needs root"]
+fn a_member_is_warned_if_no_node_has_a_gpu() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    cluster
+        .admin(&["team", "create", "speech", "--owner", TeamCluster::MEMBER, "--gpus", "8"])
+        .ok();
+    let submit = |flags: &[&str]| {
+        let program = ["--image", "busybox", "--", "true"];
+        cluster.muster(&[&["run", "-n", "speech", "--dry-run"], flags, &program].concat())
+    };
+
+    let plain = until("the team has its queue", || {
+        let outcome = submit(&[]);
+        outcome.stderr.contains("the default of the queue").then_some(outcome)
+    });
+    assert!(plain.stderr.contains("warning: no ready node has a GPU"), "{plain:?}");
+    let on_cores = submit(&["--gpus", "0"]).ok();
+    assert!(!on_cores.stderr.contains("no ready node has a GPU"), "{on_cores:?}");
+}

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{Spinner, print_message};
+use crate::output::{Spinner, counted, print_message};
 use crate::target::get_request;
 
 /// How many received pieces may wait to be written.
@@ -50,8 +50,10 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
     } else {
         ""
     };
+    let verb = if files == 1 { "is" } else { "are" };
     print_message(format!(
-        "{files} files that the ranks wrote are in {}{collision_note}",
+        "{} that the ranks wrote {verb} in {}{collision_note}",
+        counted(files, "file"),
         to.display()
     ));
     Ok(())

@@ -24,6 +24,7 @@ pub(crate) async fn with_nodes(
     }
     if nodes.is_empty() {
         known.gpu_vendor = nodes::gpu_vendor(client).await?;
+        known.has_no_gpus = nodes::has_no_gpus(client).await?;
     }
     if !flags.gpu_model.is_empty()
         && let Some(models) = nodes::gpu_models(client).await?

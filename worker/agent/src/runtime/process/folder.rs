@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_model::{Generation, LaunchSpec, Uid};
+use muster_model::{Generation, LaunchSpec, Rank, RestartArguments, Uid};
 use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
@@ -21,6 +21,19 @@ use crate::runtime::contract::{EventKind, WorkingFolder};
 /// The file that holds the name of the folder from which the copy was made.
 const NAME_FILE: &str = "name";
 
+/// The notice for a program that may resume from its own files, if it [`has_other_copies`].
+pub(super) const SEPARATE_COPIES_NOTICE: &str = "each node has its own copy of the folder, so a \
+    checkpoint that one rank wrote there is missing on the other nodes, whose ranks may now fail \
+    or start from the beginning; write checkpoints to a volume that all nodes share, or use \
+    muster.checkpoint()";
+
+/// Whether replicas that work together with this one run in other copies of the folder.
+pub(super) fn has_other_copies(spec: &LaunchSpec) -> bool {
+    let options = spec.role.pod.options();
+    let is_array = options.array_index(spec.index_in_role).is_some();
+    options.folder().is_some() && !is_array && spec.replicas_on_node < spec.gang_size
+}
+
 /// If the job has a sent folder, creates or updates its copy and makes that the replica's submit
 /// directory. The copy belongs to `account`, if there is one.
 pub(super) async fn materialize(
@@ -30,6 +43,14 @@ pub(super) async fn materialize(
     account: Option<&Account>,
 ) -> Result<LaunchSpec, Failure> {
     let Some(name) = spec.role.pod.options().folder().map(str::to_owned) else { return Ok(spec) };
+
+    // The coordinator sets the variable at every start but the first.
+    let resumes =
+        spec.role.main_env.iter().any(|variable| variable.name == RestartArguments::VARIABLE);
+    if resumes && spec.id.rank == Rank(0) && has_other_copies(&spec) {
+        shared.emit(key, EventKind::Notice { text: SEPARATE_COPIES_NOTICE.to_owned() }).await;
+    }
+
     let folder = shared.data.folder_of(&spec.job_uid);
     let copies = shared.data.copies_of(&spec.job_uid);
     let copy = copy(&copies, spec.submit_dir.as_deref());

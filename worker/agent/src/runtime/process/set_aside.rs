@@ -251,6 +251,9 @@ impl Outcome {
              {KEPT_DAYS} days {place}",
             names.join(", ")
         ));
+        if folder::has_other_copies(spec) {
+            notices.push(folder::SEPARATE_COPIES_NOTICE.to_owned());
+        }
         notices
     }
 }
