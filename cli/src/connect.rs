@@ -2,7 +2,7 @@
 //!
 //! | coordinator | credentials |
 //! |---|---|
-//! | `--server https://...` | the user token from `--token-file`, or from the login for that server, or the operator's certificate in the data directory |
+//! | `--server https://...` | the user token from `--token-file`, or from the login for that server, or the operator's certificate in the data directory, or the login for that server's cluster |
 //! | `--server http://...` | the token from `--token-file` or in the data directory |
 //! | from `muster login` | the user token or certificate from the login |
 //! | running on the data directory | the token or certificate in the data directory |
@@ -11,6 +11,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use muster_client::{Client, Credentials, Error};
 use muster_model::ErrorCode;
 use muster_trust::{Identity, JoinToken, UserToken, exists, read_private};
@@ -18,6 +19,7 @@ use muster_trust::{Identity, JoinToken, UserToken, exists, read_private};
 use crate::args::Global;
 use crate::daemon::{self, Endpoint};
 use crate::exit::Failure;
+use crate::known_members::{KnownMembers, with_reachable_members};
 use crate::last_member;
 use crate::login::{Login, user};
 use crate::output::print_message;
@@ -100,17 +102,63 @@ fn configured_client(global: &Global) -> Result<Option<Client>, Failure> {
         Some(path) => from_file(&login.server, path)?,
         None => login.credentials()?,
     };
-    client(&login.server, credentials).map(Some)
+    login_client(&login, credentials).map(Some)
+}
+
+/// Returns a client that goes on with the other members when the login's addresses fail.
+fn login_client(login: &Login, credentials: Credentials) -> Result<Client, Failure> {
+    let Some(mut known) = KnownMembers::load(login) else {
+        return client(&login.server, credentials);
+    };
+    if known.is_outdated(Timestamp::now()) {
+        known.refresh();
+    }
+
+    let order = match last_member::substitute(&login.server) {
+        Some(member) if known.learned.contains(&member) => {
+            last_member::move_to_front(&member, &login.server)
+        }
+        _ => last_member::preferred_order(&login.server),
+    };
+    let client = client_with_order(&login.server, &order, credentials)?;
+    Ok(client.with_member_source(known.search()))
 }
 
 /// Returns the login, unless `--server` or `--data-dir` selects another coordinator.
 pub(crate) fn active_login(global: &Global) -> Result<Option<Login>, Failure> {
     match &global.server {
         Some(server) if is_tls(server) => {
-            Ok(Login::load()?.filter(|login| login.server == *server))
+            Ok(Login::load()?.filter(|login| login_applies(global, login, server)))
         }
         None if global.data_dir.is_none() => Login::load(),
         _ => Ok(None),
+    }
+}
+
+/// Whether the login is used for `--server`. At other addresses than the login's own, all other
+/// credentials take precedence.
+fn login_applies(global: &Global, login: &Login, server: &str) -> bool {
+    if login.server == server {
+        return true;
+    }
+    let is_operator =
+        data_dir(global).is_ok_and(|data| exists(&muster_coordinator::operator_path(&data)));
+    if is_operator || global.token_file.is_some() {
+        return false;
+    }
+    KnownMembers::load(login).is_some_and(|known| known.may_include(server))
+}
+
+/// Returns the addresses at which the holder of a new user token should log in: those that this
+/// command was given, and the other members that it reaches.
+pub(crate) fn addresses_for_login(global: &Global, client: &Client, token: &str) -> String {
+    let configured = global.server.clone();
+    let configured = configured.or_else(|| Some(active_login(global).ok()??.server));
+    let configured = configured.unwrap_or_else(|| client.address());
+    let servers = last_member::split(&configured).collect::<Vec<_>>().join(",");
+    match UserToken::parse(token) {
+        Ok(token) if is_tls(&servers) => with_reachable_members(&servers, token.ca),
+        _ => servers,
     }
 }
 
@@ -124,9 +172,17 @@ fn local_client(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure>
 }
 
 fn client(server: &str, credentials: Credentials) -> Result<Client, Failure> {
+    client_with_order(server, &last_member::preferred_order(server), credentials)
+}
+
+/// Returns a client that tries the addresses in `order`, and remembers its member for `server`.
+fn client_with_order(
+    server: &str,
+    order: &str,
+    credentials: Credentials,
+) -> Result<Client, Failure> {
     let notice = |error: &Error| print_message(format!("{error}; retrying"));
-    let client = Client::new(&last_member::preferred_order(server), credentials)?
-        .with_retry_callback(notice);
+    let client = Client::new(order, credentials)?.with_retry_callback(notice);
     let server = server.to_owned();
     Ok(client.with_member_callback(move |member| last_member::remember(&server, member)))
 }
@@ -136,10 +192,7 @@ fn credentials(global: &Global, server: &str) -> Result<Credentials, Failure> {
     if let Some(path) = &global.token_file {
         return from_file(server, path);
     }
-    if is_tls(server)
-        && let Some(login) = Login::load()?
-        && login.server == server
-    {
+    if let Some(login) = active_login(global)? {
         return login.credentials();
     }
     from_data_dir(server, &data_dir(global)?)

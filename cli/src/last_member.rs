@@ -20,17 +20,39 @@ pub(crate) fn preferred_order(server: &str) -> String {
     if !server.contains(',') {
         return server.to_owned();
     }
-    let text = config_folder().and_then(|folder| read_private(&folder.join(FILE_NAME)).ok());
-    let last = text.and_then(|text| serde_json::from_str::<LastMember>(&text).ok());
-    match last.filter(|last| last.server == server) {
-        Some(last) => move_to_front(&last.member, server),
+    match recall(server) {
+        Some(member) => move_to_front(&member, server),
         None => server.to_owned(),
     }
 }
 
-fn move_to_front(member: &str, server: &str) -> String {
-    let others = server.split(',').map(|address| address.trim().trim_end_matches('/'));
-    let others = others.filter(|address| *address != member);
+fn recall(server: &str) -> Option<String> {
+    let text = read_private(&config_folder()?.join(FILE_NAME)).ok()?;
+    let last = serde_json::from_str::<LastMember>(&text).ok()?;
+    (last.server == server).then_some(last.member)
+}
+
+/// Returns the member that responded last, if it is not one of the addresses in `server`.
+pub(crate) fn substitute(server: &str) -> Option<String> {
+    recall(server).filter(|member| !split(server).any(|address| address == member.as_str()))
+}
+
+/// Makes the next command start with the addresses in `server` again.
+pub(crate) fn forget_substitute(server: &str) {
+    if substitute(server).is_some()
+        && let Some(folder) = config_folder()
+    {
+        let _ = std::fs::remove_file(folder.join(FILE_NAME));
+    }
+}
+
+/// Splits a list of addresses at its commas.
+pub(crate) fn split(server: &str) -> impl Iterator<Item = &str> {
+    server.split(',').map(|address| address.trim().trim_end_matches('/'))
+}
+
+pub(crate) fn move_to_front(member: &str, server: &str) -> String {
+    let others = split(server).filter(|address| *address != member);
     std::iter::once(member).chain(others).collect::<Vec<_>>().join(",")
 }
 

@@ -24,6 +24,7 @@ mod inference;
 mod interrupts;
 mod jobs;
 mod json;
+mod known_members;
 mod last_member;
 mod login;
 mod output;

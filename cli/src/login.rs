@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 use muster_client::Credentials;
 use muster_model::{CredentialKind, ErrorCode};
-use muster_trust::{Identity, UserToken, exists, read_private, write_private};
+use muster_trust::{Fingerprint, Identity, UserToken, exists, read_private, write_private};
 use serde::{Deserialize, Serialize};
 
 use crate::connect::unauthenticated;
@@ -88,6 +88,21 @@ impl Login {
     pub(crate) fn is_issued(&self) -> bool {
         let prefix = format!("{}_", CredentialKind::Login.name());
         UserToken::parse(&self.token).is_ok_and(|token| token.name.starts_with(&prefix))
+    }
+
+    /// Returns the fingerprint of the cluster's authority.
+    pub(crate) fn authority(&self) -> Result<Fingerprint, Failure> {
+        if !self.token.is_empty() {
+            let token = UserToken::parse(&self.token).map_err(|error| unauthenticated(&error))?;
+            return Ok(token.ca);
+        }
+        match Identity::load(&Self::certificate_path()?) {
+            Ok(Some(identity)) => Ok(identity.ca().fingerprint()),
+            Ok(None) => {
+                Err(unauthenticated(&"your certificate is gone; log in with `muster login`"))
+            }
+            Err(error) => Err(unauthenticated(&error)),
+        }
     }
 
     /// The user's credentials.

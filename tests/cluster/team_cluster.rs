@@ -15,6 +15,7 @@ mod gpu_sites;
 mod gpu_test;
 mod job_steps;
 mod launchers;
+mod login_failover;
 mod long_jobs;
 mod maintenance;
 mod model_pins;

@@ -74,13 +74,17 @@ impl Machines {
         Some(machines)
     }
 
-    /// Starts one coordinator, and agents that isolate users. Each machine has a [`System`] of its
+    /// Starts coordinators, and agents that isolate users. Each machine has a [`System`] of its
     /// own.
-    pub(crate) fn start_separate(agents: usize, agent_flags: &[&str]) -> Option<Self> {
+    pub(crate) fn start_separate(
+        coordinators: usize,
+        agents: usize,
+        agent_flags: &[&str],
+    ) -> Option<Self> {
         if !crate::has_programs(&["unshare", "setpriv", "pivot_root", "python3"]) {
             return None;
         }
-        let mut machines = Self::new(1, agents)?;
+        let mut machines = Self::new(coordinators, agents)?;
         machines.coordinator_flags = vec!["--gateway-listen=0.0.0.0:7447".to_owned()];
         machines.agent_flags = agent_flags.iter().map(ToString::to_string).collect();
 

@@ -73,6 +73,16 @@ impl TeamCluster {
     /// Like [`TeamCluster::up`], with the environments of more images and extra flags for the
     /// agents. With `--run-as`, they do not isolate users.
     pub fn up_with(images: &[&str], agent_flags: &[&str]) -> Option<Self> {
+        Self::start(1, images, agent_flags)
+    }
+
+    /// Like [`TeamCluster::up`], with coordinators on the first three machines. The constants
+    /// [`TeamCluster::NODES`] and [`TeamCluster::WORKSTATION`] do not apply to this cluster.
+    pub fn up_with_three_coordinators() -> Option<Self> {
+        Self::start(3, &[], &[])
+    }
+
+    fn start(coordinators: usize, images: &[&str], agent_flags: &[&str]) -> Option<Self> {
         if !is_root() {
             return None;
         }
@@ -81,7 +91,8 @@ impl TeamCluster {
             build_environment(&[image]);
         }
 
-        let cluster = Self { machines: Machines::start_separate(Self::NODES.len(), agent_flags)? };
+        let machines = Machines::start_separate(coordinators, Self::NODES.len(), agent_flags)?;
+        let cluster = Self { machines };
         cluster.admin(&["team", "create", Self::TEAM, "--owner", "lead"]).ok();
         cluster.admin(&["team", "add", Self::TEAM, Self::MEMBER]).ok();
         cluster.create_account();
@@ -117,13 +128,15 @@ impl TeamCluster {
             ("/etc/group", format!("{user}:x:{MEMBER_ID}:")),
         ];
         for (database, entry) in entries {
-            let file = File::options().append(true).open(self.path(Self::WORKSTATION, database));
+            let file =
+                File::options().append(true).open(self.path(self.machines.workstation(), database));
             writeln!(file.expect("the database exists"), "{entry}").expect("it is writable");
         }
 
         self.create_folders(Path::new(directory));
         let private = Permissions::from_mode(0o700);
-        fs::set_permissions(self.path(Self::WORKSTATION, home), private).expect("root may");
+        fs::set_permissions(self.path(self.machines.workstation(), home), private)
+            .expect("root may");
     }
 
     fn log_in(&self) {
@@ -153,7 +166,7 @@ impl TeamCluster {
 
     /// Wraps any command so that the member runs it in the project folder.
     pub fn as_member(&self, command: &Command) -> Command {
-        let mut wrapped = self.machines.on_as(Self::WORKSTATION, MEMBER_LOGIN, command);
+        let mut wrapped = self.machines.on_as(self.machines.workstation(), MEMBER_LOGIN, command);
         wrapped.env("MUSTER_NAMESPACE", Self::TEAM).envs(OFFLINE);
         wrapped
     }
@@ -181,7 +194,7 @@ impl TeamCluster {
         let path = Path::new(Self::PROJECT).join(name);
         self.create_folders(path.parent().expect("a file"));
 
-        let file = self.path(Self::WORKSTATION, path);
+        let file = self.path(self.machines.workstation(), path);
         fs::write(&file, text).expect("the folder is writable");
         chown(&file, Some(MEMBER_ID), Some(MEMBER_ID)).expect("root may");
         file
@@ -189,7 +202,7 @@ impl TeamCluster {
 
     /// Creates a folder of the member's, and its missing parents.
     fn create_folders(&self, path: &Path) {
-        let folder = self.path(Self::WORKSTATION, path);
+        let folder = self.path(self.machines.workstation(), path);
         if folder.exists() {
             return;
         }
@@ -201,7 +214,7 @@ impl TeamCluster {
     /// Reads a file, relative to the project folder.
     #[track_caller]
     pub fn read(&self, name: &str) -> String {
-        let file = self.path(Self::WORKSTATION, Path::new(Self::PROJECT).join(name));
+        let file = self.path(self.machines.workstation(), Path::new(Self::PROJECT).join(name));
         fs::read_to_string(file).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 

@@ -179,10 +179,21 @@ impl Client {
     }
 
     /// Sets a callback that receives a member's address whenever the responding member changes. It
-    /// is never invoked if only one address was given.
+    /// is never invoked while the client knows only one member.
     #[must_use]
     pub fn with_member_callback(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.channel.set_member_callback(callback);
+        self
+    }
+
+    /// Sets a function that names more members to try. It is called whenever a member is
+    /// unavailable, and must not block.
+    #[must_use]
+    pub fn with_member_source(
+        mut self,
+        source: impl Fn() -> Vec<String> + Send + Sync + 'static,
+    ) -> Self {
+        self.channel.set_member_source(source);
         self
     }
 

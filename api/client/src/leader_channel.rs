@@ -30,19 +30,22 @@ pub(crate) struct LeaderChannel {
     pub(crate) credentials: Credentials,
     /// Called with a member's address whenever the responding member changes.
     on_member_change: Arc<dyn Fn(&str) + Send + Sync>,
-    /// The configured member addresses.
-    members: Arc<Vec<String>>,
+    /// Returns more members to try when one is unavailable.
+    member_source: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     current: Arc<Mutex<Current>>,
 }
 
 impl std::fmt::Debug for LeaderChannel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LeaderChannel").field("members", &self.members).finish_non_exhaustive()
+        let members = self.lock().members.clone();
+        f.debug_struct("LeaderChannel").field("members", &members).finish_non_exhaustive()
     }
 }
 
 #[derive(Debug)]
 struct Current {
+    /// The configured member addresses, followed by those from the member source.
+    members: Vec<String>,
     address: String,
     /// The member that responded last, initially the first configured one.
     last_responder: String,
@@ -51,6 +54,27 @@ struct Current {
     /// The channels to all members tried so far, so that searching for the leader does not
     /// reconnect each time.
     channels: BTreeMap<String, Channel>,
+}
+
+impl Current {
+    fn next_member(&mut self) -> String {
+        self.next += 1;
+        self.members[(self.next - 1) % self.members.len()].clone()
+    }
+
+    /// Adds the valid addresses that are new, and makes the first of them the next to try.
+    fn add_members(&mut self, addresses: Vec<String>, credentials: &Credentials) {
+        let known_count = self.members.len();
+        for address in addresses {
+            if !self.members.contains(&address)
+                && let Ok(channel) = channel(&address, credentials, true)
+            {
+                self.channels.entry(address.clone()).or_insert(channel);
+                self.members.push(address);
+                self.next = known_count;
+            }
+        }
+    }
 }
 
 /// Where the next call goes after one has failed.
@@ -89,10 +113,21 @@ impl LeaderChannel {
             last_responder: first.clone(),
             next: 1,
             channels: channels?,
+            members,
         };
-        let members = Arc::new(members);
-        let current = Arc::new(Mutex::new(current));
-        Ok(Self { credentials, on_member_change: Arc::new(|_| ()), members, current })
+        Ok(Self {
+            credentials,
+            on_member_change: Arc::new(|_| ()),
+            member_source: Arc::new(Vec::<String>::new),
+            current: Arc::new(Mutex::new(current)),
+        })
+    }
+
+    pub(crate) fn set_member_source(
+        &mut self,
+        source: impl Fn() -> Vec<String> + Send + Sync + 'static,
+    ) {
+        self.member_source = Arc::new(source);
     }
 
     pub(crate) fn set_member_callback(
@@ -105,7 +140,7 @@ impl LeaderChannel {
     /// Records that the member at `address` has responded.
     pub(crate) fn record_success(&self, address: &str) {
         let mut current = self.lock();
-        if current.last_responder != address && self.members.len() > 1 {
+        if current.last_responder != address && current.members.len() > 1 {
             current.last_responder = address.to_owned();
             drop(current);
             (self.on_member_change)(address);
@@ -115,12 +150,7 @@ impl LeaderChannel {
     /// Switches to the next configured member.
     pub(crate) fn advance(&self) {
         let mut current = self.lock();
-        current.address = self.next_member(&mut current.next);
-    }
-
-    fn next_member(&self, next: &mut usize) -> String {
-        *next += 1;
-        self.members[(*next - 1) % self.members.len()].clone()
+        current.address = current.next_member();
     }
 
     /// Returns the current member's address and a connection to it.
@@ -137,29 +167,34 @@ impl LeaderChannel {
 
     /// Returns the number of configured members.
     pub(crate) fn member_count(&self) -> usize {
-        self.members.len()
+        self.lock().members.len()
     }
 
     /// Records a failed call to the member at `address`. Switches to another member after a
     /// redirect, or if this one is unreachable or knows no leader.
     pub(crate) fn record_failure(&self, address: &str, error: &Error) -> NextTarget {
+        let needs_other_member = error.is_member_unavailable() && error.leader().is_none();
+        let more_members = if needs_other_member { (self.member_source)() } else { Vec::new() };
+
         let mut current = self.lock();
+        current.add_members(more_members, &self.credentials);
         if current.address != address {
             // A concurrent call has already failed and switched members.
             return NextTarget::OtherMember;
         }
         let leader =
             error.leader().map(|leader| format!("{}://{leader}", self.credentials.scheme()));
-        let is_only_choice = self.members.len() == 1 && self.members.contains(&current.address);
+        let can_fail_over = current.members.len() > 1;
+        let is_only_choice = !can_fail_over && current.members.contains(&current.address);
         let (address, next) = match leader {
             Some(leader) => (leader, NextTarget::NamedLeader),
             None if error.is_member_unavailable() && !is_only_choice => {
-                (self.next_member(&mut current.next), NextTarget::OtherMember)
+                (current.next_member(), NextTarget::OtherMember)
             }
             None => return NextTarget::SameMember,
         };
         if !current.channels.contains_key(&address) {
-            let Ok(channel) = channel(&address, &self.credentials, self.members.len() > 1) else {
+            let Ok(channel) = channel(&address, &self.credentials, can_fail_over) else {
                 return NextTarget::SameMember;
             };
             current.channels.insert(address.clone(), channel);
@@ -294,6 +329,22 @@ mod tests {
         let (status, ()) = tokio::join!(client.status(), member);
         let error = status.unwrap_err();
         assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn members_from_the_source_are_asked_only_after_a_failure_and_none_is_dropped() {
+        let mut channel = LeaderChannel::new("http://a:1", credentials()).unwrap();
+        channel.set_member_source(|| vec!["https://invalid:1".into(), "http://b:1".into()]);
+        channel.record_failure("http://a:1", &refused(Some("c:1")));
+        assert_eq!(channel.member_count(), 1, "a redirect is not a failure");
+
+        let unreachable =
+            Error::Unreachable { address: "http://c:1".into(), reason: "gone".into() };
+        for expected in ["http://b:1", "http://a:1", "http://b:1"] {
+            let next = channel.record_failure(&channel.address(), &unreachable);
+            assert_eq!(next, NextTarget::OtherMember);
+            assert_eq!(channel.address(), expected);
+        }
     }
 
     #[tokio::test]

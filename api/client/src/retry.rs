@@ -21,7 +21,7 @@ pub struct RetryPolicy {
     pub initial_delay: Duration,
     /// The upper bound of the delay.
     pub max_delay: Duration,
-    /// The time after which the last error is returned.
+    /// The time after which the last error is returned. Unless it is zero, each member is tried.
     pub timeout: Duration,
 }
 
@@ -61,6 +61,7 @@ pub(crate) struct RetryState {
     /// next delay.
     members: usize,
     attempts_left: usize,
+    is_first_round: bool,
     /// The error of a member that lost leadership during the call, which may therefore have
     /// been applied.
     unknown_outcome: Option<Error>,
@@ -83,6 +84,7 @@ impl RetryState {
             election_backoff: ELECTION_BACKOFF,
             members,
             attempts_left: members,
+            is_first_round: true,
             unknown_outcome: None,
         }
     }
@@ -98,7 +100,12 @@ impl RetryState {
         if error.code() == Some(ErrorCode::OUTCOME_UNKNOWN) {
             self.unknown_outcome = Some(error.clone());
         }
-        let is_expired = self.started_at.elapsed() >= self.policy.timeout;
+        // One silent member can use up a short timeout, so the others still get their turn.
+        let has_untried_member = self.is_first_round
+            && self.attempts_left > 1
+            && next == NextTarget::OtherMember
+            && !self.policy.timeout.is_zero();
+        let is_expired = self.started_at.elapsed() >= self.policy.timeout && !has_untried_member;
         if is_expired || !(next == NextTarget::NamedLeader || error.is_transient()) {
             return None;
         }
@@ -114,6 +121,7 @@ impl RetryState {
             return Some(Duration::ZERO);
         }
         self.attempts_left = self.members;
+        self.is_first_round = false;
         let backoff = if error.is_member_unavailable() {
             &mut self.election_backoff
         } else {
@@ -162,6 +170,19 @@ mod tests {
                 bound = (bound * 2).min(100);
             }
         }
+    }
+
+    #[test]
+    fn a_silent_member_does_not_use_up_the_turns_of_the_others() {
+        let unavailable = refused(Code::Unavailable);
+        let policy = RetryPolicy { timeout: Duration::from_secs(2), ..RetryPolicy::default() };
+        let mut retries = RetryState::new(policy, None, 3);
+        retries.started_at -= policy.timeout;
+        let delays =
+            std::iter::from_fn(|| retries.next_delay(&unavailable, NextTarget::OtherMember));
+        assert_eq!(delays.take(5).count(), 2);
+
+        assert!(pauses(RetryPolicy::none(), &unavailable, NextTarget::OtherMember, 5).is_empty());
     }
 
     #[test]

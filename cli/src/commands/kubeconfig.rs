@@ -12,7 +12,7 @@ use clap::Args;
 use muster_trust::{SERVER_NAME, exists, key_and_certificates, read_private};
 use serde_json::{Value, json};
 
-use self::access::{Access, User, authority_of, user_token};
+use self::access::{Access, User, user_token};
 use crate::args::{Format, Global};
 use crate::connect::{data_dir, unauthenticated};
 use crate::exit::Failure;
@@ -109,7 +109,7 @@ fn login_credential(authority: &str) -> Result<Value, Failure> {
         return Err(unauthenticated(&"you are not logged in; log in with `muster login`"));
     };
     // Otherwise the client would send one cluster's token to another.
-    if authority_of(&login)?.to_string() != authority {
+    if login.authority()?.to_string() != authority {
         return Err(unauthenticated(&format!(
             "this kubeconfig is for another cluster than your login, {}; log in to that cluster, \
              or create a new one with `muster kubeconfig`",

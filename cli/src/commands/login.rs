@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use muster_client::{Client, Credentials, RetryPolicy};
 use muster_model::ErrorCode;
-use muster_trust::{CaCertificate, ClusterInfo, Identity, KeyAndRequest, ServerTrust, UserToken};
+use muster_trust::{
+    CaCertificate, ClusterInfo, Fingerprint, Identity, KeyAndRequest, ServerTrust, UserToken,
+};
 use serde_json::json;
 
 use self::args::Login as Args;
@@ -20,6 +22,7 @@ use crate::args::{Format, Global};
 use crate::connect::{connect, read_token, unauthenticated};
 use crate::discovery::{TrustArgs, discover};
 use crate::exit::Failure;
+use crate::known_members::{self, KnownMembers, working_addresses};
 use crate::login::{Login, user};
 use crate::output::{line, print_message, print_value};
 
@@ -33,7 +36,7 @@ pub(super) const INVITATION_MARK: &str = "#/invitation/";
 
 /// Saves the login only if the coordinator accepts the token or the sign-in.
 pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
-    let (mut login, trust) = target(args)?;
+    let Target { mut login, mut servers, trust } = target(args)?;
     let link = args.url.clone().filter(|url| url.contains(INVITATION_MARK));
     let text = match (link, &global.token_file) {
         (Some(link), _) => link,
@@ -44,8 +47,8 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
             ));
         }
         (None, None) => {
-            if Box::pin(sign_in(&mut login, &trust, args)).await? {
-                return save_issued(&login).await;
+            if Box::pin(sign_in(&mut login, &mut servers, &trust, args)).await? {
+                return save_issued(&login, &servers).await;
             }
             let text = prompt::read_secret("Paste your token or invitation link: ").await?;
             text.filter(|text| !text.is_empty()).ok_or_else(|| {
@@ -59,17 +62,31 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
 
     let token = text.split_once(INVITATION_MARK).map_or(&*text, |(_, token)| token);
     login.token = token.to_owned();
-    Box::pin(log_in_with_token(login, args)).await
+    Box::pin(log_in_with_token(login, servers, args)).await
 }
 
-/// Returns the login that the command line asks for, still without a token, and how to verify its
-/// server. Without a URL, that is the saved login.
-fn target(args: &Args) -> Result<(Login, TrustArgs), Failure> {
+/// The cluster to log in to.
+struct Target {
+    /// The login to save, still without a token.
+    login: Login,
+    /// The addresses to use now. They include other members if those of a saved login are down.
+    servers: String,
+    trust: TrustArgs,
+}
+
+/// Returns the cluster that the command line names. Without a URL, that is the saved login's.
+fn target(args: &Args) -> Result<Target, Failure> {
     let mut trust = args.trust.clone();
+    let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
+    let servers;
     let mut login = match &args.url {
         Some(url) => {
             let link = url.split_once(INVITATION_MARK);
             let server = link.map_or(url.as_str(), |(server, _)| server.trim_end_matches('/'));
+            if !has_chosen_trust {
+                trust.ca_fingerprint = authority_of_learned_members(server);
+            }
+            servers = server.to_owned();
             Login { server: server.to_owned(), ..Login::default() }
         }
         None => {
@@ -78,9 +95,10 @@ fn target(args: &Args) -> Result<(Login, TrustArgs), Failure> {
                     "you have not logged in before; name the cluster: `muster login URL`",
                 )
             })?;
-            if trust.ca_file.is_none() && trust.ca_fingerprint.is_none() {
+            if !has_chosen_trust {
                 trust.ca_fingerprint = UserToken::parse(&saved.token).ok().map(|token| token.ca);
             }
+            servers = working_addresses(&saved);
             Login { token: String::new(), expires: None, ..saved }
         }
     };
@@ -91,14 +109,35 @@ fn target(args: &Args) -> Result<(Login, TrustArgs), Failure> {
     if args.namespace.is_some() {
         login.namespace.clone_from(&args.namespace);
     }
-    Ok((login, trust))
+    Ok(Target { login, servers, trust })
+}
+
+/// Returns the authority of the saved login, if `servers` are other members of its cluster.
+fn authority_of_learned_members(servers: &str) -> Option<Fingerprint> {
+    let saved = Login::load().ok()??;
+    if saved.server == servers || !KnownMembers::load(&saved)?.contains_all(servers) {
+        return None;
+    }
+    saved.authority().ok()
+}
+
+/// Saves the addresses of the cluster's other members.
+fn learn_members(login: &Login) {
+    if let Some(mut known) = KnownMembers::load(login) {
+        known.refresh();
+    }
 }
 
 /// Completes `login` by single sign-on. Returns `false` if the user needs a token instead.
-async fn sign_in(login: &mut Login, trust: &TrustArgs, args: &Args) -> Result<bool, Failure> {
+async fn sign_in(
+    login: &mut Login,
+    servers: &mut String,
+    trust: &TrustArgs,
+    args: &Args,
+) -> Result<bool, Failure> {
     let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
     let is_pinned_by_saved_login = trust.ca_fingerprint != args.trust.ca_fingerprint;
-    let cluster = match discover(&login.server, trust).await {
+    let cluster = match discover(servers, trust).await {
         Ok(cluster) => cluster,
         // A token names the cluster's authority, so it needs no other trust.
         Err(untrusted)
@@ -130,13 +169,20 @@ async fn sign_in(login: &mut Login, trust: &TrustArgs, args: &Args) -> Result<bo
     let client = Client::new(&cluster.server, Credentials::anonymous(&cluster.authority))?;
     let Some(reply) = provider::sign_in(&client, args.no_browser).await? else { return Ok(false) };
     login.public_url = cluster.public_url;
-    login.server = cluster.server;
+    if !cluster.is_grpc_port {
+        login.server.clone_from(&cluster.server);
+    }
+    *servers = cluster.server;
     login.token = reply.token;
     login.expire_after(Duration::from_secs(reply.ttl_s));
     Ok(true)
 }
 
-async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Failure> {
+async fn log_in_with_token(
+    mut login: Login,
+    mut servers: String,
+    args: &Args,
+) -> Result<ExitCode, Failure> {
     let token = UserToken::parse(&login.token).map_err(|error| unauthenticated(&error))?;
     if args.trust.ca_fingerprint.is_some_and(|expected| expected != token.ca) {
         return Err(unauthenticated(&format!(
@@ -146,13 +192,14 @@ async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Fa
     }
 
     // The URL may be that of the web page. Older coordinators do not answer this request.
-    if let Ok(cluster) = ClusterInfo::fetch(&login.server, &ServerTrust::Pinned(token.ca)).await
+    if let Ok(cluster) = ClusterInfo::fetch(&servers, &ServerTrust::Pinned(token.ca)).await
         && !cluster.is_grpc_port
     {
         login.public_url = Some(login.server);
         login.server = cluster.server;
+        servers.clone_from(&login.server);
     }
-    let client = Client::new(&login.server, user(&login.token)?)?;
+    let client = Client::new(&servers, user(&login.token)?)?;
 
     if token.is_invitation() {
         if args.certificate {
@@ -161,7 +208,7 @@ async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Fa
         let reply = client.redeem_invitation(&login.token, 0, "muster login").await?;
         login.token = reply.token;
         login.expires = reply.expires.and_then(|millis| i64::try_from(millis / 1000).ok());
-        return save_issued(&login).await;
+        return save_issued(&login, &servers).await;
     }
 
     let summary = summary(&client, &login).await?;
@@ -171,6 +218,7 @@ async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Fa
         login.token.clear();
     }
     let path = login.store(certificate.as_ref())?;
+    learn_members(&login);
     line(summary);
     print_message(format!("saved in {}", path.display()));
     Ok(ExitCode::SUCCESS)
@@ -178,11 +226,12 @@ async fn log_in_with_token(mut login: Login, args: &Args) -> Result<ExitCode, Fa
 
 /// Saves a token that the coordinator has just issued. That comes first, because it cannot be
 /// fetched again.
-async fn save_issued(login: &Login) -> Result<ExitCode, Failure> {
+async fn save_issued(login: &Login, servers: &str) -> Result<ExitCode, Failure> {
     let path = login.store(None)?;
+    learn_members(login);
 
     // Each member checks tokens against its own state, which may be behind the leader's.
-    let client = Client::new(&login.server, user(&login.token)?)?;
+    let client = Client::new(servers, user(&login.token)?)?;
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     let summary = loop {
         match summary(&client, login).await {
@@ -229,7 +278,9 @@ async fn request_certificate(client: &Client) -> Result<Identity, Failure> {
 pub(super) async fn logout() -> Result<ExitCode, Failure> {
     // A damaged file is deleted too.
     let login = Login::load();
+    let known = login.as_ref().ok().and_then(Option::as_ref).and_then(KnownMembers::load);
     let was_logged_in = Login::forget()?;
+    known_members::forget();
     let Ok(login) = login else {
         line("the unreadable login was deleted from this machine");
         print_message(
@@ -240,7 +291,7 @@ pub(super) async fn logout() -> Result<ExitCode, Failure> {
     };
 
     if let Some(login) = login.filter(Login::is_issued)
-        && let Err(error) = end_credential(&login).await
+        && let Err(error) = end_credential(&login, known).await
         && error.code() != Some(ErrorCode::UNAUTHENTICATED)
     {
         return Err(Failure::unreachable(
@@ -256,9 +307,12 @@ pub(super) async fn logout() -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn end_credential(login: &Login) -> Result<(), Failure> {
+async fn end_credential(login: &Login, known: Option<KnownMembers>) -> Result<(), Failure> {
     let retry = RetryPolicy { timeout: LOGOUT_RETRY_TIMEOUT, ..RetryPolicy::default() };
-    let client = Client::new(&login.server, user(&login.token)?)?.with_retry(retry);
+    let mut client = Client::new(&login.server, user(&login.token)?)?.with_retry(retry);
+    if let Some(known) = known {
+        client = client.with_member_source(known.search());
+    }
     let me = client.who_am_i().await?;
     Ok(client.remove_token(&me.credential).await?)
 }

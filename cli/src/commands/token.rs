@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::args::duration::seconds;
 use crate::args::{Format, Global, Output};
-use crate::connect::connect;
+use crate::connect::{addresses_for_login, connect};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
@@ -204,7 +204,7 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
                     expires.unwrap_or_default()
                 ),
                 (Some(_), _) => {
-                    let server = client.address();
+                    let server = addresses_for_login(global, &client, &created.token);
                     format!(
                         "this token is not shown again; the user should save it in a file with \
                          mode 600 and run\n  muster --token-file FILE login {server}"

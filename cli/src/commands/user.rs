@@ -12,7 +12,7 @@ use super::team::subjects;
 use super::token::{self, grant, timestamp};
 use crate::args::duration::seconds;
 use crate::args::{Format, Global, Output};
-use crate::connect::connect;
+use crate::connect::{addresses_for_login, connect};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
@@ -128,7 +128,7 @@ pub(super) async fn run(global: &Global, args: &User) -> Result<ExitCode, Failur
             describe(&client.person(name).await?, output.output)?;
         }
         UserCommand::Invite { name, ttl, output } => {
-            invite(&client, name, *ttl, output.output).await?;
+            invite(global, &client, name, *ttl, output.output).await?;
         }
         UserCommand::Remove { name, dry_run, output } => {
             let reply = client.remove_person(name, *dry_run).await?;
@@ -244,7 +244,13 @@ fn describe(person: &api::PersonInfo, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn invite(client: &Client, name: &str, ttl: Duration, format: Format) -> Result<(), Failure> {
+async fn invite(
+    global: &Global,
+    client: &Client,
+    name: &str,
+    ttl: Duration,
+    format: Format,
+) -> Result<(), Failure> {
     let api::InvitePersonReply { invitation, link } =
         client.invite_person(name, ttl.as_secs()).await?;
     let invitation = invitation.unwrap_or_default();
@@ -265,7 +271,7 @@ async fn invite(client: &Client, name: &str, ttl: Duration, format: Format) -> R
             line(&invitation.token);
             let url = match link.split_once(INVITATION_MARK) {
                 Some((public_url, _)) => public_url.trim_end_matches('/').to_owned(),
-                None => client.address(),
+                None => addresses_for_login(global, client, &invitation.token),
             };
             print_message(format!(
                 "This invitation works once, until {}. {name} should save it in a file with mode \

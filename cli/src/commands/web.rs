@@ -13,10 +13,10 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 
 use crate::args::{Format, Global, Output};
-use crate::connect::{connect_or_start, data_dir};
+use crate::connect::{active_login, connect_or_start, data_dir};
 use crate::daemon::{Endpoint, make_private};
 use crate::exit::Failure;
-use crate::login::Login;
+use crate::known_members::working_addresses;
 use crate::output::{line, print_message, print_value};
 use crate::resolve::{Family, Intent, resolve};
 use crate::target::{Target, get_request};
@@ -45,11 +45,8 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
     let client = connect_or_start(global)?;
     let page = page(&client, global, args).await?;
     let data = data_dir(global)?;
-    let login = Login::load()?.filter(|login| match &global.server {
-        Some(server) => *server == login.server,
-        None => global.data_dir.is_none(),
-    });
-    let server = global.server.clone().or_else(|| Some(login.as_ref()?.server.clone()));
+    let login = active_login(global)?;
+    let server = global.server.clone().or_else(|| login.as_ref().map(working_addresses));
 
     // The coordinator's own port always grants the rights of its owner, so other users need the
     // proxy.

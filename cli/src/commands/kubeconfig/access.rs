@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use muster_client::{Client, Credentials};
 use muster_model::ErrorCode;
-use muster_trust::{CaCertificate, ClusterInfo, Fingerprint, Identity, ServerTrust, UserToken};
+use muster_trust::{CaCertificate, ClusterInfo, Fingerprint, ServerTrust, UserToken};
 
 use crate::args::Global;
 use crate::connect::{active_login, address_of, data_dir, read_token, unauthenticated};
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
+use crate::known_members::working_addresses;
 use crate::last_member::preferred_order;
 use crate::login::Login;
 use crate::output::print_message;
@@ -53,7 +54,7 @@ impl Access {
         }
 
         let server = global.server.clone().filter(|server| server.starts_with("https://"));
-        let server = server.or_else(|| login.as_ref().map(|login| login.server.clone()));
+        let server = server.or_else(|| login.as_ref().map(working_addresses));
 
         match (server, &global.token_file, login) {
             (Some(server), Some(file), _) => {
@@ -64,7 +65,7 @@ impl Access {
             }
             (Some(server), None, Some(login)) => {
                 check_credentials(global, &server, login.credentials()?).await?;
-                Self::of_remote(&server, authority_of(&login)?, User::Login(login), address).await
+                Self::of_remote(&server, login.authority()?, User::Login(login), address).await
             }
             _ => Self::of_data_dir(global, address),
         }
@@ -160,18 +161,6 @@ fn reachable_address(endpoint: &Endpoint) -> String {
 
 pub(crate) fn user_token(text: &str) -> Result<UserToken, Failure> {
     UserToken::parse(text).map_err(|error| unauthenticated(&error))
-}
-
-/// Returns the fingerprint of the authority of a login's cluster.
-pub(super) fn authority_of(login: &Login) -> Result<Fingerprint, Failure> {
-    if !login.token.is_empty() {
-        return Ok(user_token(&login.token)?.ca);
-    }
-    match Identity::load(&Login::certificate_path()?) {
-        Ok(Some(identity)) => Ok(identity.ca().fingerprint()),
-        Ok(None) => Err(unauthenticated(&"your certificate is gone; log in with `muster login`")),
-        Err(error) => Err(unauthenticated(&error)),
-    }
 }
 
 fn bearer_in(file: &Path, is_tls: bool) -> Result<String, Failure> {

@@ -14,10 +14,10 @@ use tonic::{Code, Status};
 use super::args::{NotebookName, OpenNotebook};
 use crate::args::{Format, Global};
 use crate::commands::web::show_link;
-use crate::connect::data_dir;
+use crate::connect::{active_login, data_dir};
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
-use crate::login::Login;
+use crate::known_members::KnownMembers;
 use crate::output::{line, print_message, print_value};
 
 /// A link, and the port on loopback at which it works.
@@ -35,16 +35,19 @@ impl Access {
         client: &Client,
         name: &str,
     ) -> Result<Self, Failure> {
-        let login = Login::load()?.filter(|login| match &global.server {
-            Some(server) => *server == login.server,
-            None => global.data_dir.is_none(),
-        });
+        let login = active_login(global)?;
         let is_owner = login.is_none() && global.token_file.is_none();
         let local_port = local_port(global, client)?;
         let local_port = if is_owner { local_port } else { None };
-        let configured = global.server.clone().or(login.map(|login| login.server));
-        let servers = format!("{},{}", client.address(), configured.unwrap_or_default());
-        let proxy = NotebookProxy::new(&servers, &client.credentials());
+        let mut servers = vec![client.address()];
+        if let Some(server) = &global.server {
+            servers.push(server.clone());
+        } else if let Some(login) = login {
+            let known = KnownMembers::load(&login);
+            servers.push(login.server);
+            servers.extend(known.map(|known| known.learned).unwrap_or_default());
+        }
+        let proxy = NotebookProxy::new(&servers.join(","), &client.credentials());
         let link = proxy.link(&global.namespace, name).await.map_err(|status| failure(&status))?;
         if let Some(port) = local_port {
             return Ok(Self { link, port, proxy: None });

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::chosen::Chosen;
 use crate::args::Global;
-use crate::connect::{data_dir, read_token};
+use crate::connect::{active_login, data_dir, read_token};
 use crate::exit::Failure;
 use crate::login::{Login, config_folder};
 use crate::output::print_message;
@@ -139,11 +139,7 @@ fn proof(global: &Global) -> Result<Proof, Failure> {
     if let Some(file) = &global.token_file {
         return read_token(file).map(bearer);
     }
-    let applies = |login: &Login| match &global.server {
-        Some(server) => *server == login.server,
-        None => global.data_dir.is_none(),
-    };
-    Ok(match Login::load()?.filter(applies) {
+    Ok(match active_login(global)? {
         Some(login) if login.token.is_empty() => Proof::Certificate(Login::certificate_path()?),
         Some(login) => bearer(login.token),
         None => Proof::Certificate(muster_coordinator::operator_path(&data_dir(global)?)),
