@@ -108,6 +108,11 @@ impl KnownMembers {
         other_addresses(servers, &self.server).iter().all(|url| self.learned.contains(url))
     }
 
+    /// Whether one of `servers` answers with a certificate from the login's authority.
+    pub(crate) fn is_served_by(&self, servers: &str) -> bool {
+        matches!(describe(servers, self.authority), Some(Ok(_)))
+    }
+
     /// Whether the login may be used for `servers`. Its credentials pin the authority, so that
     /// they never reach a server that fails the TLS handshake, whatever this returns.
     pub(crate) fn may_include(&self, servers: &str) -> bool {
@@ -146,7 +151,7 @@ pub(crate) fn working_addresses(login: &Login) -> String {
     let mut addresses = Vec::new();
     if let Some(known) = KnownMembers::load(login)
         && !known.learned.is_empty()
-        && !matches!(describe(&login.server, known.authority), Some(Ok(_)))
+        && !known.is_served_by(&login.server)
     {
         addresses = reachable(&known.learned, known.authority);
     }

@@ -13,6 +13,9 @@ use crate::leader_channel::NextTarget;
 const ELECTION_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
+/// How long a call may outlast a shorter timeout to try each member once.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How often and for how long a call is retried after transient errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
@@ -21,7 +24,8 @@ pub struct RetryPolicy {
     pub initial_delay: Duration,
     /// The upper bound of the delay.
     pub max_delay: Duration,
-    /// The time after which the last error is returned. Unless it is zero, each member is tried.
+    /// The time after which the last error is returned. Unless it is zero, members that have not
+    /// been tried still get one attempt during the first 15 seconds.
     pub timeout: Duration,
 }
 
@@ -104,7 +108,8 @@ impl RetryState {
         let has_untried_member = self.is_first_round
             && self.attempts_left > 1
             && next == NextTarget::OtherMember
-            && !self.policy.timeout.is_zero();
+            && !self.policy.timeout.is_zero()
+            && self.started_at.elapsed() < FIRST_ROUND_TIMEOUT;
         let is_expired = self.started_at.elapsed() >= self.policy.timeout && !has_untried_member;
         if is_expired || !(next == NextTarget::NamedLeader || error.is_transient()) {
             return None;
@@ -183,6 +188,10 @@ mod tests {
         assert_eq!(delays.take(5).count(), 2);
 
         assert!(pauses(RetryPolicy::none(), &unavailable, NextTarget::OtherMember, 5).is_empty());
+
+        let mut retries = RetryState::new(RetryPolicy::default(), None, 3);
+        retries.started_at -= RetryPolicy::default().timeout;
+        assert_eq!(retries.next_delay(&unavailable, NextTarget::OtherMember), None);
     }
 
     #[test]

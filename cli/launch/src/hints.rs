@@ -1,4 +1,4 @@
-//! Hints about what a program expects and does not get: Slurm's directives and standard input.
+//! Hints about what a program expects and does not get, such as standard input or a GPU.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -8,6 +8,7 @@ use rustix::fs::{FileType, fstat};
 
 use crate::options::Program;
 use crate::sbatch::Directives;
+use crate::scheduling::KnownNames;
 use crate::shell::shell_line;
 
 /// Larger files are not scripts.
@@ -49,6 +50,16 @@ pub(crate) fn about_rank_variables(
     let has_own = !flags.no_torchrun_env && flags.array.is_none();
     if has_own && given.iter().any(|(name, _)| is_rank_variable(name)) {
         notify("hint: with --no-torchrun-env, Muster does not set RANK, LOCAL_RANK or WORLD_SIZE");
+    }
+}
+
+/// Warns a user who may not list nodes that none of them can provide the `gpus`.
+pub(crate) fn about_missing_gpus(known: &KnownNames, gpus: u64, notify: &dyn Fn(&str)) {
+    if known.has_no_gpus && gpus > 0 {
+        notify(
+            "warning: no ready node has a GPU, so the job waits until one has; to train on the \
+             cores, use --gpus 0",
+        );
     }
 }
 

@@ -98,12 +98,7 @@ pub fn build(
     if let Some(message) = default_gpus.describe(size.gpus) {
         notify(&message);
     }
-    if known.has_no_gpus && size.gpus > 0 {
-        notify(
-            "warning: no ready node has a GPU, so the job waits until one has; to train on the \
-             cores, use --gpus 0",
-        );
-    }
+    hints::about_missing_gpus(known, size.gpus, notify);
     if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
         notify(
             "warning: these GPUs are MIG slices, between which NCCL works only experimentally; use \

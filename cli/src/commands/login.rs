@@ -115,7 +115,10 @@ fn target(args: &Args) -> Result<Target, Failure> {
 /// Returns the authority of the saved login, if `servers` are other members of its cluster.
 fn authority_of_learned_members(servers: &str) -> Option<Fingerprint> {
     let saved = Login::load().ok()??;
-    if saved.server == servers || !KnownMembers::load(&saved)?.contains_all(servers) {
+    let known = KnownMembers::load(&saved)?;
+
+    // The cluster may have been created anew at the same addresses.
+    if saved.server == servers || !known.contains_all(servers) || !known.is_served_by(servers) {
         return None;
     }
     saved.authority().ok()
