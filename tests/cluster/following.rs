@@ -99,3 +99,22 @@ fn a_follower_misses_nothing_when_an_agent_is_killed_and_ends_with_the_job() {
     std::fs::write(&gate, "").expect("the file system is writable");
     assert_eq!(follower.finish(), "[master-0] after\n");
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_worker_that_fails_after_the_success_is_named() {
+    let instance = Instance::up();
+    let gate = instance.data().join("gate");
+    let script = format!("[ $MUSTER_ROLE = Master ] && exit 0; {}; exit 1", gated(&gate));
+    let file = Job::shell("late", 1, &script).write(instance.data());
+    let mut command = instance.command(&["run", &file.to_string_lossy()]);
+    let run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("muster runs");
+
+    instance.wait_for_phase("late", "Succeeded");
+    std::fs::write(&gate, "").expect("the file system is writable");
+    let output = muster_tests::Outcome::of(run.wait_with_output().expect("it ends")).ok();
+    let warning = "warning: worker-0 ended with a failure: exit code 1.";
+    assert_eq!(output.stderr.matches(warning).count(), 1, "{output:#?}");
+    let described = instance.muster(&["describe", "late"]).ok();
+    assert!(described.stdout.contains("worker-0 ended with a failure"), "{described:#?}");
+}

@@ -184,7 +184,7 @@ impl Follower {
             if let Some(ended) = self.ended(logs.is_none()) {
                 self.drain(&mut logs).await;
                 if !self.interrupted {
-                    let rest = self.warn_of_remaining(client);
+                    let rest = self.warn_of_remaining(client, &ended);
                     // The outcome is known, whether or not the coordinator still answers.
                     if let Ok(printed) = tokio::time::timeout(WARNINGS_TIMEOUT, rest).await {
                         printed.map_err(WatchError::Failure)?;
@@ -214,13 +214,26 @@ impl Follower {
     }
 
     /// Prints the warnings that the end of the job has overtaken. They arrive on a stream of their
-    /// own, which only marks the end of its first listing.
-    async fn warn_of_remaining(&mut self, client: &Client) -> Result<(), Failure> {
+    /// own, which only marks the end of its first listing. For a job that has succeeded, it also
+    /// names the replicas that have failed nevertheless.
+    async fn warn_of_remaining(&mut self, client: &Client, ended: &Ended) -> Result<(), Failure> {
         let Ok(mut events) = client.watch(self.events_request()).await else { return Ok(()) };
+        let mut listed: Vec<Value> = Vec::new();
         while let Ok(Some(event)) = events.next().await
             && event.r#type() != Type::Synced
         {
+            if let Some(object) = &event.object {
+                listed.push(decode(&object.json)?);
+            }
             self.warn(event).await?;
+        }
+
+        if matches!(ended, Ended::Succeeded(_)) {
+            listed.retain(|event| event["involvedObject"]["uid"] == *self.job.uid);
+            for message in failures_after_success(&listed) {
+                let warning = format!("{}warning: {message}", self.prefix);
+                self.status_bar.lock().await.print_message(&warning);
+            }
         }
         Ok(())
     }
@@ -379,6 +392,21 @@ impl Follower {
         // The timeout is expected for a suspended job, whose logs stay open.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
     }
+}
+
+/// Returns the messages about failed replicas that follow the success among a job's events, which
+/// are listed oldest first. If the event of the success has been dropped, all others are newer.
+fn failures_after_success(events: &[Value]) -> Vec<&str> {
+    let mut messages = Vec::new();
+    for event in events {
+        let reason = event["reason"].as_str().unwrap_or_default();
+        if reason.ends_with("Succeeded") {
+            messages.clear();
+        } else if reason == "ReplicaFailed" {
+            messages.extend(event["message"].as_str());
+        }
+    }
+    messages
 }
 
 /// Returns the reason for a job's last restart: the first line of the condition's message. The
@@ -564,6 +592,18 @@ mod tests {
         summary.generation = 2;
         summary.detail = String::new();
         assert_eq!(status_line(&summary), "Restarting: stopping ranks [generation 2]");
+    }
+
+    #[test]
+    fn only_failures_after_the_success_are_warnings() {
+        let events = [
+            json!({"reason": "ReplicaFailed", "message": "restarted"}),
+            json!({"reason": "PyTorchJobSucceeded", "message": "succeeded"}),
+            json!({"reason": "ReplicaFailed", "message": "late"}),
+        ];
+        assert!(failures_after_success(&events[..2]).is_empty());
+        assert_eq!(failures_after_success(&events), ["late"]);
+        assert_eq!(failures_after_success(&events[2..]), ["late"]);
     }
 
     #[test]

@@ -159,6 +159,18 @@ pub(crate) fn rank_failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     draft.event(id.job, Severity::Warning, "ReplicaFailed".into(), message);
 }
 
+/// Names a replica whose failure does not change its job's success. This event must follow that of
+/// the success, because `muster run` recognizes it by the order.
+pub(crate) fn rank_failed_despite_success(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
+    let name = draft.expect_job(id.job).gang.rank_name(id.rank);
+    let message = format!(
+        "{name} ended with a failure: {}. The job's success does not depend on this replica, but \
+         its output may be incomplete.",
+        exit.status
+    );
+    draft.event(id.job, Severity::Warning, "ReplicaFailed".into(), message);
+}
+
 /// Records that a node of the job is unreachable. For `cut_off`, see [`Node::cut_off`].
 pub(crate) fn node_unreachable(
     draft: &mut Draft<'_>,

@@ -29,6 +29,9 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
     set_condition(draft, job, ConditionType::Succeeded, true, message);
     placement::free_exited(draft, job);
     let is_stopping = matches!(draft.expect_gang(job).phase, GangPhase::Stopping { .. });
+    if is_stopping {
+        name_failed_replicas(draft, job);
+    }
     match draft.expect_job(job).gang.run_policy.clean_pod_policy {
         CleanPodPolicy::None if !is_stopping && any_may_exit(draft, job) => {
             let until = draft.now.plus(longest_grace(draft, job));
@@ -37,6 +40,16 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
             settle(draft, job);
         }
         _ => stop(draft, job, AfterStop::Release),
+    }
+}
+
+/// Names the replicas that failed just before the job succeeded, and so are not restarted.
+fn name_failed_replicas(draft: &mut Draft<'_>, job: JobId) {
+    for id in draft.replica_ids(job) {
+        let exit = draft.replica(id).and_then(|replica| replica.phase.exit()).cloned();
+        if let Some(exit) = exit.filter(|exit| !exit.after_stop && !exit.status.is_success()) {
+            messages::rank_failed_despite_success(draft, id, &exit);
+        }
     }
 }
 

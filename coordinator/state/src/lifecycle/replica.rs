@@ -2,8 +2,7 @@
 
 use muster_model::{AfterStop, ConditionType};
 use muster_model::{
-    Cause, Exit, ExitStatus, GangPhase, JobId, JobPhase, Naming, ReplicaId, ReplicaPhase,
-    RestartPolicy,
+    Exit, ExitStatus, GangPhase, JobId, JobPhase, Naming, ReplicaId, ReplicaPhase, RestartPolicy,
 };
 
 use super::settle::settle;
@@ -131,10 +130,9 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let is_evaluation_pending =
         matches!(phase, GangPhase::Stopping { next: AfterStop::EvaluateFailure });
     let live = matches!(phase, GangPhase::Preparing | GangPhase::Running);
-    let is_lost = !exit.after_stop && exit.status.cause() == Cause::Infrastructure;
-    if is_lost && matches!(phase, GangPhase::Draining { .. }) {
+    if !exit.after_stop && draft.expect_status(id.job).phase == JobPhase::Succeeded {
         // The job has already succeeded, but its owner should know that this rank did not finish.
-        messages::rank_failed(draft, id, exit);
+        messages::rank_failed_despite_success(draft, id, exit);
     }
     if exit.after_stop || !(live || is_evaluation_pending) {
         return;

@@ -324,6 +324,29 @@ fn a_finished_job_is_deleted_when_its_time_to_live_is_over() {
 }
 
 #[test]
+fn a_worker_that_fails_by_itself_is_named_after_the_success() {
+    for policy in [CleanPodPolicy::None, CleanPodPolicy::All] {
+        for exits in [[(0, 0), (1, 1)], [(1, 1), (0, 0)]] {
+            let run_policy = RunPolicy { clean_pod_policy: policy, ..RunPolicy::default() };
+            let (mut world, job) = running(&with_policy(3, run_policy));
+            for (number, code) in exits {
+                world.end(rank(job, number), ExitStatus::Code(code));
+            }
+            world.end_stopped(rank(job, 2), ExitStatus::Signal(15));
+            assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
+
+            let events = world.state.events_of(job);
+            let late: Vec<_> = events
+                .skip_while(|event| !event.reason.0.ends_with("Succeeded"))
+                .filter(|event| event.reason == "ReplicaFailed".into())
+                .collect();
+            assert_eq!(late.len(), 1, "{policy:?}, {exits:?}: {late:?}");
+            assert!(late[0].message.starts_with("worker-0 ended with a failure: exit code 1."));
+        }
+    }
+}
+
+#[test]
 fn leftover_workers_get_their_grace_after_the_master_succeeded() {
     let (mut world, job) = running(&Shape::ddp(3));
     world.end(rank(job, 0), ExitStatus::Code(0));
