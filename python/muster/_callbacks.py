@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from . import Checkpoint, NewCheckpoint, checkpoint, should_save, should_stop, step
+from ._best_model import distribute, locate
 from ._ranks import Ranks
 
 BEST_PIN = "best"
@@ -84,6 +85,7 @@ class Progress:
         own = resume.path(Progress.file_name(ranks().rank))
         source = own if own.exists() else resume.path(Progress.file_name(0))
         progress = Progress(**pickle.loads(source.read_bytes()))
+        progress.best_path = locate(progress.best_path, resume)
         if source != own:
             # The gang has grown, and a new rank must not repeat the random numbers of rank 0.
             progress.random_state, progress.epoch_random_state, progress.variables = {}, {}, []
@@ -109,6 +111,7 @@ class Schedule:
         self.step = resume.step if resume else 0
         self.progress = Progress.load(resume) if resume else Progress()
         self.is_due = False
+        self._resume = resume
         self._every_n_steps, self._every_n_epochs = every_n_steps, every_n_epochs
         self._sign = 1 if mode == "min" else -1
         self._new_best_score: float | None = None
@@ -148,6 +151,19 @@ class Schedule:
             yield ckpt
         if new_best_score is not None and is_lost(ckpt):
             progress.best_score, progress.best_path = previous_best
+            ranks().warn(
+                f"step {self.step} has the best score, but its checkpoint is not committed; "
+                "best_model_path does not name it"
+            )
+
+    def distribute_best(self) -> None:
+        """Makes `best_path` readable in every rank. All of them have to call this."""
+        progress = self.progress
+        if path := distribute(progress.best_path, self._resume):
+            progress.best_path = path
+        elif progress.best_path:
+            # Not every script loads it, and one that does fails.
+            ranks().warn(f"the best model cannot be loaded: no rank finds {progress.best_path}")
 
 
 def is_lost(ckpt: NewCheckpoint) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 import keras
 
 from . import Checkpoint, Error
+from ._best_model import values_of_all_ranks
 from ._callbacks import (
     Schedule,
     capture_random_state,
@@ -112,7 +113,8 @@ class MusterCallback(keras.callbacks.Callback):
             self._stop_skipping()
         if logs and self._monitor in logs:
             self._has_seen_monitor = True
-            self._schedule.record_score(_value_of_rank_0(float(logs[self._monitor])))
+            # With torch, each rank may compute its own metrics, but all have to save together.
+            self._schedule.record_score(values_of_all_ranks(float(logs[self._monitor]))[0])
         elif self._monitor and not self._has_seen_monitor:
             ranks().warn(f"monitor is {self._monitor!r}, but this epoch has only {sorted(logs)}")
         self._progress.has_stopped_early = self.model.stop_training
@@ -122,6 +124,8 @@ class MusterCallback(keras.callbacks.Callback):
 
     def on_train_end(self, logs: Any = None) -> None:
         self._resume, self.model._initial_epoch = None, None
+        if self._monitor:
+            self._schedule.distribute_best()
 
     def _own_variables(self) -> list[Any]:
         """Seeds, statistics and metrics, which may differ between ranks."""
@@ -163,12 +167,3 @@ def _advance_data(epochs: int) -> None:
                 frame.f_locals["epoch_iterator"].data_adapter.on_epoch_end()
             return
     ranks().warn("with this version of Keras, shuffled data resumes in a different order")
-
-
-def _value_of_rank_0(value: float) -> float:
-    """With torch, each rank may compute its own metrics, but all have to save together."""
-    values = [value]
-    distributed = sys.modules.get("torch.distributed")
-    if distributed and distributed.is_available() and distributed.is_initialized():
-        distributed.broadcast_object_list(values)
-    return values[0]

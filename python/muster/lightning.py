@@ -93,6 +93,10 @@ class MusterCallback(callbacks.Checkpoint):
 
         batches.on_advance_end, epochs.on_advance_end = end_batch, end_epoch
 
+    def on_fit_end(self, trainer: Trainer, *_: Any) -> None:
+        if self._monitor:
+            self._schedule.distribute_best()
+
     def teardown(self, trainer: Trainer, *_: Any, **__: Any) -> None:
         for loop in (trainer.fit_loop, trainer.fit_loop.epoch_loop):
             vars(loop).pop("on_advance_end", None)

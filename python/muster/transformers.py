@@ -14,11 +14,22 @@ from typing import Any
 from transformers import Trainer, TrainerCallback
 
 from . import Checkpoint, Error, checkpoint, should_save, step
+from ._best_model import distribute, locate, locate_step, values_of_all_ranks
 from ._callbacks import BEST_PIN, exit_if_stopping, is_lost, ranks
 
 __all__ = ["MusterCallback"]
 
 _FOLDER = "trainer"
+_STATE_FILE = "trainer_state.json"
+_NOT_FOR_LOADING = ("optimizer", "rng_state", "scheduler")
+# Whole models, indexes of shards, adapters, and the folders of FSDP and DeepSpeed.
+_WEIGHT_PATTERNS = (
+    "*model.safetensors",
+    "*model.bin",
+    "*.index.json",
+    "pytorch_model_fsdp*",
+    "global_step*",
+)
 
 
 class MusterCallback(TrainerCallback):
@@ -35,11 +46,13 @@ class MusterCallback(TrainerCallback):
         self.resume_path = resume and str(resume.path(f"{_FOLDER}/checkpoint-{resume.step}"))
         """The argument for `trainer.train`."""
         self._trainer = trainer
+        self._resume = resume
         self._saved_step = resume.step if resume else 0
         self._is_requested = False
         self._values: dict[str, float] = {}
         self._output_dir = trainer.args.output_dir
         self._write_checkpoint = trainer._save_checkpoint
+        self._load_weights = trainer._load_best_model
 
     def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         if self.resume_path and state.global_step != self._saved_step:
@@ -53,6 +66,8 @@ class MusterCallback(TrainerCallback):
             ranks().warn("with save_only_model, a resumed training loses its optimizer's state")
         # No event precedes every save: with save_strategy="best", the decision follows the last.
         self._trainer._save_checkpoint = self._save
+        self._trainer._load_best_model = self._load_best
+        self._restore_best(state)
         if self.resume_path and _has_finished(Path(self.resume_path), state.max_steps):
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
@@ -82,9 +97,38 @@ class MusterCallback(TrainerCallback):
         has_loaded_best = args.load_best_model_at_end and state.best_model_checkpoint
         if state.global_step > self._saved_step and not has_loaded_best:
             self._save_now()
-        for name in ("_save_checkpoint", "get_batch_samples"):
+        for name in ("_save_checkpoint", "_load_best_model", "get_batch_samples"):
             vars(self._trainer).pop(name, None)
         self.resume_path = None
+
+    def _restore_best(self, state: Any) -> None:
+        """The Trainer forgets a best checkpoint whose stored path does not exist on this node."""
+        best = state.best_model_checkpoint
+        if self._resume and self.resume_path:
+            saved = json.loads(Path(self.resume_path, _STATE_FILE).read_bytes())
+            best = saved["best_model_checkpoint"]
+            # Version 0.3 went on to save the state from which the path was missing.
+            if not best and (number := saved.get("best_global_step")):
+                best = locate_step(number, f"{_FOLDER}/checkpoint-{number}", self._resume)
+
+        best = next(filter(None, values_of_all_ranks(best)), None)
+        if best and not state.best_model_checkpoint:
+            ranks().warn(f"{Path(best).name} remains the best, although the Trainer ignored it")
+        state.best_model_checkpoint = best and locate(best, self._resume)
+
+    def _load_best(self) -> None:
+        """Without the weights, the Trainer would only warn, and keep those of the last step."""
+        state = self._trainer.state
+        stored = state.best_model_checkpoint
+        folder = distribute(stored, self._resume, skip=_NOT_FOR_LOADING)
+        if not folder or not any(any(Path(folder).glob(name)) for name in _WEIGHT_PATTERNS):
+            raise Error(
+                f"load_best_model_at_end needs the weights in {stored}, but no node of the job has "
+                "them; restore that folder on one node, or resume without load_best_model_at_end "
+                "to end with the last weights"
+            )
+        state.best_model_checkpoint = folder
+        self._load_weights()
 
     def _save_now(self) -> None:
         self._save(self._trainer.model_wrapped, None)
@@ -102,10 +146,14 @@ class MusterCallback(TrainerCallback):
             finally:
                 del trainer._get_output_dir
             trainer.accelerator.wait_for_everyone()
-            is_best = state.best_model_checkpoint != previous_best
+            # The Trainer notices a new best checkpoint only on nodes that see rank 0's files.
+            is_best = values_of_all_ranks(state.best_model_checkpoint != previous_best)[0]
+            state.best_model_checkpoint = previous_best
             if is_best:
+                state.best_model_checkpoint = f"{folder}/checkpoint-{state.global_step}"
                 ckpt.pin(BEST_PIN)
-        if is_best and is_lost(ckpt):
+        # An earlier model must not be loaded as the best, so `_load_best` fails if this is gone.
+        if is_best and is_lost(ckpt) and not trainer.args.load_best_model_at_end:
             state.best_model_checkpoint = previous_best
         # Until `on_save`, for integrations that upload `output_dir/checkpoint-N` in that event.
         trainer.args.output_dir = folder
@@ -113,7 +161,7 @@ class MusterCallback(TrainerCallback):
 
 def _has_finished(folder: Path, max_steps: int) -> bool:
     """Whether the saved training has reached `max_steps`, or was stopped before its own limit."""
-    saved = json.loads((folder / "trainer_state.json").read_bytes())
+    saved = json.loads((folder / _STATE_FILE).read_bytes())
     control = saved["stateful_callbacks"]["TrainerControl"]["args"]
     has_stopped_early = (
         control["should_training_stop"] and saved["global_step"] < saved["max_steps"]

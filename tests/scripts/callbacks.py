@@ -1,8 +1,10 @@
-"""Trains a tiny model with a framework's callback: callbacks.py FRAMEWORK [offline]
+"""Trains a tiny model with a framework's callback: callbacks.py FRAMEWORK [offline | nodes]
 
 Importing a framework is slow, so the first generation does as much as one process can: in each save
 mode, it resumes from every checkpoint outside Muster. Then it joins the job. There the first two
 generations pause until the file `release-GENERATION` exists.
+
+With `nodes`, each rank has a node with its own checkpoint folder; see `check_separate_nodes`.
 
 Every run has to end with the weights of a run without the callback. The models use dropout,
 shuffled data and a scheduler, and get worse on the validation data, so the first epoch is the best.
@@ -10,6 +12,7 @@ shuffled data and a scheduler, and get worse on the validation data, so the firs
 
 import logging
 import os
+import shutil
 import signal
 import sys
 import time
@@ -26,6 +29,7 @@ from torch.utils.data import DataLoader
 import muster
 
 RANK, SIZE = int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1"))
+LOCAL_SIZE = int(os.environ.get("LOCAL_WORLD_SIZE", SIZE))
 EPOCHS, STEPS_PER_EPOCH = 5, 4
 STEPS = EPOCHS * STEPS_PER_EPOCH
 EPOCH_ENDS = [4, 8, 12, 16, 20]
@@ -141,7 +145,8 @@ def train_lightning(mode, resume, after_step):
     trainer = lightning.Trainer(
         accelerator="cpu",
         strategy="ddp" if SIZE > 1 else "auto",
-        devices=SIZE,
+        num_nodes=SIZE // LOCAL_SIZE,
+        devices=LOCAL_SIZE,
         accumulate_grad_batches=2,
         callbacks=[callback],
         enable_progress_bar=False,
@@ -281,12 +286,54 @@ class Disturbance:
             time.sleep(2)
 
 
+def check_separate_nodes(train):
+    """The first generation trains to the end, and loses a rank. The second resumes with the best
+    checkpoint only on rank 1's node, as if rank 0 had moved, and then without any copy of it."""
+    reference = train("epochs", NO_CALLBACK, lambda _: None)
+    resume = muster.init(f"disk-{RANK}", replicate=True, keep=2)
+    if not resume:
+        assert_same(train("epochs", None, lambda _: None), reference, "undisturbed")
+        print(f"rank {RANK} has the best weights without a restart", flush=True)
+        barrier()
+        Path("undisturbed").touch()
+        if RANK == 1:
+            os.kill(os.getpid(), signal.SIGKILL)
+        signal.pause()
+
+    assert Path("undisturbed").exists(), "the first generation has failed"
+    root = resume.folder.parent
+    best = root / f"step-{EPOCH_ENDS[0]:08}-g1"
+    if RANK == 1:
+        shutil.copytree(Path("disk-0", root.name, best.name), best, dirs_exist_ok=True)
+    barrier()
+    if RANK == 0:
+        shutil.rmtree(best)
+    barrier()
+    assert_same(train("epochs", resume, lambda _: None), reference, "after the move")
+    print(f"rank {RANK} has the best weights after the move", flush=True)
+
+    barrier()
+    if RANK == 1:
+        shutil.rmtree(best)
+    barrier()
+    try:
+        train("epochs", resume, lambda _: None)
+    except (muster.Error, FileNotFoundError) as error:
+        print(f"rank {RANK} fails without the best weights: {error}", flush=True)
+    else:
+        raise AssertionError("the training has ended without its best weights")
+
+
 def main():
     framework, is_offline = sys.argv[1], "offline" in sys.argv
     train = globals()[f"train_{framework}"]
     warnings.simplefilter("ignore")
     if SIZE > 1:
         dist.init_process_group("gloo")
+    if "nodes" in sys.argv:
+        check_separate_nodes(train)
+        barrier()
+        return
     if is_offline or os.environ["MUSTER_GENERATION"] == "1":
         last = [STEPS] if framework == "keras" else []
         check_mode(train, "steps", [3, 6, 9, 12, 15, 18, *last])

@@ -168,6 +168,24 @@ fn the_lightning_callback_resumes_exactly_in_every_save_mode() {
 }
 
 #[test]
+#[ignore = "long: the best model on the disks of two nodes"]
+fn every_rank_loads_the_best_model_on_nodes_that_share_nothing() {
+    for framework in ["transformers", "lightning"] {
+        let nodes = Nodes::start(2);
+        let job = Job::new(JOB, 1, &["python", &script_path("callbacks.py"), framework, "nodes"])
+            .image("pytorch/pytorch:latest")
+            .with("/spec/nprocPerNode", "1".into())
+            .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}));
+        nodes.submit(with_frameworks(job));
+
+        // Only a first generation that has ended with the right weights leads to these lines.
+        nodes.instance.wait_for_logs(JOB, "has the best weights after the move", 2);
+        nodes.instance.wait_for_logs(JOB, "fails without the best weights", 2);
+        nodes.instance.wait_for_phase(JOB, "Succeeded");
+    }
+}
+
+#[test]
 #[ignore = "long: the callback for Keras"]
 fn the_keras_callback_resumes_exactly_in_every_save_mode() {
     check_callback("keras", 1);

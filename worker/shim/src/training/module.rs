@@ -27,10 +27,11 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 27] = sources![
+const MODULE_SOURCES: [(&str, &str); 28] = sources![
     "muster":
     "__init__.py",
     "_background.py",
+    "_best_model.py",
     "_callbacks.py",
     "_connection.py",
     "_copier.py",
