@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,7 +26,7 @@ _Value = TypeVar("_Value")
 class _Inventory:
     """What one rank has. The names are relative to the parent of the wanted path."""
 
-    replica: str | None
+    replica: str
     files: set[str]
 
 
@@ -42,10 +43,9 @@ def values_of_all_ranks(value: _Value) -> list[_Value]:
 def locate(stored: str, resume: Checkpoint | None) -> str:
     """Translates any node's path within a checkpoint to this node's copy, if there is one."""
     path = Path(stored)
-    for folder in path.parents:
-        if checkpoint := CheckpointId.of_folder(folder.name):
-            break
-    else:
+    folder = _checkpoint_folder(path)
+    checkpoint = folder and CheckpointId.of_folder(folder.name)
+    if not folder or not checkpoint:
         return stored
 
     name = path.relative_to(folder)
@@ -66,13 +66,15 @@ def distribute(stored: str, resume: Checkpoint | None, skip: tuple[str, ...] = (
     """Returns a path at which this rank has all of a file or folder that the ranks have together.
 
     Every rank has to call this, and rank 0's `stored` counts. If no rank has any file, all get
-    `None`. Files whose names start with one of `skip` are left out.
+    `None`. A folder's entries whose names start with one of `skip` are left out.
     """
     stored = values_of_all_ranks(stored)[0]
     if not stored:
         return None
     path = Path(locate(stored, resume))
-    own = _Inventory(os.environ.get("MUSTER_RANK"), _list_files(path, skip))
+    # Outside Muster, only the host name tells the nodes apart.
+    replica = f"{socket.gethostname()}/{os.environ.get('MUSTER_RANK')}"
+    own = _Inventory(replica, _list_files(path, skip))
     inventories = values_of_all_ranks(own)
     files = {name for inventory in inventories for name in inventory.files}
     if not files:
@@ -91,12 +93,21 @@ def distribute(stored: str, resume: Checkpoint | None, skip: tuple[str, ...] = (
         shutil.rmtree(received, ignore_errors=True)
     distributed.barrier()
 
+    # The path names its checkpoint, so that it never leads to the weights of another one.
+    target = received
+    if folder := _checkpoint_folder(Path(stored)):
+        checkpoint = CheckpointId.of_folder(folder.name)
+        target = received / str(checkpoint) / Path(stored).parent.relative_to(folder)
     for name in sorted(files):
         sender = next(rank for rank, other in enumerate(inventories) if name in other.files)
         source = path.parent / name if sender == distributed.get_rank() else None
-        _broadcast_file(sender, source, received / name if is_writer else None)
+        _broadcast_file(sender, source, target / name if is_writer else None)
     distributed.barrier()
-    return str(path if own.files == files else received / path.name)
+    return str(path if own.files == files else target / path.name)
+
+
+def _checkpoint_folder(path: Path) -> Path | None:
+    return next((folder for folder in path.parents if CheckpointId.of_folder(folder.name)), None)
 
 
 def _broadcast_file(sender: int, source: Path | None, target: Path | None) -> None:
@@ -114,11 +125,12 @@ def _broadcast_file(sender: int, source: Path | None, target: Path | None) -> No
 
 
 def _list_files(path: Path, skip: tuple[str, ...]) -> set[str]:
-    entries = path.rglob("*") if path.is_dir() else [path]
+    if not path.is_dir():
+        return {path.name} if path.is_file() else set()
     return {
         str(entry.relative_to(path.parent))
-        for entry in entries
-        if entry.is_file() and not entry.name.startswith(skip)
+        for entry in path.rglob("*")
+        if entry.is_file() and not str(entry.relative_to(path)).startswith(skip)
     }
 
 

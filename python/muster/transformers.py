@@ -21,7 +21,7 @@ __all__ = ["MusterCallback"]
 
 _FOLDER = "trainer"
 _STATE_FILE = "trainer_state.json"
-_NOT_FOR_LOADING = ("optimizer", "rng_state", "scheduler")
+_NOT_FOR_LOADING = ("optimizer", "rng_state", "scheduler.")
 # Whole models, indexes of shards, adapters, and the folders of FSDP and DeepSpeed.
 _WEIGHT_PATTERNS = (
     "*model.safetensors",
@@ -121,7 +121,7 @@ class MusterCallback(TrainerCallback):
         state = self._trainer.state
         stored = state.best_model_checkpoint
         folder = distribute(stored, self._resume, skip=_NOT_FOR_LOADING)
-        if not folder or not any(any(Path(folder).glob(name)) for name in _WEIGHT_PATTERNS):
+        if not folder or not self._may_have_weights(Path(folder)):
             raise Error(
                 f"load_best_model_at_end needs the weights in {stored}, but no node of the job has "
                 "them; restore that folder on one node, or resume without load_best_model_at_end "
@@ -129,6 +129,12 @@ class MusterCallback(TrainerCallback):
             )
         state.best_model_checkpoint = folder
         self._load_weights()
+
+    def _may_have_weights(self, folder: Path) -> bool:
+        # A subclass with its own loader may use any file names.
+        if getattr(self._load_weights, "__func__", None) is not Trainer._load_best_model:
+            return True
+        return any(any(folder.glob(pattern)) for pattern in _WEIGHT_PATTERNS)
 
     def _save_now(self) -> None:
         self._save(self._trainer.model_wrapped, None)
