@@ -1,6 +1,7 @@
 """Runs before the program in every Python of a replica that has standby interpreters.
 
-The shim installs this file beside the package `_muster_standby` (docs/development/adr/0029-standbys.md).
+The shim installs this file beside the package `_muster_standby`
+(docs/development/adr/0029-standbys.md).
 """
 
 import sys

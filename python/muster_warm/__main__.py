@@ -1,4 +1,6 @@
-"""A fork server (docs/development/adr/0024-warm-starts.md). Its standard input is its listening socket.
+"""A fork server, whose standard input is its listening socket.
+
+See docs/development/adr/0024-warm-starts.md.
 
     python muster-warm serve MODULE...   serves all jobs that name these modules
     python muster-warm import            is an importer of that server
