@@ -81,6 +81,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         storage::require_inputs(&mut role.pod, step);
     }
 
+    ranks::choose_output_writer(&mut admitted.gang);
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))

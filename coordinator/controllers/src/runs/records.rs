@@ -156,6 +156,12 @@ pub(super) fn cached_result(
     }
     let key = result_key(view.key, &step.fingerprint);
     let (ResultSpec { step, folder }, job) = result(view.state, &key)?;
+
+    // Up to version 0.3, a distributed step succeeded with its rank 0, whatever the others did.
+    if view.state.gang(job)?.tally.iter().any(|role| role.succeeded < role.total()) {
+        return None;
+    }
+
     let age = view.now.since(view.state.status(job)?.completed?);
     match record(view.state, job) {
         Record::Succeeded { files } if max_age.is_none_or(|max_age| age < max_age) => {

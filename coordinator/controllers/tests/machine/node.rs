@@ -61,7 +61,8 @@ impl Node {
         let mut bodies: Vec<Body> = Vec::new();
         let waiting = state.tables().gangs.iter().filter(|(job, _)| state.is_pending(**job));
         for (job, gang) in waiting {
-            let slots = vec![self.id.into()];
+            let size = state.job(*job).expect("it waits").gang.size();
+            let slots = (0..size).map(|_| self.id.into()).collect();
             let admission = Admission::default();
             let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
             bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));

@@ -4,7 +4,8 @@ use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
 use muster_kinds::ResourceStatus;
 use muster_kinds::pipelines::{RUNS, RunState, RunStatus};
 use muster_model::{
-    Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, StartFailure, Uid, VolumeSource,
+    Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, Roster, StartFailure, Uid,
+    VolumeSource,
 };
 use muster_pipelines::TaskState;
 use muster_state::{Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported};
@@ -130,6 +131,63 @@ fn a_retry_runs_only_the_step_that_failed() {
     let retried = status(&member, "a");
     assert_eq!((retried.state, &*retried.error), (RunState::Succeeded, ""));
     assert_eq!(arguments(&member), ["a", "a+", "a+"]);
+}
+
+/// Returns the spec of [`two_steps`] with two ranks in each step.
+fn two_ranks() -> Value {
+    let settings = json!({"podMetadata": {"annotations": {"muster.dev/world-size": "2"}}});
+    let platform = json!({"deploymentSpec": {"executors": {"echo": settings}}});
+    let mut spec = two_steps();
+    spec["platformSpec"] = json!({"platforms": {"kubernetes": platform}});
+    spec
+}
+
+/// Lets a rank of the latest job exit by itself.
+fn exit_rank(member: &mut Member, rank: u32, code: u8) {
+    let (job, _) = member.state.tables().jobs.iter().next_back().unwrap();
+    let id = ReplicaId { job: *job, rank: Rank(rank) };
+    let replica = member.state.replica(id).unwrap();
+    let exit = Exit { status: ExitStatus::Code(code), after_stop: false, message: None };
+    let reports = vec![ReplicaReport { id, fence: replica.fence, change: Reported::Exited(exit) }];
+    let body = Body::ReportReplicas(ReportReplicas { node: replica.node, reports });
+    member.command(body).into_result().unwrap();
+    member.settle();
+}
+
+#[test]
+fn a_rank_that_fails_after_rank_0_has_succeeded_fails_its_step() {
+    let mut spec = two_ranks();
+    let (mut member, mut node) = start(&spec);
+    for _ in 0..3 {
+        node.advance(&mut member, |job| Played { exit_code: None, ..echo(job) });
+    }
+
+    exit_rank(&mut member, 0, 0);
+    assert_eq!((status(&member, "a").state, arguments(&member)), (RunState::Running, vec!["a"]));
+    exit_rank(&mut member, 1, 3);
+    node.finish(&mut member, echo);
+    let failed = status(&member, "a");
+    assert_eq!(failed.state, RunState::Failed);
+    assert!(failed.error.starts_with("first: ") && failed.error.contains("code 3"), "{failed:?}");
+
+    spec["retries"] = 1.into();
+    member.apply(&run_key("a"), &spec);
+    node.finish(&mut member, echo);
+    assert_eq!(status(&member, "a").state, RunState::Succeeded);
+    assert_eq!(arguments(&member), ["a", "a", "a+"]);
+}
+
+#[test]
+fn the_sdk_takes_only_rank_0_of_a_step_for_the_chief() {
+    let (member, _) = start(&two_ranks());
+    let (_, job) = member.state.tables().jobs.iter().next_back().unwrap();
+    let env = &job.gang.roles[0].env;
+    let variable = env.iter().find(|variable| variable.name == "CLUSTER_SPEC").unwrap();
+    for (rank, expected) in [("0", "workerpool0"), ("1", "workerpool1")] {
+        let text = variable.value.fill(&Roster::empty(), |_| rank.to_owned());
+        let value: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(value, json!({"task": {"type": expected}}));
+    }
 }
 
 /// Starts the latest job, and lets it fail on a broken GPU.
