@@ -14,9 +14,10 @@ mod tests;
 
 use muster_apimachinery::Subresource;
 use muster_model::annotations::Scope;
-use muster_model::{EnvSource, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
+use muster_model::{
+    EnvSource, GangSpec, JobOrigin, Rendezvous, RestartPolicy, RoleIndex, SuccessRule,
+};
 
-use self::elastic::Elastic;
 pub(crate) use self::elastic::{WORKERS, check_scale, scales};
 use self::env::EnvPlan;
 use crate::jobs::injection::Injection;
@@ -115,9 +116,9 @@ impl Kind for PyTorchJob {
             env::remove_unwanted(&mut env, &job.metadata);
         }
 
-        // Only torchrun guarantees that no replica succeeds before the others.
-        let ends_together = !matches!(launch, launch::Launch::Agent { .. });
-        let success = success(&replica_specs, if ends_together { elastic.as_ref() } else { None });
+        let is_one_worker_enough =
+            elastic.is_some() && follows_elastic_rule(launch, &replica_specs);
+        let success = success(&replica_specs, is_one_worker_enough);
         let elastic = elastic
             .as_ref()
             .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(launch)));
@@ -168,15 +169,21 @@ fn check_counts(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
     }
 }
 
-/// The job ends with its Master. Without a Master, all Workers must succeed, or any one in an
-/// elastic job.
-fn success(
-    replica_specs: &[ReplicaSpec<'_>],
-    elastic: Option<&Elastic<'_>>,
-) -> Option<SuccessRule> {
+/// Whether an elastic job succeeds with any Worker, as it does upstream. That rule can hide a
+/// failed Worker, so it does not apply to jobs that Muster launches or composes. They do not need
+/// it: a gang restarts to change its size, so no Worker leaves a generation that goes on.
+fn follows_elastic_rule(launch: launch::Launch, replica_specs: &[ReplicaSpec<'_>]) -> bool {
+    let is_composed = replica_specs
+        .iter()
+        .any(|replica_spec| replica_spec.pod.options().origin() == JobOrigin::CommandLine);
+    !is_composed && !matches!(launch, launch::Launch::Agent { .. })
+}
+
+/// The job ends with its Master. Without a Master, all Workers must succeed, unless one is enough.
+fn success(replica_specs: &[ReplicaSpec<'_>], is_one_worker_enough: bool) -> Option<SuccessRule> {
     match (roles::index_of(replica_specs, MASTER), roles::index_of(replica_specs, WORKER)) {
         (Some(master), _) => Some(SuccessRule::All(master)),
-        (None, Some(worker)) if elastic.is_some() => Some(SuccessRule::Any(worker)),
+        (None, Some(worker)) if is_one_worker_enough => Some(SuccessRule::Any(worker)),
         (None, worker) => worker.map(SuccessRule::All),
     }
 }

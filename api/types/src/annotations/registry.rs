@@ -293,7 +293,7 @@ keys! {
         value_type: ValueType::Choice(&[crate::JobOrigin::COMMAND_LINE]),
         default: "",
         description: "Set by `muster run -- PROGRAM`. Messages about the job then name flags \
-            instead of manifest fields.",
+            instead of manifest fields, and an elastic job succeeds only when all its Workers do.",
     }
     FOLDER = "muster.dev/folder" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],

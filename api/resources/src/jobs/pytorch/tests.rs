@@ -473,3 +473,14 @@ fn the_gang_says_what_runs_and_when_it_is_done() {
     let own = admitted(&with(job(), &[("M.containers.0.ports", port)])).gang;
     assert_eq!(own.roles[0].pod.main_container().ports.len(), 1);
 }
+
+#[test]
+fn an_elastic_job_from_the_command_line_needs_all_its_workers() {
+    let range = json!({"minReplicas": 1, "maxReplicas": 4});
+    let mut manifest = torchrun(with(workers(), &[("spec.elasticPolicy", range)]));
+    assert_eq!(admitted(&manifest).gang.success, SuccessRule::Any(RoleIndex(0)));
+
+    let template = &mut manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"];
+    template["metadata"]["annotations"]["muster.dev/origin"] = "command-line".into();
+    assert_eq!(admitted(&manifest).gang.success, SuccessRule::All(RoleIndex(0)));
+}
