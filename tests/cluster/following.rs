@@ -113,7 +113,7 @@ fn a_worker_that_fails_after_the_success_is_named() {
     instance.wait_for_phase("late", "Succeeded");
     std::fs::write(&gate, "").expect("the file system is writable");
     let output = muster_tests::Outcome::of(run.wait_with_output().expect("it ends")).ok();
-    let warning = "warning: worker-0 ended with a failure: exit code 1.";
+    let warning = "may be incomplete. Failed or stopped: worker-0 (exit code 1)";
     assert_eq!(output.stderr.matches(warning).count(), 1, "{output:#?}");
     let described = instance.muster(&["describe", "late"]).ok();
     assert!(described.stdout.contains("worker-0 ended with a failure"), "{described:#?}");

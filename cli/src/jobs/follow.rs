@@ -33,6 +33,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the last warnings of a job that has ended.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many replicas a warning names.
+const MAX_NAMED_REPLICAS: usize = 5;
 
 /// How a job ended.
 #[derive(Debug, Clone)]
@@ -184,11 +186,14 @@ impl Follower {
             if let Some(ended) = self.ended(logs.is_none()) {
                 self.drain(&mut logs).await;
                 if !self.interrupted {
-                    let rest = self.warn_of_remaining(client, &ended);
+                    let rest = self.warn_of_remaining(client);
                     // The outcome is known, whether or not the coordinator still answers.
                     if let Ok(printed) = tokio::time::timeout(WARNINGS_TIMEOUT, rest).await {
                         printed.map_err(WatchError::Failure)?;
                     }
+                }
+                if matches!(ended, Ended::Succeeded(_)) {
+                    self.warn_of_failed_replicas(client).await;
                 }
                 return Ok(ended);
             }
@@ -214,28 +219,34 @@ impl Follower {
     }
 
     /// Prints the warnings that the end of the job has overtaken. They arrive on a stream of their
-    /// own, which only marks the end of its first listing. For a job that has succeeded, it also
-    /// names the replicas that have failed nevertheless.
-    async fn warn_of_remaining(&mut self, client: &Client, ended: &Ended) -> Result<(), Failure> {
+    /// own, which only marks the end of its first listing.
+    async fn warn_of_remaining(&mut self, client: &Client) -> Result<(), Failure> {
         let Ok(mut events) = client.watch(self.events_request()).await else { return Ok(()) };
-        let mut listed: Vec<Value> = Vec::new();
         while let Ok(Some(event)) = events.next().await
             && event.r#type() != Type::Synced
         {
-            if let Some(object) = &event.object {
-                listed.push(decode(&object.json)?);
-            }
             self.warn(event).await?;
         }
-
-        if matches!(ended, Ended::Succeeded(_)) {
-            listed.retain(|event| event["involvedObject"]["uid"] == *self.job.uid);
-            for message in failures_after_success(&listed) {
-                let warning = format!("{}warning: {message}", self.prefix);
-                self.status_bar.lock().await.print_message(&warning);
-            }
-        }
         Ok(())
+    }
+
+    /// Warns if replicas of a job that has succeeded have failed by themselves.
+    async fn warn_of_failed_replicas(&mut self, client: &Client) {
+        let failed: u32 = self.summary.roles.iter().map(|role| role.failed).sum();
+        if failed == 0 {
+            return;
+        }
+
+        // The warning is due even if the coordinator no longer answers, then without names.
+        let api::Ref { kind, namespace, name, .. } = self.job.clone();
+        let reply = client.explain(api::ExplainRequest { kind, namespace, name });
+        let replicas = match tokio::time::timeout(WARNINGS_TIMEOUT, reply).await {
+            Ok(Ok(reply)) => reply.replicas,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+
+        let warning = format!("{}warning: {}", self.prefix, describe_failures(failed, &replicas));
+        self.status_bar.lock().await.print_message(&warning);
     }
 
     /// Prints a warning event, unless the status already conveys it.
@@ -394,19 +405,27 @@ impl Follower {
     }
 }
 
-/// Returns the messages about failed replicas that follow the success among a job's events, which
-/// are listed oldest first. If the event of the success has been dropped, all others are newer.
-fn failures_after_success(events: &[Value]) -> Vec<&str> {
-    let mut messages = Vec::new();
-    for event in events {
-        let reason = event["reason"].as_str().unwrap_or_default();
-        if reason.ends_with("Succeeded") {
-            messages.clear();
-        } else if reason == "ReplicaFailed" {
-            messages.extend(event["message"].as_str());
-        }
+/// Describes a job that has succeeded although `failed` replicas have failed by themselves. The
+/// phase of a replica does not tell these from the ones that were stopped, so both are listed.
+fn describe_failures(failed: u32, replicas: &[api::ReplicaSummary]) -> String {
+    let noun = if failed == 1 { "replica" } else { "replicas" };
+    let summary =
+        format!("the job succeeded, but {failed} {noun} failed, so its output may be incomplete.");
+
+    let mut names: Vec<String> = replicas
+        .iter()
+        .filter(|replica| replica.phase == "Failed")
+        .map(|replica| format!("{} ({})", replica.name, replica.detail))
+        .collect();
+    if names.is_empty() {
+        return summary;
     }
-    messages
+    if names.len() > MAX_NAMED_REPLICAS {
+        let more = names.len() - MAX_NAMED_REPLICAS;
+        names.truncate(MAX_NAMED_REPLICAS);
+        names.push(format!("and {more} more"));
+    }
+    format!("{summary} Failed or stopped: {}", names.join(", "))
 }
 
 /// Returns the reason for a job's last restart: the first line of the condition's message. The
@@ -595,15 +614,21 @@ mod tests {
     }
 
     #[test]
-    fn only_failures_after_the_success_are_warnings() {
-        let events = [
-            json!({"reason": "ReplicaFailed", "message": "restarted"}),
-            json!({"reason": "PyTorchJobSucceeded", "message": "succeeded"}),
-            json!({"reason": "ReplicaFailed", "message": "late"}),
-        ];
-        assert!(failures_after_success(&events[..2]).is_empty());
-        assert_eq!(failures_after_success(&events), ["late"]);
-        assert_eq!(failures_after_success(&events[2..]), ["late"]);
+    fn the_warning_about_a_success_names_some_of_the_failed_replicas() {
+        let replica = |index: u32| api::ReplicaSummary {
+            name: format!("worker-{index}"),
+            phase: if index == 0 { "Succeeded" } else { "Failed" }.into(),
+            detail: format!("exit code {index}"),
+            ..api::ReplicaSummary::default()
+        };
+        let replicas: Vec<_> = (0..8).map(replica).collect();
+
+        let one = "the job succeeded, but 1 replica failed, so its output may be incomplete.";
+        assert_eq!(describe_failures(1, &[]), one);
+        let named = format!("{one} Failed or stopped: worker-1 (exit code 1)");
+        assert_eq!(describe_failures(1, &replicas[..2]), named);
+        let many = describe_failures(7, &replicas);
+        assert!(many.ends_with("worker-5 (exit code 5), and 2 more"), "{many}");
     }
 
     #[test]

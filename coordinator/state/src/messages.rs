@@ -159,8 +159,7 @@ pub(crate) fn rank_failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     draft.event(id.job, Severity::Warning, "ReplicaFailed".into(), message);
 }
 
-/// Names a replica whose failure does not change its job's success. This event must follow that of
-/// the success, because `muster run` recognizes it by the order.
+/// Names a replica whose failure does not change its job's success.
 pub(crate) fn rank_failed_despite_success(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let name = draft.expect_job(id.job).gang.rank_name(id.rank);
     let message = format!(
