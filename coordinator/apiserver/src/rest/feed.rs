@@ -341,21 +341,40 @@ pub(super) fn run_blocking_if_large<T>(objects: usize, work: impl FnOnce() -> T)
     if objects < BLOCKING_THRESHOLD { work() } else { tokio::task::block_in_place(work) }
 }
 
-/// Returns whether only a few stored objects changed, and no jobs. Rendering those inline is faster
-/// than waking a thread.
+/// Returns whether only a few stored objects changed, and at most one small job was submitted.
+/// Rendering those inline is faster than waking a thread.
 fn is_small_change(older: &State, state: &State) -> bool {
     const MAX_INLINE_OBJECTS: usize = 16;
     let old = older.tables();
     let new = state.tables();
+
+    let mut jobs = new.jobs.changed_since(&old.jobs);
+    let submitted = jobs.next().copied();
+    if jobs.next().is_some() || submitted.is_some_and(|id| !is_small_new_job(older, state, id)) {
+        return false;
+    }
+
+    let is_submitted = |id: &JobId| submitted == Some(*id);
     new.objects.changed_since(&old.objects).take(MAX_INLINE_OBJECTS + 1).count()
         <= MAX_INLINE_OBJECTS
         && !new.objects.changed_since(&old.objects).any(is_config)
-        && new.jobs.changed_since(&old.jobs).next().is_none()
         && new.archive.changed_since(&old.archive).next().is_none()
-        && new.statuses.changed_since(&old.statuses).next().is_none()
-        && new.gangs.changed_since(&old.gangs).next().is_none()
+        && new.statuses.changed_since(&old.statuses).all(is_submitted)
+        && new.gangs.changed_since(&old.gangs).all(is_submitted)
         && new.replicas.changed_since(&old.replicas).next().is_none()
-        && new.events.changed_since(&old.events).next().is_none()
+        && new.events.changed_since(&old.events).all(|(job, _)| is_submitted(job))
+}
+
+/// Returns whether a job is new, and quick to render with its pods. In a namespace with a quota it
+/// is not, because rendering the quota may count all jobs of the namespace.
+fn is_small_new_job(older: &State, state: &State, id: JobId) -> bool {
+    const MAX_INLINE_PODS: u32 = 16;
+    const MAX_INLINE_MANIFEST_BYTES: usize = 16 << 10;
+    let Some(job) = state.tables().jobs.get(&id) else { return false };
+    older.job(id).is_none()
+        && job.gang.size() <= MAX_INLINE_PODS
+        && job.manifest.len() <= MAX_INLINE_MANIFEST_BYTES
+        && state.quotas(job.key.namespace.as_str()).next().is_none()
 }
 
 /// The records that must be rendered again or were removed.
