@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
 use muster_sessions::{Hub, Inbox};
@@ -270,7 +271,7 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<History>> {
-        match self.history.try_lock() {
+        match self.history.try_lock_for(BRIEF_LOCK_TIMEOUT) {
             Some(history) => history,
             // The lock may be held for a large update, so let other tasks move off this thread.
             None => tokio::task::block_in_place(|| self.history.lock()),
@@ -331,6 +332,10 @@ impl Feed {
         self.updates.subscribe()
     }
 }
+
+/// Most holders of the history's lock release it within this time. Waiting for them costs less than
+/// moving the thread's other tasks to a new thread.
+const BRIEF_LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
 /// Processing this many objects would delay the thread's other tasks, such as messages
 /// between members.
