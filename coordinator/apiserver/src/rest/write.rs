@@ -220,7 +220,12 @@ pub(super) async fn write(
 
     let name = write.namespace_and_name().1.unwrap_or_default().to_owned();
     let key = (target.resource.collection(), target.namespace_text().into(), target.name.clone());
-    let before = context.feed.peek(|history| history.find(&key).map(|entry| entry.object));
+    // A request to a collection creates an object, which has no earlier version.
+    let before = if target.name.is_empty() {
+        None
+    } else {
+        context.feed.peek(|history| history.find(&key).map(|entry| entry.object))
+    };
     let result = match context.writer.write(None, &[write], &options).await {
         Ok(result) => result,
         Err(error) => {
