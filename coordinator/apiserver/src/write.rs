@@ -125,7 +125,7 @@ impl Writer {
                 planned = self.plan(&state, writes, options, &suffixes);
             }
 
-            let plan = match planned {
+            let mut plan = match planned {
                 Ok(plan) => plan,
                 // The conflict may come from an earlier try of this request that was committed
                 // after the check above.
@@ -136,7 +136,7 @@ impl Writer {
             };
 
             let commands: Vec<Apply> =
-                plan.iter().filter_map(|item| item.command.clone()).collect();
+                plan.iter_mut().filter_map(|item| item.command.take()).collect();
             if commands.is_empty() {
                 return Ok(self.summarize(plan, state));
             }
