@@ -64,7 +64,11 @@ impl<'m> Managers<'m> {
 
     /// Removes the managed fields from an object and returns them in their stored form.
     pub(super) fn take(&self, object: &mut Value) -> Value {
-        let is_applied_by_muster = is_applied_by(object, &self.muster());
+        // `is_applied_by` parses the fields of all managers, so the names are checked first.
+        let entries = object["metadata"]["managedFields"].as_array();
+        let is_listed =
+            entries.into_iter().flatten().any(|entry| entry["manager"] == MUSTER_MANAGER);
+        let is_applied_by_muster = is_listed && is_applied_by(object, &self.muster());
         let managed = take_managers(object);
         if is_applied_by_muster { Value::Null } else { managed }
     }
