@@ -19,6 +19,8 @@ use crate::wakes::Wakes;
 
 /// The maximum number of orphans that one command deletes, so that it fits into a log entry.
 const MAX_ORPHANS_PER_COMMAND: usize = 500;
+/// The maximum number of changed records of jobs that count as quick to observe.
+const MAX_QUICK_RECORDS: usize = 48;
 /// The delay before retrying a command that was refused for a reason other than a stale version.
 const REFUSAL_RETRY_DELAY: Millis = Millis(5_000);
 /// The delay before retrying a command that failed temporarily, for example on a full disk.
@@ -136,6 +138,35 @@ impl Manager {
             None => self.mark_all(state),
             Some(old) => self.mark_changes(&old, state),
         }
+    }
+
+    /// Returns whether few jobs and no objects differ from the last observed state, so that
+    /// [`Self::observe`] is quick.
+    pub fn is_quick_to_observe(&self, state: &State) -> bool {
+        let Some(observed) = &self.observed else { return false };
+        let old = observed.tables();
+        let new = state.tables();
+        let jobs = new.jobs.changed_since(&old.jobs);
+        let jobs = jobs.chain(new.statuses.changed_since(&old.statuses));
+        let mut records = jobs.chain(new.gangs.changed_since(&old.gangs));
+
+        new.objects.changed_since(&old.objects).next().is_none()
+            && new.archive.changed_since(&old.archive).next().is_none()
+            && new.replicas.changed_since(&old.replicas).next().is_none()
+            && new.nodes.changed_since(&old.nodes).next().is_none()
+            && records.nth(MAX_QUICK_RECORDS).is_none()
+    }
+
+    /// Returns whether [`Self::work`] may have anything to do besides scheduling a wake-up. `state`
+    /// must be the last observed state.
+    pub fn has_due_work(&self, state: &State, now: Timestamp) -> bool {
+        let is_retention_due = self.is_retention_stale
+            && self.next_retention_pass <= now
+            && retention::may_have_work(state);
+        is_retention_due
+            || !self.due.is_empty()
+            || !self.orphan_candidates.is_empty()
+            || self.wakes_at().is_some_and(|at| at <= now)
     }
 
     /// Reports the result of a command: committed, refused for a reason, or (`Err(None)`) failed
@@ -303,7 +334,10 @@ impl Manager {
             self.orphan_candidates.extend(new.owned(&gone));
         }
         if new_uid.is_some() {
-            self.due.insert(Concern::Foreground(item.clone()));
+            // The start of a deletion changes the item, which marks it then.
+            if crate::namespaces::is_deleting(new, item) {
+                self.due.insert(Concern::Foreground(item.clone()));
+            }
             if !new.owners_of(item).is_empty() {
                 self.orphan_candidates.insert(item.clone());
             }

@@ -197,11 +197,24 @@ struct Pass {
     elapsed: Duration,
 }
 
-/// Runs one pass of the manager on a blocking thread, because the first pass scans the whole state.
+/// Runs one pass of the manager. It may take long, so it gets a blocking thread, unless it has
+/// nothing to do, as after the submission of a job.
 async fn run_pass(mut manager: Manager, state: Arc<State>) -> Result<Pass, DriverError> {
+    let is_observed = manager.is_quick_to_observe(&state);
+    if is_observed {
+        manager.observe(&state);
+        let now = Clock.now();
+        if !manager.has_due_work(&state, now) {
+            let tasks = manager.work(&state, now);
+            return Ok(Pass { manager, tasks, elapsed: Duration::ZERO });
+        }
+    }
+
     let work = move || {
         let started = Instant::now();
-        manager.observe(&state);
+        if !is_observed {
+            manager.observe(&state);
+        }
         let tasks = manager.work(&state, Clock.now());
         Pass { manager, tasks, elapsed: started.elapsed() }
     };

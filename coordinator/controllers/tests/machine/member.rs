@@ -108,7 +108,9 @@ impl Member {
         for _ in 0..1000 {
             let now = self.now();
             self.manager.observe(&self.state);
+            let has_due_work = self.manager.has_due_work(&self.state, now);
             let tasks = self.manager.work(&self.state, now);
+            assert!(has_due_work || tasks.is_empty(), "unannounced tasks: {tasks:?}");
             if tasks.is_empty() {
                 return;
             }
