@@ -19,6 +19,13 @@ pub(crate) struct TrustArgs {
     pub(crate) ca_fingerprint: Option<Fingerprint>,
 }
 
+impl TrustArgs {
+    /// Whether an authority is given, instead of those of the operating system.
+    pub(crate) fn has_chosen_trust(&self) -> bool {
+        self.ca_file.is_some() || self.ca_fingerprint.is_some()
+    }
+}
+
 /// Reads a fingerprint, also in upper case and with colons, as OpenSSL prints it.
 fn fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
     Fingerprint::parse(&text.replace(':', "").to_ascii_lowercase())

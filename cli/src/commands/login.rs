@@ -77,13 +77,12 @@ struct Target {
 /// Returns the cluster that the command line names. Without a URL, that is the saved login's.
 fn target(args: &Args) -> Result<Target, Failure> {
     let mut trust = args.trust.clone();
-    let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
     let servers;
     let mut login = match &args.url {
         Some(url) => {
             let link = url.split_once(INVITATION_MARK);
             let server = link.map_or(url.as_str(), |(server, _)| server.trim_end_matches('/'));
-            if !has_chosen_trust {
+            if !trust.has_chosen_trust() {
                 trust.ca_fingerprint = authority_of_learned_members(server);
             }
             servers = server.to_owned();
@@ -95,7 +94,7 @@ fn target(args: &Args) -> Result<Target, Failure> {
                     "you have not logged in before; name the cluster: `muster login URL`",
                 )
             })?;
-            if !has_chosen_trust {
+            if !trust.has_chosen_trust() {
                 trust.ca_fingerprint = UserToken::parse(&saved.token).ok().map(|token| token.ca);
             }
             servers = working_addresses(&saved);
@@ -138,13 +137,13 @@ async fn sign_in(
     trust: &TrustArgs,
     args: &Args,
 ) -> Result<bool, Failure> {
-    let has_chosen_trust = trust.ca_file.is_some() || trust.ca_fingerprint.is_some();
     let is_pinned_by_saved_login = trust.ca_fingerprint != args.trust.ca_fingerprint;
     let cluster = match discover(servers, trust).await {
         Ok(cluster) => cluster,
         // A token names the cluster's authority, so it needs no other trust.
         Err(untrusted)
-            if untrusted.code() == Some(ErrorCode::UNAUTHENTICATED) && !has_chosen_trust =>
+            if untrusted.code() == Some(ErrorCode::UNAUTHENTICATED)
+                && !trust.has_chosen_trust() =>
         {
             let message = format!("{untrusted}. A token or an invitation needs neither");
             if !std::io::stdin().is_terminal() {
