@@ -5,6 +5,7 @@ pub(crate) mod registries;
 pub(crate) mod size;
 
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use clap::{Args, ValueEnum};
 
@@ -39,6 +40,9 @@ pub(crate) struct Global {
     /// Whether the coordinator has accepted the user's credentials during this command.
     #[arg(skip)]
     pub(crate) has_checked_credentials: bool,
+    /// Whether `server` may belong to the login's cluster. Finding out can take a request.
+    #[arg(skip)]
+    pub(crate) is_login_cluster: Arc<OnceLock<bool>>,
 }
 
 /// An output format.

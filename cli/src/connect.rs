@@ -146,7 +146,9 @@ fn login_applies(global: &Global, login: &Login, server: &str) -> bool {
     if is_operator || global.token_file.is_some() {
         return false;
     }
-    KnownMembers::load(login).is_some_and(|known| known.may_include(server))
+
+    let probe = || KnownMembers::load(login).is_some_and(|known| known.may_include(server));
+    *global.is_login_cluster.get_or_init(probe)
 }
 
 /// Returns the addresses at which the holder of a new user token should log in: those that this

@@ -206,6 +206,7 @@ mod tests {
             log: None,
             log_json: false,
             has_checked_credentials: false,
+            is_login_cluster: Default::default(),
         };
         let command = proxy_command(&global, "'%h'").unwrap();
         let expected = "ssh-proxy '--data-dir=/data/100%% full' --namespace=vision '%h'";
