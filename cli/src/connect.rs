@@ -115,7 +115,7 @@ fn login_client(login: &Login, credentials: Credentials) -> Result<Client, Failu
     }
 
     let order = match last_member::substitute(&login.server) {
-        Some(member) if known.learned.contains(&member) => {
+        Some(member) if known.learned().contains(&member) => {
             last_member::move_to_front(&member, &login.server)
         }
         _ => last_member::preferred_order(&login.server),

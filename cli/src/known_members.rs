@@ -33,7 +33,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Serialize, Deserialize)]
 struct Saved {
     authority: String,
+    /// The login's own addresses, separated by commas.
     server: String,
+    /// The URLs of the other members.
     members: Vec<String>,
     /// When the cluster was last asked, in Unix seconds.
     checked_at: i64,
@@ -42,11 +44,7 @@ struct Saved {
 /// The addresses of a login's cluster.
 pub(crate) struct KnownMembers {
     authority: Fingerprint,
-    /// The login's own addresses, separated by commas.
-    server: String,
-    /// The URLs of the other members.
-    pub(crate) learned: Vec<String>,
-    checked_at: i64,
+    saved: Saved,
 }
 
 impl KnownMembers {
@@ -58,54 +56,52 @@ impl KnownMembers {
 
     /// A damaged file, or that of another login, counts as an outdated, empty list.
     fn parse(text: &str, authority: Fingerprint, server: &str) -> Self {
-        let mut known =
-            Self { authority, server: server.to_owned(), learned: Vec::new(), checked_at: 0 };
-        if let Ok(saved) = serde_json::from_str::<Saved>(text)
-            && saved.authority == authority.to_string()
-            && saved.server == server
-        {
-            known.learned = saved.members;
-            known.checked_at = saved.checked_at;
-        }
-        known
+        let empty = Saved {
+            authority: authority.to_string(),
+            server: server.to_owned(),
+            members: Vec::new(),
+            checked_at: 0,
+        };
+        let saved = match serde_json::from_str::<Saved>(text) {
+            Ok(saved) if saved.authority == empty.authority && saved.server == server => saved,
+            _ => empty,
+        };
+        Self { authority, saved }
     }
 
-    fn to_saved(&self) -> Saved {
-        Saved {
-            authority: self.authority.to_string(),
-            server: self.server.clone(),
-            members: self.learned.clone(),
-            checked_at: self.checked_at,
-        }
+    /// Returns the URLs of the other members.
+    pub(crate) fn learned(&self) -> &[String] {
+        &self.saved.members
     }
 
     /// Whether the list is due for an update. It also is if the clock has been set back.
     pub(crate) fn is_outdated(&self, now: Timestamp) -> bool {
-        now.as_second().abs_diff(self.checked_at) >= MAX_AGE.as_secs()
+        now.as_second().abs_diff(self.saved.checked_at) >= MAX_AGE.as_secs()
     }
 
     /// Asks the cluster for its members and saves them. The list is kept if nobody answers.
     pub(crate) fn refresh(&mut self) {
-        let mut cluster = describe(&last_member::preferred_order(&self.server), self.authority);
+        let server = &self.saved.server;
+        let mut cluster = describe(&last_member::preferred_order(server), self.authority);
         if matches!(cluster, Some(Ok(_))) {
-            last_member::forget_substitute(&self.server);
-        } else if let Some(member) = last_member::substitute(&self.server) {
+            last_member::forget_substitute(server);
+        } else if let Some(member) = last_member::substitute(server) {
             cluster = describe(&member, self.authority);
         }
         if let Some(Ok(cluster)) = cluster {
-            self.learned = other_addresses(&cluster.server, &self.server);
+            self.saved.members = other_addresses(&cluster.server, server);
         }
 
         // A failure to save only makes the next command ask again.
-        self.checked_at = Timestamp::now().as_second();
-        if let (Some(path), Ok(text)) = (path(), serde_json::to_string_pretty(&self.to_saved())) {
+        self.saved.checked_at = Timestamp::now().as_second();
+        if let (Some(path), Ok(text)) = (path(), serde_json::to_string_pretty(&self.saved)) {
             let _ = write_private(&path, &text);
         }
     }
 
     /// Whether all of `servers` are addresses of the login or of its members.
     pub(crate) fn contains_all(&self, servers: &str) -> bool {
-        other_addresses(servers, &self.server).iter().all(|url| self.learned.contains(url))
+        other_addresses(servers, &self.saved.server).iter().all(|url| self.learned().contains(url))
     }
 
     /// Whether one of `servers` answers with a certificate from the login's authority.
@@ -127,7 +123,8 @@ impl KnownMembers {
     pub(crate) fn search(self) -> impl Fn() -> Vec<String> + Send + Sync + 'static {
         let found = Arc::new(Mutex::new(Vec::<String>::new()));
         let results = Arc::downgrade(&found);
-        let Self { authority, learned: mut remaining, .. } = self;
+        let authority = self.authority;
+        let mut remaining = self.saved.members;
 
         if !remaining.is_empty() {
             std::thread::spawn(move || {
@@ -150,10 +147,10 @@ impl KnownMembers {
 pub(crate) fn working_addresses(login: &Login) -> String {
     let mut addresses = Vec::new();
     if let Some(known) = KnownMembers::load(login)
-        && !known.learned.is_empty()
+        && !known.learned().is_empty()
         && !known.is_served_by(&login.server)
     {
-        addresses = reachable(&known.learned, known.authority);
+        addresses = reachable(known.learned(), known.authority);
     }
     addresses.push(login.server.clone());
     addresses.join(",")
@@ -241,25 +238,26 @@ mod tests {
     }
 
     fn known() -> KnownMembers {
-        KnownMembers {
-            authority: authority("a"),
+        let saved = Saved {
+            authority: authority("a").to_string(),
             server: SERVER.to_owned(),
-            learned: vec!["https://b:1".to_owned()],
+            members: vec!["https://b:1".to_owned()],
             checked_at: 1000,
-        }
+        };
+        KnownMembers { authority: authority("a"), saved }
     }
 
     #[test]
     fn a_list_belongs_to_one_authority_and_one_login() {
-        let text = serde_json::to_string(&known().to_saved()).unwrap();
-        assert_eq!(KnownMembers::parse(&text, authority("a"), SERVER).learned, ["https://b:1"]);
+        let text = serde_json::to_string(&known().saved).unwrap();
+        assert_eq!(KnownMembers::parse(&text, authority("a"), SERVER).learned(), ["https://b:1"]);
 
         for other in [
             KnownMembers::parse(&text, authority("b"), SERVER),
             KnownMembers::parse(&text, authority("a"), "https://c:1"),
             KnownMembers::parse("{", authority("a"), SERVER),
         ] {
-            assert!(other.learned.is_empty());
+            assert!(other.learned().is_empty());
             assert!(other.is_outdated(Timestamp::from_second(1000).unwrap()));
         }
     }

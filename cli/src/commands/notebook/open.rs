@@ -45,7 +45,9 @@ impl Access {
         } else if let Some(login) = login {
             let known = KnownMembers::load(&login);
             servers.push(login.server);
-            servers.extend(known.map(|known| known.learned).unwrap_or_default());
+            if let Some(known) = known {
+                servers.extend_from_slice(known.learned());
+            }
         }
         let proxy = NotebookProxy::new(&servers.join(","), &client.credentials());
         let link = proxy.link(&global.namespace, name).await.map_err(|status| failure(&status))?;
