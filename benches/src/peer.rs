@@ -20,11 +20,16 @@ impl Peer {
         } else {
             Self::Absent(format!("{name} takes part in measurements only (cargo bench)"))
         };
-        match &peer {
+        peer.print();
+        peer
+    }
+
+    /// Prints the peer's version, or why it is skipped.
+    pub fn print(&self) {
+        match self {
             Self::Present(version) => println!("beside: {version}"),
             Self::Absent(reason) => eprintln!("skipped: {reason}"),
         }
-        peer
     }
 
     /// Whether it takes part.

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_benches::{is_measurement, version};
+use muster_benches::{Peer, is_measurement, version};
 use muster_tests::{KubeApiserver, Outcome, kubernetes_programs, operator_binaries};
 
 /// The training operator's CustomResourceDefinitions, relative to `MUSTER_CORPUS`.
@@ -22,7 +22,7 @@ pub(crate) fn start() -> Option<KubeApiserver> {
     let mut server = match KubeApiserver::start() {
         Ok(server) => server,
         Err(reason) => {
-            eprintln!("skipped: a kube-apiserver beside it: {reason}");
+            Peer::Absent(format!("kube-apiserver cannot be started: {reason}")).print();
             return None;
         }
     };
@@ -32,7 +32,7 @@ pub(crate) fn start() -> Option<KubeApiserver> {
     for name in ["kube-apiserver", "etcd"] {
         let path = program(name);
         let version = version(&path.to_string_lossy(), "--version");
-        println!("beside: {}", version.expect("it prints its version"));
+        Peer::Present(version.expect("it prints its version")).print();
     }
     Some(server)
 }
