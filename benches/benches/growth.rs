@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use muster_benches::{
-    Cluster, Experiment, Samples, describe_machine, is_measurement, resident_bytes, rounds, timed,
+    Cluster, Experiment, Samples, describe_machine, is_measurement, is_selected, resident_bytes,
+    rounds, timed,
 };
 use muster_client::{Client, Credentials, api};
 use muster_tests::{Browser, until, until_within};
@@ -184,8 +185,6 @@ fn sorting(jobs: usize) {
 
 fn main() {
     println!("{}", describe_machine());
-    let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
-    let is_selected = |part: &str| only.as_deref().is_none_or(|only| only == part);
     if is_selected("trials") {
         let (experiments, each) = if is_measurement() { (20, 500) } else { (2, 5) };
         trials(experiments, each);

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use muster_benches::{
-    Cluster, Peer, Samples, compare, cpu_time, describe_machine, is_measurement, rounds, timed,
-    version,
+    Cluster, Peer, Samples, compare, cpu_time, describe_machine, is_measurement, is_selected,
+    rounds, timed, version,
 };
 use muster_tests::until;
 use serde_json::json;
@@ -16,9 +16,6 @@ const HUB_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/notebooks
 
 fn main() {
     println!("{}", describe_machine());
-    let parts: Vec<String> =
-        std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let is_selected = |part: &str| parts.is_empty() || parts.iter().any(|word| word == part);
     if is_selected("idle") {
         idle_cost(&Notebooks(Cluster::start(1, "cpu=64")).0);
     }

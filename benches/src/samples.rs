@@ -18,6 +18,13 @@ pub fn is_measurement() -> bool {
     std::env::args().any(|argument| argument == "--bench")
 }
 
+/// Whether a part of a benchmark runs: the arguments name it, or name no part at all.
+pub fn is_selected(part: &str) -> bool {
+    let parts: Vec<String> =
+        std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
+    parts.is_empty() || parts.iter().any(|name| name == part)
+}
+
 impl Samples {
     /// Adds a sample.
     pub fn add(&mut self, duration: Duration) {

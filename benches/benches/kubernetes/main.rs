@@ -1,5 +1,5 @@
 //! Measures the Kubernetes API of one coordinator, with fsync: creations beside a kube-apiserver,
-//! watch latency, and a list of 10,000 pods. An argument selects one part: `jobs`, `config-maps` or
+//! watch latency, and a list of 10,000 pods. Arguments select parts: `jobs`, `config-maps` and
 //! `reads`. Each part starts its own servers.
 //!
 //! Clients share the machine with the coordinator. Like kubectl they use TLS, each over its own
@@ -7,7 +7,9 @@
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Api, Cluster, Samples, compare, describe_machine, is_measurement, rounds};
+use muster_benches::{
+    Api, Cluster, Samples, compare, describe_machine, is_measurement, is_selected, rounds,
+};
 use muster_tests::Job;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -158,8 +160,6 @@ fn main() {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
 
-    let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
-    let is_selected = |part: &str| only.as_deref().is_none_or(|only| only == part);
     if is_selected("jobs") {
         runtime.block_on(Box::pin(jobs()));
     }
