@@ -162,13 +162,16 @@ pub enum SuccessRule {
     Any(RoleIndex),
     /// The first replica of the role has succeeded.
     First(RoleIndex),
+    /// Every replica of every role has succeeded.
+    AllRanks,
 }
 
 impl SuccessRule {
-    /// Returns the role whose replicas determine the job's success.
+    /// Returns the role whose replicas determine the job's success, or the first role if all do.
     pub fn role(self) -> RoleIndex {
         match self {
             Self::All(role) | Self::Any(role) | Self::First(role) => role,
+            Self::AllRanks => RoleIndex(0),
         }
     }
 }

@@ -213,7 +213,7 @@ impl RestartLimits {
 
 impl GangSpec {
     /// Whether the job has succeeded, when `succeeded` replicas of its deciding role have.
-    pub fn has_succeeded(&self, succeeded: u32, is_success: impl FnOnce(Rank) -> bool) -> bool {
+    pub fn has_succeeded(&self, succeeded: u32, is_success: impl Fn(Rank) -> bool) -> bool {
         match self.success {
             _ if self.is_service() => false,
             SuccessRule::All(role) => succeeded == self.role(role).replicas,
@@ -222,6 +222,7 @@ impl GangSpec {
                 let first = self.ranks().find(|(_, rank_role, _)| *rank_role == role);
                 first.is_some_and(|(rank, ..)| is_success(rank))
             }
+            SuccessRule::AllRanks => self.ranks().all(|(rank, ..)| is_success(rank)),
         }
     }
 }

@@ -11,7 +11,7 @@
 
 use std::fmt;
 
-use muster_model::{GangSpec, Reason, ResourceName, SchedulingPolicy};
+use muster_model::{GangSpec, Reason, ResourceName, SchedulingPolicy, SuccessRule};
 use serde::{Deserialize, Serialize};
 
 /// The newest format of records that every member can read. Each level includes those before it.
@@ -68,6 +68,10 @@ impl Level {
         if gang.steps.is_some() && !self.supports(Feature::JobSteps) {
             gang.flatten_steps();
             removed.push(Feature::JobSteps);
+        }
+        if gang.success == SuccessRule::AllRanks && !self.supports(Feature::SuccessOfAllRanks) {
+            gang.success = SuccessRule::All(gang.success.role());
+            removed.push(Feature::SuccessOfAllRanks);
         }
         self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
         self.clear(Feature::LimitedParallelism, &mut gang.parallelism, &mut removed);
@@ -214,6 +218,8 @@ pub enum Feature {
     SharedGpus,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
+    /// Jobs that succeed only when the replicas of all their roles have.
+    SuccessOfAllRanks,
     /// Tensorboards, for which older members have no controller.
     Tensorboards,
     /// The termination message of a replica.
@@ -284,6 +290,7 @@ impl Feature {
             | Self::RayJobs
             | Self::RestartHistory
             | Self::SeparateAdmissions
+            | Self::SuccessOfAllRanks
             | Self::Tensorboards
             | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
@@ -306,6 +313,9 @@ impl Feature {
             Self::Arrays => "is placed as one gang, not index by index".to_owned(),
             Self::JobSteps => "runs its initializers in each replica, at each start".to_owned(),
             Self::SharedGpus => "takes whole GPUs instead of fractions".to_owned(),
+            Self::SuccessOfAllRanks => {
+                "succeeds when rank 0 does, even if another rank fails later".to_owned()
+            }
             _ => format!("runs without {self}"),
         };
         let level = self.level();
@@ -365,6 +375,7 @@ impl fmt::Display for Feature {
             Self::Services => "services",
             Self::SharedGpus => "shared GPUs",
             Self::StepOutputs => "outputs of steps",
+            Self::SuccessOfAllRanks => "jobs that need all their ranks to succeed",
             Self::Tensorboards => "Tensorboards",
             Self::TerminationMessages => "termination messages",
             Self::TimeExtensions => "extended time limits",

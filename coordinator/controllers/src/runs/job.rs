@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_kinds::notebooks::connect_clients;
 use muster_model::annotations::{self, PodOptions};
-use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource};
+use muster_model::{ObjectKey, StepOutputs, SuccessRule, Uid, VolumeSource};
 use muster_pipelines::{Program, Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
@@ -81,7 +81,11 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         storage::require_inputs(&mut role.pod, step);
     }
 
-    ranks::choose_output_writer(&mut admitted.gang);
+    // The Master of a PyTorchJob decides alone, but a step's artifacts come from all its ranks.
+    if admitted.gang.size() > 1 {
+        admitted.gang.success = SuccessRule::AllRanks;
+    }
+
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))

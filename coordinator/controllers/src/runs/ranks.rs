@@ -1,10 +1,6 @@
 //! Distributed steps, which run one program on several ranks as a PyTorchJob.
-//!
-//! All ranks are Workers, so the step succeeds only when all of them have. A Master would decide
-//! the result alone.
 
 use muster_model::annotations::{self, PodOptions, WORLD_SIZE, WorldSize};
-use muster_model::{EnvTemplate, GangSpec, Part, Template, Variable};
 use muster_pipelines::Step;
 use serde_json::{Value, json};
 
@@ -35,7 +31,15 @@ pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> 
 
     // A retry is a new job, which has no checkpoints. So the gang itself restarts if a rank is
     // killed or lost with its node, and only an error of the program fails the step.
-    let worker = json!({"replicas": size, "restartPolicy": "ExitCode", "template": template});
+    let master = json!({"replicas": 1, "restartPolicy": "ExitCode", "template": template});
+    let mut worker = master.clone();
+    worker["replicas"] = (size - 1).into();
+
+    // With this variable, the SDK lets only the first rank write the step's outputs.
+    let role = json!({"name": "CLUSTER_SPEC", "value": r#"{"task": {"type": "worker"}}"#});
+    if let Some(env) = worker["template"]["spec"]["containers"][0]["env"].as_array_mut() {
+        env.push(role);
+    }
 
     let mut policy = json!({});
     if let Some(seconds) = job["spec"]["activeDeadlineSeconds"].as_i64() {
@@ -46,25 +50,7 @@ pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> 
     job["kind"] = "PyTorchJob".into();
     job["spec"] = json!({
         "runPolicy": policy,
-        "pytorchReplicaSpecs": {"Worker": worker},
+        "pytorchReplicaSpecs": {"Master": master, "Worker": worker},
     });
     Ok(())
-}
-
-/// Lets only rank 0 of a distributed step write the step's output values. The SDK writes them if
-/// `CLUSTER_SPEC` is unset or names a chief, and `workerpool0` is one of its names for the chief.
-pub(super) fn choose_output_writer(gang: &mut GangSpec) {
-    if gang.size() == 1 {
-        return;
-    }
-
-    let value = Template(vec![
-        Part::Text(r#"{"task": {"type": "workerpool"#.to_owned()),
-        Part::Hole(Variable::Rank),
-        Part::Text(r#""}}"#.to_owned()),
-    ]);
-    let variable = EnvTemplate { name: "CLUSTER_SPEC".to_owned(), value, user_wins: false };
-    for role in &mut gang.roles {
-        role.env.push(variable.clone());
-    }
 }

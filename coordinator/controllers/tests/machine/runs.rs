@@ -4,8 +4,7 @@ use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
 use muster_kinds::ResourceStatus;
 use muster_kinds::pipelines::{RUNS, RunState, RunStatus};
 use muster_model::{
-    Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, Roster, StartFailure, Uid,
-    VolumeSource,
+    Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, StartFailure, Uid, VolumeSource,
 };
 use muster_pipelines::TaskState;
 use muster_state::{Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported};
@@ -175,19 +174,6 @@ fn a_rank_that_fails_after_rank_0_has_succeeded_fails_its_step() {
     node.finish(&mut member, echo);
     assert_eq!(status(&member, "a").state, RunState::Succeeded);
     assert_eq!(arguments(&member), ["a", "a", "a+"]);
-}
-
-#[test]
-fn the_sdk_takes_only_rank_0_of_a_step_for_the_chief() {
-    let (member, _) = start(&two_ranks());
-    let (_, job) = member.state.tables().jobs.iter().next_back().unwrap();
-    let env = &job.gang.roles[0].env;
-    let variable = env.iter().find(|variable| variable.name == "CLUSTER_SPEC").unwrap();
-    for (rank, expected) in [("0", "workerpool0"), ("1", "workerpool1")] {
-        let text = variable.value.fill(&Roster::empty(), |_| rank.to_owned());
-        let value: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(value, json!({"task": {"type": expected}}));
-    }
 }
 
 /// Starts the latest job, and lets it fail on a broken GPU.
