@@ -3,6 +3,7 @@
 mod copies;
 mod import;
 mod receive;
+mod weights;
 
 use std::collections::BTreeMap;
 

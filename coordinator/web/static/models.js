@@ -85,8 +85,10 @@ function versionDetails(name, version) {
   const { origin, copy, services, run } = version;
   const own = { kind: 'Model version', name, note: chips(version.aliases), isCurrent: true };
   const serviceCard = (one) => ({ kind: 'Service', name: one.name, to: pageOf(one) });
+  // A job may have written its files at any step.
+  const label = origin.checkpoint || origin.run ? '' : " (job's last)";
   const metrics = Object.entries(origin.metrics ?? {}).map(([metric, { value, step }]) => [
-    metric,
+    `${metric}${label}`,
     [figure(value), step === undefined ? null : html` <small>at step ${step}</small>`],
   ]);
   const inputs = Object.entries(origin.inputs ?? {});

@@ -17,12 +17,16 @@ use super::{ModelError, Scope, outputs};
 /// The limit for the inputs of a version, and for its metrics.
 const MAX_ENTRIES: usize = 32;
 const MAX_INPUT_CHARS: usize = 500;
+/// The pin that the callbacks for training frameworks put on the best model.
+const BEST_PIN: &str = "best";
 
 /// Something that a job or run has written.
 #[derive(Debug, Clone)]
 pub struct ModelOutput {
     pub origin: VersionOrigin,
     pub files: OutputFiles,
+    /// For a job's files, its best checkpoint. If they have its weights, its origin is theirs.
+    pub best: Option<Box<ModelOutput>>,
 }
 
 /// Where the files of a [`ModelOutput`] are.
@@ -64,12 +68,19 @@ pub fn find_output(
         _ => return Err(ModelError::NotAnOutput),
     };
 
-    let origin = &mut output.origin;
+    complete(&mut output.origin, uri);
+    if let Some(best) = &mut output.best {
+        complete(&mut best.origin, uri);
+    }
+    Ok(output)
+}
+
+/// Adds the address to an origin, and applies the limits.
+fn complete(origin: &mut VersionOrigin, uri: &str) {
     uri.clone_into(&mut origin.source);
     let inputs = std::mem::take(&mut origin.inputs).into_iter().take(MAX_ENTRIES);
     origin.inputs = inputs.map(|(name, value)| (name, shortened(value))).collect();
     origin.metrics = std::mem::take(&mut origin.metrics).into_iter().take(MAX_ENTRIES).collect();
-    Ok(output)
 }
 
 fn shortened(text: String) -> String {
@@ -109,7 +120,7 @@ fn checkpoint(
         metrics: last.map(|last| reported_until(scope.state, job, Some(last))).unwrap_or_default(),
         ..made_by(job)
     };
-    Ok(ModelOutput { origin, files })
+    Ok(ModelOutput { origin, files, best: None })
 }
 
 /// Returns the last step up to a checkpoint whose values no later generation has replaced, as one
@@ -136,7 +147,8 @@ fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, Mod
         }
     }
     let origin = VersionOrigin { inputs: job_inputs(job), metrics, ..made_by(job) };
-    Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location } })
+    let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
+    Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location }, best })
 }
 
 fn artifact(
@@ -158,7 +170,7 @@ fn artifact(
         ..job.map(made_by).unwrap_or_default()
     };
     let files = OutputFiles::Artifact { task: Box::new(task.clone()), uri: artifact.uri };
-    Ok(ModelOutput { origin, files })
+    Ok(ModelOutput { origin, files, best: None })
 }
 
 /// Returns an origin with a job and its commit.

@@ -216,8 +216,7 @@ impl Call<'_> {
         {
             warnings.push("the job has not ended, so it may have been writing these files".into());
         }
-        let imported = importer.output(&self.caller, &self.namespace, &output.files).await;
-        Ok((imported.map_err(failed)?, output.origin))
+        Box::pin(importer.output(&self.caller, &self.namespace, output)).await.map_err(failed)
     }
 
     async fn alias(&self, change: &wire::SetModelAlias) -> Result<wire::ChangeModelReply, Status> {

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::{Caller, RestContext};
-use muster_controllers::OutputFiles;
+use muster_controllers::{ModelOutput, OutputFiles};
 use muster_disk::{FileSystem, human_size};
 use muster_folders::{Digest, EntryKind, FolderWriter, Store};
+use muster_kinds::models::VersionOrigin;
 use muster_model::{JobId, ModelLocation, Namespace, Shards};
 use muster_proto::v1 as wire;
 use muster_state::State;
@@ -22,6 +23,7 @@ use serde::Deserialize;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::receive::{self, Files, Receiver};
+use super::weights;
 use crate::grpc::FileSource;
 
 /// The part of the store's file system that the versions of all models may take.
@@ -136,14 +138,14 @@ impl<'a> Importer<'a> {
         self.finish(files).await
     }
 
-    /// Reads what a job or run has written.
+    /// Reads what a job or run has written, and returns it with what made it.
     pub(crate) async fn output(
         self,
         caller: &Caller,
         namespace: &Namespace,
-        output: &OutputFiles,
-    ) -> Result<Imported, ImportError> {
-        let files = match output {
+        output: ModelOutput,
+    ) -> Result<(Imported, VersionOrigin), ImportError> {
+        let files = match &output.files {
             OutputFiles::JobFile { job, location } => {
                 let source = self.sources(*job, location, "")?.into_iter().next();
                 self.read(source.ok_or(ImportError::OutOfReach)?).await?
@@ -162,8 +164,25 @@ impl<'a> Importer<'a> {
                 }
             }
         };
+
+        let mut origin = output.origin;
+        if let Some(best) = output.best
+            && self.has_weights_of(&files, &best.files).await
+        {
+            origin = best.origin;
+        }
         let files = files.into_iter().map(|(path, file)| (path, (file.content, file.mode)));
-        self.finish(files.collect()).await
+        Ok((self.finish(files.collect()).await?, origin))
+    }
+
+    /// Whether the files are known to have the weights of a checkpoint. They are not if no node has
+    /// its manifests.
+    async fn has_weights_of(&self, files: &Files, checkpoint: &OutputFiles) -> bool {
+        let OutputFiles::Checkpoint { job, folders, shards, .. } = checkpoint else { return false };
+        let Ok(committed) = self.manifests(*job, folders, *shards).await else { return false };
+        let digests: BTreeSet<String> = committed.into_iter().map(|file| file.sha256).collect();
+        let own = files.iter().map(|(path, file)| (path.as_path(), file.sha256.digits()));
+        weights::are_among(own, &digests)
     }
 
     /// Collects the files of a checkpoint from the nodes that have them as they were committed.
