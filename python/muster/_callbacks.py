@@ -8,12 +8,21 @@ import pickle
 import random
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from . import Checkpoint, NewCheckpoint, checkpoint, should_save, should_stop, step
+from . import (
+    Checkpoint,
+    NewCheckpoint,
+    _format_value,
+    _values,
+    checkpoint,
+    should_save,
+    should_stop,
+    step,
+)
 from ._best_model import distribute, locate
 from ._ranks import Ranks
 
@@ -34,6 +43,26 @@ def exit_if_stopping() -> None:
     """
     if should_stop():
         sys.exit(128 + signal.SIGTERM)
+
+
+class LateValues:
+    """Reports values that a framework computes after their step has been reported.
+
+    A second call of `step` would take part in choosing the step of a requested checkpoint.
+    """
+
+    def __init__(self) -> None:
+        self._last_steps: dict[str, int] = {}
+
+    def report(self, number: int, values: Mapping[str, Any]) -> None:
+        """Keeps a name's first number at a step, since a later one may be from other data."""
+        new = {}
+        for name, value in values.items():
+            if isinstance(value, (int, float)) and self._last_steps.get(name) != number:
+                self._last_steps[name] = number
+                new[name] = _format_value(value)
+        for batch in _values.split(new):
+            _values.report(number, batch)
 
 
 def capture_random_state() -> RandomState:

@@ -34,6 +34,25 @@ def describe_missing(columns: Collection[str], present: Collection[str]) -> str 
     return f"the column {missing[0]!r} is missing; it has {', '.join(present) or 'no columns'}"
 
 
+def lacks_content(row: dict[str, Any]) -> bool:
+    """Whether a message has no content. `datasets` gives it None if other messages have one."""
+    for name in ("messages", "prompt", "completion"):
+        messages = row.get(name)
+        if isinstance(messages, list):
+            for message in messages:
+                if isinstance(message, dict) and message.get("content") is None:
+                    return True
+    return False
+
+
+def describe_bad_length(max_length: int | None, *, is_packing: bool) -> str | None:
+    if max_length is None:
+        return "--packing needs a --max_length" if is_packing else None
+    if max_length < 2:
+        return f"--max_length={max_length} leaves no token to predict; raise it"
+    return None
+
+
 def read_rows(file: Path, text_column: str = "text") -> Iterator[dict[str, Any]]:
     """Yields the rows of a JSONL file. After the last one, raises `DataError` if any was bad."""
     problems: list[str] = []

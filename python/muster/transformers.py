@@ -15,13 +15,15 @@ from transformers import Trainer, TrainerCallback
 
 from . import Checkpoint, Error, checkpoint, should_save, step
 from ._best_model import distribute, locate, locate_step, values_of_all_ranks
-from ._callbacks import BEST_PIN, exit_if_stopping, is_lost, ranks
+from ._callbacks import BEST_PIN, LateValues, exit_if_stopping, is_lost, ranks
 
 __all__ = ["MusterCallback"]
 
 _FOLDER = "trainer"
 _STATE_FILE = "trainer_state.json"
 _NOT_FOR_LOADING = ("optimizer", "rng_state", "scheduler.")
+# What an evaluation says about itself instead of the model.
+_TIMING_SUFFIXES = ("epoch", "_runtime", "_per_second", "_preparation_time", "_compilation_time")
 # Whole models, indexes of shards, adapters, and the folders of FSDP and DeepSpeed.
 _WEIGHT_PATTERNS = (
     "*model.safetensors",
@@ -50,6 +52,9 @@ class MusterCallback(TrainerCallback):
         self._saved_step = resume.step if resume else 0
         self._is_requested = False
         self._values: dict[str, float] = {}
+        self._logged_step: int | None = None
+        self._late_values = LateValues()
+        self._has_weights_of_step = False
         self._output_dir = trainer.args.output_dir
         self._write_checkpoint = trainer._save_checkpoint
         self._load_weights = trainer._load_best_model
@@ -67,6 +72,7 @@ class MusterCallback(TrainerCallback):
         # No event precedes every save: with save_strategy="best", the decision follows the last.
         self._trainer._save_checkpoint = self._save
         self._trainer._load_best_model = self._load_best
+        self._has_weights_of_step = True
         self._restore_best(state)
         if self.resume_path and _has_finished(Path(self.resume_path), state.max_steps):
             # The Trainer would run one more step before it checks whether to stop.
@@ -76,6 +82,13 @@ class MusterCallback(TrainerCallback):
     def on_log(self, args: Any, state: Any, control: Any, **event: Any) -> None:
         if "loss" in event["logs"]:
             self._values = {"loss": float(event["logs"]["loss"])}
+            self._logged_step = state.global_step
+
+    def on_evaluate(self, args: Any, state: Any, control: Any, **event: Any) -> None:
+        if self._has_weights_of_step:
+            metrics = event["metrics"].items()
+            results = {name: it for name, it in metrics if not name.endswith(_TIMING_SUFFIXES)}
+            self._late_values.report(state.global_step, results)
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         step(state.global_step, **self._values)
@@ -128,6 +141,7 @@ class MusterCallback(TrainerCallback):
                 "to end with the last weights"
             )
         state.best_model_checkpoint = folder
+        self._has_weights_of_step = False
         self._load_weights()
 
     def _may_have_weights(self, folder: Path) -> bool:
@@ -144,6 +158,9 @@ class MusterCallback(TrainerCallback):
         trainer, state = self._trainer, self._trainer.state
         previous_best = state.best_model_checkpoint
         self._is_requested, self._saved_step = False, state.global_step
+        # The Trainer logs after the end of a step, which was reported with the previous loss.
+        if self._logged_step == state.global_step:
+            self._late_values.report(state.global_step, self._values)
         with checkpoint(state.global_step) as ckpt:
             folder = str(ckpt.shared(_FOLDER))
             trainer._get_output_dir = lambda *_, **__: folder

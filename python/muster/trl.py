@@ -28,7 +28,15 @@ import transformers
 import trl
 
 from . import Error, checkpoint, init, step
-from ._dataset_files import DataError, choose_columns, copy_checked, describe_missing, read_rows
+from ._dataset_files import (
+    DataError,
+    choose_columns,
+    copy_checked,
+    describe_bad_length,
+    describe_missing,
+    lacks_content,
+    read_rows,
+)
 from ._mounts import is_deleted_with_replica
 from .transformers import MusterCallback
 
@@ -45,6 +53,9 @@ _INPUT_NAMES = {_DATA_DIGEST: "the training data", _MODEL_DIGEST: "the base mode
 _WEIGHT_FILES = ("model*.safetensors", "pytorch_model*.bin", "*.safetensors")
 # The options of `from_pretrained` that decide where a model's files are.
 _LOCATION_OPTIONS = ("revision", "cache_dir", "subfolder")
+_CONTENT_ADVICE = (
+    "give every message a 'content', even one with 'tool_calls', or set --chat_template_path"
+)
 
 
 class InputError(Exception):
@@ -175,6 +186,10 @@ def _parse(words: list[str], scratch: Path) -> _Arguments:
 def _check_input(arguments: _Arguments, scratch: Path) -> Any:
     """Returns the splits of the data set."""
     problems = []
+    config = arguments.training
+    if problem := describe_bad_length(config.max_length, is_packing=config.packing):
+        problems.append(problem)
+
     splits = None
     try:
         splits = _load_splits(arguments, scratch)
@@ -185,10 +200,15 @@ def _check_input(arguments: _Arguments, scratch: Path) -> Any:
         problems.append(f"the data set {arguments.data.dataset_name} cannot be read: {cause}")
 
     first_row = None if splits is None else next(iter(splits[arguments.data.dataset_train_split]))
+    needs_chat = bool(first_row and trl.is_conversational(first_row))
     try:
-        _check_model(arguments, needs_chat=bool(first_row and trl.is_conversational(first_row)))
+        tokenizer = _check_model(arguments, needs_chat=needs_chat)
     except (OSError, ValueError) as error:
         problems.append(f"the model {arguments.model.model_name_or_path} cannot be used: {error}")
+    else:
+        # A training finds the same problems when it tokenizes the rows.
+        if arguments.run.check_only and splits is not None and tokenizer is not None:
+            problems.extend(_check_tokens(arguments, splits, tokenizer))
 
     if problems:
         raise InputError("\n".join(problems))
@@ -224,18 +244,86 @@ def _load_splits(arguments: _Arguments, scratch: Path) -> Any:
     return splits
 
 
-def _check_model(arguments: _Arguments, *, needs_chat: bool) -> None:
+def _check_model(arguments: _Arguments, *, needs_chat: bool) -> Any:
+    """Returns the tokenizer, unless the model also takes images, for which TRL has a processor."""
     name = arguments.model.model_name_or_path
     if os.path.isabs(name) and not os.path.isdir(name):
         raise OSError("it does not exist; set spec.initializer.model or --model_name_or_path")
     options = _loading_options(arguments)
-    transformers.AutoConfig.from_pretrained(name, **options)
+    config = transformers.AutoConfig.from_pretrained(name, **options)
     tokenizer = transformers.AutoTokenizer.from_pretrained(name, **options)
     if needs_chat and not (tokenizer.chat_template or arguments.training.chat_template_path):
         raise ValueError(
             "it has no chat template for the messages; choose an instruction-tuned model, or set "
             "--chat_template_path"
         )
+    is_text_only = config.get_text_config() is config and not hasattr(config, "vision_config")
+    return tokenizer if is_text_only else None
+
+
+def _check_tokens(arguments: _Arguments, splits: Any, tokenizer: Any) -> list[str]:
+    """Returns the problems that the training is certain to have when it tokenizes the rows."""
+    config, data = arguments.training, arguments.data
+    has_other_template = config.chat_template_path or config.assistant_only_loss
+    if has_other_template or config.dataset_kwargs or data.dataset_streaming:
+        return []
+
+    problems = []
+    for name in (data.dataset_train_split, data.dataset_test_split):
+        rows = splits.get(name)
+        if rows is None or {"input_ids", "labels"} & set(rows.column_names):
+            continue
+        print(f"Checking the {len(rows)} rows of the split {name!r}.", flush=True)
+        try:
+            _check_rows(rows, config, tokenizer)
+        except DataError as error:
+            problems.append(f"split {name!r}: {error}")
+    return problems
+
+
+def _check_rows(rows: Any, config: Any, tokenizer: Any) -> None:
+    """Tokenizes the rows without a content, and the others until an answer fits."""
+    may_cut_all_answers = (
+        "prompt" in rows.column_names
+        and config.max_length is not None
+        and config.truncation_mode == "keep_start"
+        and config.completion_only_loss is not False
+        and not (config.packing or config.eval_packing)
+    )
+    for number, row in enumerate(rows, start=1):
+        if not may_cut_all_answers and not (lacks_content(row) and trl.is_conversational(row)):
+            continue
+        try:
+            prompt_length = _count_prompt_tokens(row, tokenizer)
+        except (jinja2.TemplateError, TypeError) as error:
+            raise DataError(
+                f"row {number} cannot be rendered: {error}; {_CONTENT_ADVICE}"
+            ) from None
+        may_cut_all_answers = may_cut_all_answers and prompt_length >= config.max_length
+
+    if may_cut_all_answers:
+        raise DataError(
+            f"--max_length={config.max_length} cuts off the answer in every row; raise it above "
+            "the number of tokens in the prompts"
+        )
+
+
+def _count_prompt_tokens(row: dict[str, Any], tokenizer: Any) -> int:
+    """Tokenizes a row as TRL does, and returns where its completion starts, or else 0."""
+    tools = json.loads(row["tools"]) if isinstance(row.get("tools"), str) else row.get("tools")
+    options = {"tools": tools or None, **(row.get("chat_template_kwargs") or {})}
+
+    def tokenize(content: Any, **more: Any) -> Any:
+        if isinstance(content, str):
+            return tokenizer(text=content)["input_ids"]
+        encoded = tokenizer.apply_chat_template(content, return_dict=True, **options, **more)
+        return encoded["input_ids"]
+
+    if "prompt" not in row:
+        tokenize(row["messages"])
+        return 0
+    prompt = tokenize(row["prompt"], add_generation_prompt=True)
+    return len(os.path.commonprefix([prompt, tokenize(row["prompt"] + row["completion"])]))
 
 
 def _loading_options(arguments: _Arguments) -> dict[str, Any]:
@@ -266,6 +354,8 @@ def _train(arguments: _Arguments, splits: Any, scratch: Path) -> None:
     print(f"at step {resume.step + 1 if resume else 1}", flush=True)
     trainer.train(callback.resume_path or config.resume_from_checkpoint)
 
+    # The result goes into the last checkpoint even if it is the best model, and so does its loss.
+    trainer.remove_callback(callback)
     if trainer.eval_dataset is not None:
         step(trainer.state.global_step, eval_loss=trainer.evaluate()["eval_loss"])
     _save_result(trainer, arguments, scratch)
@@ -287,8 +377,7 @@ def _create_trainer(arguments: _Arguments, splits: Any) -> Any:
         )
     except jinja2.TemplateError as error:
         raise InputError(
-            f"the chat template cannot render a row of the data set: {error}; give every message "
-            "a 'content', even one with 'tool_calls', or set --chat_template_path"
+            f"the chat template cannot render a row of the data set: {error}; {_CONTENT_ADVICE}"
         ) from None
 
     # TRL drops the rows in which truncation leaves nothing to learn.

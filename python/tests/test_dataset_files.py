@@ -4,7 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from muster._dataset_files import DataError, copy_checked, read_rows
+from muster._dataset_files import (
+    DataError,
+    copy_checked,
+    describe_bad_length,
+    lacks_content,
+    read_rows,
+)
 
 ROWS = [{"text": "gr\u00fc\u00df \u2028 dich"}, {"text": "b", "id": 2}]
 
@@ -70,3 +76,18 @@ def test_a_single_file_is_the_training_split_and_several_keep_their_names(tmp_pa
     copy_checked(source, tmp_path / "two", "text")
     names = sorted(file.name for file in (tmp_path / "two").iterdir())
     assert names == ["test.v2.jsonl", "train.parquet"]
+
+
+def test_messages_without_content_are_found_in_every_column() -> None:
+    question = {"role": "user", "content": ""}
+    call = {"role": "assistant", "tool_calls": [{"name": "find"}]}
+    assert lacks_content({"messages": [question, call]})
+    assert lacks_content({"prompt": [question], "completion": [{**call, "content": None}]})
+    assert not lacks_content({"messages": [question]})
+    assert not lacks_content({"prompt": "a", "completion": "b"})
+
+
+def test_a_length_that_no_row_can_train_with_is_refused() -> None:
+    assert all(describe_bad_length(length, is_packing=False) for length in (-1, 0, 1))
+    assert describe_bad_length(None, is_packing=True)
+    assert not any(describe_bad_length(length, is_packing=False) for length in (None, 2))

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import muster
 from muster import _values
+from muster._callbacks import LateValues
 
 
 def test_every_batch_fits_into_a_message_and_no_value_is_lost():
@@ -34,3 +35,17 @@ def test_names_arrive_in_their_order_so_that_a_limit_drops_the_last(monkeypatch)
     values = {"loss": 1, **{f"layer{index}/grad": 1 for index in range(10_000)}}
     muster.step(1, **values)
     assert names == list(values)
+
+
+def test_an_evaluation_is_reported_at_its_step_and_a_second_one_does_not_replace_it(monkeypatch):
+    reports = []
+    monkeypatch.setattr(_values, "report", lambda *report: reports.append(report))
+    late = LateValues()
+    late.report(15, {"eval_loss": 2.1520138, "eval_labels": ["a"]})
+    late.report(15, {"eval_loss": 9.0, "test_loss": 3})
+    late.report(30, {"eval_loss": 2.5})
+    assert reports == [
+        (15, {"eval_loss": "2.15201"}),
+        (15, {"test_loss": "3"}),
+        (30, {"eval_loss": "2.5"}),
+    ]

@@ -126,3 +126,35 @@ fn a_training_resumes_with_its_base_model_anywhere_but_not_with_other_weights() 
     let errors = resume().stderr;
     assert!(errors.contains("InputError: the base model has changed"), "{errors}");
 }
+
+#[test]
+#[ignore = "long: installs TRL"]
+fn the_check_names_a_short_length_and_a_row_that_cannot_be_rendered() {
+    let python = python_of(&Instance::new(), TRL_IMAGE);
+    let folder = tempfile::tempdir().expect("a directory");
+    let run = |command: &mut Command| {
+        command.env("PYTHONPATH", Path::new(env!("CARGO_MANIFEST_DIR")).join("../python"));
+        command.env("HF_HUB_OFFLINE", "1").current_dir(folder.path());
+        Outcome::of(command.output().expect("Python runs"))
+    };
+    let check = |rows: &str, length: &str| {
+        fs::write(folder.path().join("rows.jsonl"), rows).expect("room");
+        let mut command = Command::new(&python);
+        command.args(["-B", "-m", "muster.trl", "--check_only", "--model_name_or_path=base"]);
+        run(command.args(["--dataset_name=rows.jsonl", "--max_length", length]))
+    };
+    run(Command::new(&python).arg(script_path("tiny_language_model.py")).arg("base")).ok();
+
+    // The tokenizer has a token for each byte.
+    let row = json!({"prompt": "abcd", "completion": "e"}).to_string();
+    check(&row, "5").ok();
+    let errors = check(&row, "4").stderr;
+    assert!(errors.contains("--max_length=4 cuts off the answer in every row"), "{errors}");
+
+    let template = "{% for message in messages %}{{ message.role + message.content }}{% endfor %}";
+    fs::write(folder.path().join("base/chat_template.jinja"), template).expect("room");
+    let call = json!({"role": "assistant", "tool_calls": [{"name": "find"}]});
+    let row = json!({"messages": [{"role": "user", "content": "a"}, call]}).to_string();
+    let errors = check(&row, "100").stderr;
+    assert!(errors.contains("row 1 cannot be rendered"), "{errors}");
+}
