@@ -2,6 +2,7 @@
 //!
 //! Every point goes to a file beside the log. The coordinator gets a summary of limited size.
 
+mod diagnostics;
 pub(crate) mod event_files;
 pub(crate) mod points;
 mod printed;
@@ -17,6 +18,7 @@ use muster_model::Timestamp;
 pub(crate) use muster_model::curves::Source;
 use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, points_per_curve};
 
+use diagnostics::Diagnostics;
 use points::{Layout, PointWriter, Record};
 use track::Track;
 
@@ -51,6 +53,7 @@ pub(crate) struct Measurement {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     tracks: HashMap<String, Track>,
+    diagnostics: Diagnostics,
     /// How many names each source has introduced.
     name_counts: BTreeMap<Source, usize>,
     next_id: u16,
@@ -71,6 +74,7 @@ impl Recorder {
         let now = Instant::now();
         Self {
             tracks: HashMap::new(),
+            diagnostics: Diagnostics::default(),
             name_counts: BTreeMap::new(),
             next_id: 0,
             writer: PointWriter::new(log, limit_bytes),
@@ -87,6 +91,9 @@ impl Recorder {
 
     /// Records the values in a line of output.
     pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
+        if self.diagnostics.includes(line) {
+            return;
+        }
         printed::parse(line, |name, position, value| {
             self.record(name, Measurement { source: Source::Output, position, at, value });
         });

@@ -148,6 +148,15 @@ fn printed_steps_that_start_again_lose_nothing() {
 }
 
 #[test]
+fn a_warning_of_torch_gets_no_curve() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    lab.recorder.line(NOW, b"[W1230 02:00:00.123 socket.cpp:200] [c10d] No hostname. err=-3");
+    lab.recorder.line(NOW, b"I1230 02:00:00.123 77 train.py:12] step=1 loss=0.5");
+    let summary = lab.summary();
+    assert!(summary.get("err").is_none() && summary.get("loss").is_some());
+}
+
+#[test]
 fn a_value_that_is_both_printed_and_reported_counts_once() {
     let mut lab = Lab::new(MAX_POINT_BYTES);
     for step in 1..=2 {
