@@ -158,7 +158,7 @@ impl Snapshot {
             lines.push("no jobs are running or waiting".to_owned());
             return lines;
         }
-        let header = vec!["JOB", "STATE", "RANK", "NODE", "CPU", "MEMORY", "GPU", "GPU MEMORY"];
+        let header = vec!["JOB", "STATE", "REPLICA", "NODE", "CPU", "MEMORY", "GPU", "GPU MEMORY"];
         let rows = self.jobs.iter().flat_map(|job| job.rows(namespaces)).collect();
         lines.extend(table_lines(&TextTable { header, rows }));
         // Wait reasons are printed below the table, because they are too wide for a column.
@@ -300,7 +300,7 @@ NODE   CPU     MEMORY       GPU     GPU MEMORY
 box    2.0/8   1.5/16.0Gi   87% ?   2.0/16.0Gi
 old    ?       ?            ?       ?
 
-JOB     STATE     RANK       NODE   CPU   MEMORY   GPU     GPU MEMORY
+JOB     STATE     REPLICA    NODE   CPU   MEMORY   GPU     GPU MEMORY
 train   Running   worker-0   box    2.0   1.5Gi    87% ?   2.0/16.0Gi
 next    Queued    -          -      -     -        -       -
 next: no room";
