@@ -11,7 +11,7 @@ use muster_proto::katib::{
     ObservationLog, ReportObservationLogReply, ReportObservationLogRequest,
     ValidateAlgorithmSettingsReply, ValidateAlgorithmSettingsRequest,
 };
-use muster_proto::v1::MeasuredValue;
+use muster_state::is_of_last_attempt;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -110,7 +110,9 @@ impl DbManager for TrialMetrics {
             if !metric_name.is_empty() && metric.name != metric_name {
                 continue;
             }
-            for value in metric.values.into_iter().filter(is_of_last_attempt) {
+            // Katib's log has no numbers, so early stopping would take an extreme of an earlier
+            // attempt for one of the first reports.
+            for value in metric.values.into_iter().filter(|it| is_of_last_attempt(it.number)) {
                 let at = i64::try_from(value.at_ms).unwrap_or(i64::MAX);
                 let at = Timestamp::from_millisecond(at).unwrap_or_default();
                 if start.is_none_or(|start| at >= start) && end.is_none_or(|end| at <= end) {
@@ -144,10 +146,4 @@ impl DbManager for TrialMetrics {
             "metrics are deleted with their trial; delete the trial instead",
         ))
     }
-}
-
-/// An extreme from an earlier attempt has the number 0. Katib's log has no numbers, so early
-/// stopping would take it for one of the first reports.
-fn is_of_last_attempt(value: &MeasuredValue) -> bool {
-    value.number > 0
 }

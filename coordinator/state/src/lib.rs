@@ -85,6 +85,7 @@ pub use encryption::{
 };
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
+pub use metrics::is_of_last_attempt;
 pub use owners::{Owned, OwnedIndex};
 pub use people::{
     Basis, Holder, IssueCredential, Mention, People, Person, PersonChange, PersonCommand,

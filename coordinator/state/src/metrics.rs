@@ -11,6 +11,15 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::state::State;
 
+/// The number of an extreme that is from an earlier attempt. Reports are numbered from 1.
+const EARLIER_ATTEMPT: u64 = 0;
+
+/// Whether the sample with this number is from the last attempt. The others are extremes of earlier
+/// attempts, which have no position among its reports.
+pub fn is_of_last_attempt(sample_number: u64) -> bool {
+    sample_number != EARLIER_ATTEMPT
+}
+
 impl State {
     /// Whether a job has started again after it had reported metrics. The numbers of its reports
     /// then understate how far it has trained.
@@ -62,6 +71,23 @@ fn inherit(own: &mut Option<Sample>, earlier: Option<&Sample>, is_beyond: fn(&f6
     let Some(earlier) = earlier else { return };
     let Some(value) = earlier.as_number() else { return };
     if own.as_ref().and_then(Sample::as_number).is_none_or(|own| is_beyond(&value, &own)) {
-        *own = Some(Sample { number: 0, ..earlier.clone() });
+        *own = Some(Sample { number: EARLIER_ATTEMPT, ..earlier.clone() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn only_an_inherited_extreme_is_not_of_the_last_attempt() {
+        let earlier = Metric::new("loss".into(), Timestamp(0), "1".into());
+        let mut own = Metric::new("loss".into(), Timestamp(1), "2".into());
+        inherit(&mut own.min, earlier.min.as_ref(), f64::lt);
+        inherit(&mut own.max, earlier.max.as_ref(), f64::gt);
+        assert!(!is_of_last_attempt(own.min.unwrap().number));
+        assert!(is_of_last_attempt(own.max.unwrap().number));
     }
 }

@@ -110,9 +110,8 @@ pub(super) fn point_json(step: u64, value: f64) -> Value {
 /// Returns the curves of collected metrics, over the numbers of their reports.
 pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
     let curve = |metric: &Metric| {
-        // The extremes of earlier attempts have no place on this axis.
-        let extremes =
-            [&metric.min, &metric.max].into_iter().flatten().filter(|sample| sample.number > 0);
+        let extremes = [&metric.min, &metric.max].into_iter().flatten();
+        let extremes = extremes.filter(|sample| muster_state::is_of_last_attempt(sample.number));
         let mut samples: Vec<_> =
             metric.curve.iter().chain(extremes).chain([&metric.latest]).collect();
         samples.sort_by_key(|sample| sample.number);

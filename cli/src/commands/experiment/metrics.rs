@@ -1,6 +1,7 @@
 //! Shows the metrics of a trial in a terminal.
 
 use muster_client::{Client, api};
+use muster_state::is_of_last_attempt;
 use serde_json::Value;
 
 use super::summary::sparkline;
@@ -21,8 +22,7 @@ pub(crate) async fn show(client: &Client, trial: &Value) -> Result<(), Failure> 
 }
 
 fn row(metric: &api::MeasuredMetric) -> Vec<String> {
-    // The extremes of earlier attempts have the number 0, and no place on the curve.
-    let current = metric.values.iter().filter(|value| value.number > 0);
+    let current = metric.values.iter().filter(|value| is_of_last_attempt(value.number));
     let numbers = current.filter_map(|value| value.value.trim().parse().ok());
     let numbers: Vec<f64> = numbers.filter(|number: &f64| number.is_finite()).collect();
     let last = metric.values.last().cloned().unwrap_or_default();
