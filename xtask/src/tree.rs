@@ -2,6 +2,7 @@
 //! undocumented dependencies and paths of pages that do not exist.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -93,8 +94,18 @@ fn missing_pages(root: &Path, path: &Path) -> Findings {
         return findings;
     }
 
-    // Binary files and those that are being deleted name nothing.
-    let text = fs::read_to_string(root.join(path)).unwrap_or_default();
+    let bytes = match fs::read(root.join(path)) {
+        Ok(bytes) => bytes,
+        // A tracked file that no longer exists is being deleted.
+        Err(error) if error.kind() == ErrorKind::NotFound => return findings,
+        Err(error) => return vec![format!("{}: cannot be read: {error}", path.display())],
+    };
+    let is_binary = bytes.contains(&0);
+    if is_binary {
+        return findings;
+    }
+
+    let text = String::from_utf8_lossy(&bytes);
     for (number, line) in text.lines().enumerate() {
         for page in named_pages(line) {
             if !root.join(page).exists() {
@@ -151,6 +162,21 @@ mod tests {
             assert_eq!(named_pages(line), ["docs/reference/web.md"], "{line}");
         }
         assert!(named_pages("https://example.org/docs/a.md and vendor/docs/b.md").is_empty());
+    }
+
+    #[test]
+    fn only_binary_and_deleted_files_are_not_searched_for_pages() {
+        let root = std::env::temp_dir().join(format!("xtask-pages-{}", std::process::id()));
+        fs::create_dir_all(root.join("unreadable")).unwrap();
+        // The path is in two parts, so that the lint does not find it here.
+        let page = ["docs", "absent.md"].join("/");
+        fs::write(root.join("latin-1"), [b"\xfc ".as_slice(), page.as_bytes()].concat()).unwrap();
+        fs::write(root.join("binary"), format!("\0 {page}")).unwrap();
+
+        let counts = ["latin-1", "unreadable", "binary", "deleted"]
+            .map(|name| missing_pages(&root, Path::new(name)).len());
+        fs::remove_dir_all(&root).unwrap();
+        assert_eq!(counts, [1, 1, 0, 0]);
     }
 
     #[test]
