@@ -123,10 +123,15 @@ impl List {
         &self.0
     }
 
+    /// Returns what the list has at `path`.
+    pub fn get(&self, path: &Path) -> Option<&EntryKind> {
+        let found = self.0.binary_search_by(|entry| (*entry.path).cmp(path));
+        found.ok().map(|index| &self.0[index].kind)
+    }
+
     /// Returns whether the list's entry at `path` matches what is on disk at `disk_path`.
     pub fn has(&self, path: &Path, disk_path: &Path) -> bool {
-        let found = self.0.binary_search_by(|entry| (*entry.path).cmp(path));
-        match found.ok().map(|index| &self.0[index].kind) {
+        match self.get(path) {
             None => false,
             Some(EntryKind::Directory) => disk_path.is_dir(),
             Some(EntryKind::Link(to)) => {

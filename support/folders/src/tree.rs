@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use tonic::Status;
 
 pub use receive::{STALL_TIMEOUT, Staging, Summary, remove};
-pub use send::{Sender, send};
+pub use send::{Sender, open_file, send};
 
 /// Each level of a tree takes a file descriptor while it is copied.
 const MAX_DEPTH: usize = 256;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 
 use muster_blobs::{BlobChunk, Chunks};
 use rustix::fs::{Dir, FileType, Mode, OFlags, openat, readlinkat};
@@ -32,8 +32,8 @@ pub struct Sender {
     path: PathBuf,
 }
 
-/// Returns the stream that `work` fills by calling [`Sender::write`] once. It runs on a thread that
-/// may block, where it can first take on another account's rights.
+/// Returns the stream that `work` fills by calling [`Sender::write`] or [`Sender::write_files`]
+/// once. It runs on a thread that may block, where it can first take on another account's rights.
 pub fn send(work: impl FnOnce(&mut Sender) -> io::Result<()> + Send + 'static) -> Chunks {
     let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::task::spawn_blocking(move || {
@@ -72,6 +72,27 @@ impl Sender {
         self.flush()
     }
 
+    /// Sends some regular files below a directory, as a tree in which they are named `0`, `1` and
+    /// so on. Blocks.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the receiver is gone.
+    pub fn write_files<'p>(
+        &mut self,
+        directory: BorrowedFd<'_>,
+        paths: impl Iterator<Item = &'p Path>,
+    ) -> io::Result<()> {
+        for (position, path) in paths.enumerate() {
+            self.path = path.to_owned();
+            self.write_file(&open_file(directory, path)?, position.to_string().as_bytes())?;
+        }
+        self.path.clear();
+
+        let metadata = open(directory, c".", OFlags::DIRECTORY)?.metadata()?;
+        self.write_record(&Record::new(Kind::End, b"", &metadata))?;
+        self.flush()
+    }
+
     fn write_entries(&mut self, directory: &File, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
             return Err(too_deep());
@@ -93,7 +114,11 @@ impl Sender {
             };
             match kind {
                 FileType::Directory => self.write_directory(directory, name, depth)?,
-                FileType::RegularFile => self.write_file(directory, name)?,
+                FileType::RegularFile => {
+                    // A pipe that has replaced the file must not block this thread.
+                    let file = open(directory.as_fd(), name, OFlags::NONBLOCK)?;
+                    self.write_file(&file, name.to_bytes())?;
+                }
                 FileType::Symlink => self.write_link(directory, name)?,
                 _ => {}
             }
@@ -114,20 +139,18 @@ impl Sender {
         self.write_record(&Record { target, ..Record::new(Kind::Link, name.to_bytes(), &metadata) })
     }
 
-    fn write_file(&mut self, parent: &File, name: &CStr) -> io::Result<()> {
+    fn write_file(&mut self, file: &File, name: &[u8]) -> io::Result<()> {
         let changed = || io::Error::other("it changed while it was copied");
-        // A pipe that has replaced the file must not block this thread.
-        let file = open(parent.as_fd(), name, OFlags::NONBLOCK)?;
         let before = file.metadata()?;
         if !before.is_file() {
             return Err(changed());
         }
-        self.write_record(&Record::new(Kind::File, name.to_bytes(), &before))?;
+        self.write_record(&Record::new(Kind::File, name, &before))?;
 
         let mut remaining = before.len();
         while remaining > 0 {
             let room = (CHUNK_BYTES - self.buffer.len()) as u64;
-            let read = (&file).take(remaining.min(room)).read_to_end(&mut self.buffer)?;
+            let read = file.take(remaining.min(room)).read_to_end(&mut self.buffer)?;
             if read == 0 {
                 return Err(changed());
             }
@@ -162,7 +185,28 @@ impl Sender {
     }
 }
 
-fn open(parent: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> io::Result<File> {
+/// Opens a regular file below a directory for reading. Follows no link.
+///
+/// # Errors
+/// If the path leads out of the directory or through a link, or to anything but a regular file.
+pub fn open_file(directory: BorrowedFd<'_>, path: &Path) -> io::Result<File> {
+    let mut current = open(directory, c".", OFlags::DIRECTORY)?;
+    let mut components = path.components().peekable();
+    while let Some(component) = components.next() {
+        let Component::Normal(name) = component else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let flags = if components.peek().is_some() { OFlags::DIRECTORY } else { OFlags::NONBLOCK };
+        current = open(current.as_fd(), name, flags)?;
+    }
+
+    if !current.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(current)
+}
+
+fn open(parent: BorrowedFd<'_>, name: impl rustix::path::Arg, flags: OFlags) -> io::Result<File> {
     let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(openat(parent, name, flags, Mode::empty())?.into())
 }
