@@ -10,6 +10,7 @@ mod closed_network;
 mod curves;
 mod examples;
 mod fine_tuning;
+mod folder_copies;
 mod gpu_quotas;
 mod gpu_sites;
 mod gpu_test;

@@ -33,6 +33,7 @@ mod labels;
 mod launch;
 mod lighthouse;
 pub mod maintenance;
+mod merge;
 mod metrics;
 mod model_pin;
 mod model_source;
@@ -113,6 +114,7 @@ pub use launch::{
     Watcher,
 };
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
+pub use merge::{MergeOrder, MergePeer, MergeTask};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use model_pin::ModelPin;
 pub use model_source::{

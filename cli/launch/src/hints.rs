@@ -63,24 +63,6 @@ pub(crate) fn about_missing_gpus(known: &KnownNames, gpus: u64, notify: &dyn Fn(
     }
 }
 
-/// Warns a program with its own checkpoints that its `nodes` do not see each other's files.
-/// `is_shared` is whether they run in this machine's folder instead of copies.
-pub(crate) fn about_own_checkpoints(
-    flags: &Program,
-    nodes: u32,
-    is_shared: bool,
-    notify: &dyn Fn(&str),
-) {
-    if flags.restart_args.is_some() && nodes > 1 && !is_shared {
-        notify(
-            "warning: --restart-args: each node has its own copy of the folder, so a checkpoint \
-             that rank 0 writes there is missing on the other nodes, whose ranks may then fail or \
-             start from the beginning; write checkpoints to a --volume that all nodes share, or \
-             use muster.checkpoint()",
-        );
-    }
-}
-
 /// Whether standard input is a pipe or file with data. An empty pipe is usual in scripts, and means
 /// nothing.
 fn has_input() -> bool {
@@ -102,29 +84,4 @@ pub(crate) fn read(path: &Path) -> Option<String> {
 fn starts_debugger(line: &str) -> bool {
     let code = line.split('#').next().unwrap_or_default().trim_end();
     code.ends_with("breakpoint()") || code.ends_with("pdb.set_trace()")
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-
-    #[test]
-    fn restart_arguments_get_a_warning_on_several_copies_of_the_folder() {
-        for (arguments, nodes, is_shared, expected) in [
-            (Some("--resume"), 2, false, true),
-            // The script looks for its checkpoint by itself.
-            (Some(""), 2, false, true),
-            (Some("--resume"), 1, false, false),
-            (Some("--resume"), 2, true, false),
-            (None, 2, false, false),
-        ] {
-            let restart_args = arguments.map(str::to_owned);
-            let flags = Program { restart_args, ..Program::default() };
-            let is_warned = Cell::new(false);
-            about_own_checkpoints(&flags, nodes, is_shared, &|_| is_warned.set(true));
-            assert_eq!(is_warned.get(), expected, "{arguments:?} {nodes} {is_shared}");
-        }
-    }
 }

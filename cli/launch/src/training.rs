@@ -107,7 +107,6 @@ pub fn build(
     }
     processes::announce(flags, &size, &program.command, &directory, notify);
     hints::about_rank_variables(flags, &given, notify);
-    hints::about_own_checkpoints(flags, size.nodes, is_shared, notify);
 
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };

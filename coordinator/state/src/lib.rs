@@ -29,6 +29,7 @@ mod digest;
 mod draft;
 mod effect;
 mod encryption;
+mod folder_copies;
 mod health;
 mod index;
 pub mod invariants;

@@ -1,7 +1,7 @@
 //! Later starts of a program that keeps its own checkpoints. It gets the job's arguments for
 //! restarts. Without them it may start from the beginning, so its files are set aside first.
 
-use muster_model::{Generation, JobOrigin, RestartPolicy, RoleSpec, SetAside};
+use muster_model::{Generation, JobOrigin, MergeOrder, RestartPolicy, RoleSpec, SetAside};
 
 use crate::level::Feature;
 use crate::owners::Owned;
@@ -44,8 +44,10 @@ impl Job {
 }
 
 impl State {
-    /// Changes the role that a replica is launched with, if the replica has run before.
+    /// Changes the role that a replica is launched with, according to its earlier starts.
     pub(crate) fn adapt_to_restart(&self, job: &Job, replica: &Replica, role: &mut RoleSpec) {
+        MergeOrder::set(self.merge_order(job, replica).as_ref(), &mut role.pod.annotations);
+
         if replica.index.is_some() {
             // The generation of an index counts its own runs.
             if replica.fence.generation > Generation(1) {
@@ -75,7 +77,7 @@ impl State {
             && self.owners_of(&Owned::Job(job.id)).is_empty()
     }
 
-    fn earlier_starts(&self, job: &Job) -> Option<EarlierStarts> {
+    pub(crate) fn earlier_starts(&self, job: &Job) -> Option<EarlierStarts> {
         let gang = self.gang(job.id)?;
         if takes_turns(job) {
             None
@@ -89,6 +91,6 @@ impl State {
 }
 
 /// Whether replicas start one after the other, so that a later generation has some that are new.
-fn takes_turns(job: &Job) -> bool {
+pub(crate) fn takes_turns(job: &Job) -> bool {
     job.gang.parallelism.is_some() && job.gang.size() > 1
 }

@@ -27,26 +27,6 @@ fn a_script_with_its_own_checkpoint_resumes_with_restart_arguments_or_has_it_set
 }
 
 #[test]
-#[ignore = "long: needs root"]
-fn a_script_with_its_own_checkpoint_is_warned_about_separate_copies_of_its_folder() {
-    let Some(cluster) = TeamCluster::up() else { return };
-    let script = "[ $RANK = 0 ] || exit 0; [ -e ckpt ] && exit 0; echo 50 > ckpt; kill -9 $$";
-    cluster.write("train.sh", script);
-    let at_submission = "--restart-args: each node has its own copy";
-    let at_restart = "whose ranks may now fail";
-
-    for (options, expected) in [
-        ("--name told --nodes 2 --restart-args=--resume", [true, true]),
-        ("--name plain --nodes 2", [false, true]),
-        ("--name single --restart-args=--resume", [false, false]),
-    ] {
-        let ran = run(&cluster, &format!("run {options} --image busybox -- sh train.sh"));
-        let found = [at_submission, at_restart].map(|text| ran.stderr.contains(text));
-        assert_eq!(found, expected, "{ran:?}");
-    }
-}
-
-#[test]
 #[ignore = "verify: needs root"]
 fn a_restart_whose_files_cannot_be_set_aside_waits_for_the_owner() {
     let Some(cluster) = TeamCluster::up() else { return };

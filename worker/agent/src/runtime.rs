@@ -17,5 +17,7 @@ pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, L
 pub use inputs::{InputCopy, Inputs};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
-pub(crate) use process::{ACCOUNTS_DIR, CLAIMS, MODELS_DIR, ORPHANS_DIR, highest_account};
+pub(crate) use process::{
+    ACCOUNTS_DIR, CLAIMS, MERGE_REQUEST_PREFIX, MODELS_DIR, ORPHANS_DIR, highest_account,
+};
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};

@@ -1,11 +1,12 @@
 //! Restarts of programs whose checkpoints Muster does not know.
 
-use muster_model::annotations::{ORIGIN, RESTART_ARGS};
+use muster_model::annotations::{FOLDER, ORIGIN, RESTART_ARGS};
 use muster_model::{
-    Ack, CheckpointId, ConditionType, ExitStatus, JobId, JobOrigin, JobPhase, Millis, Rank,
-    ReplicaId, RestartPolicy, SetAside, Shards, TrainingReport, TrainingStep,
+    Ack, CheckpointId, ConditionType, ExitStatus, JobId, JobOrigin, JobPhase, MergeOrder,
+    MergeTask, Millis, Rank, ReplicaId, RestartPolicy, SetAside, Shards, TrainingReport,
+    TrainingStep,
 };
-use muster_state::{Apply, Body, Order, Reported};
+use muster_state::{Apply, Body, Order, RegisterNode, Reported};
 
 use crate::owners::announce;
 use crate::world::{Shape, World, key};
@@ -106,6 +107,68 @@ fn restart_arguments_apply_after_a_kill_a_suspension_and_a_drain() {
         world.cordon(node, false).unwrap();
         assert_eq!(start(&mut world, id), resuming);
     }
+}
+
+/// Returns the tasks of a gang on nodes with agents of these versions, at its first two starts.
+fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
+    let mut world = World::with_nodes(&[1, 1]);
+    announce(&mut world, "0.4.0").unwrap();
+    let nodes: Vec<_> = world.state.tables().nodes.iter().map(|(_, node)| node.clone()).collect();
+    for (node, version) in nodes.into_iter().zip(versions) {
+        let registration = RegisterNode {
+            name: node.name,
+            address: node.address,
+            capacity: node.capacity,
+            labels: node.labels,
+            version: version.into(),
+            agent: node.agent,
+            cut_off: node.cut_off,
+            peer_address: node.peer_address,
+            watch_address: node.watch_address,
+            members: node.members,
+        };
+        world.command(Body::RegisterNode(registration)).into_result().unwrap();
+    }
+
+    let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { unreachable!() };
+    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    for role in &mut create.gang.roles {
+        role.pod.annotations.insert(FOLDER.to_owned(), format!("sha256:{}", "0".repeat(64)));
+    }
+    world.command(Body::Apply(manifests)).into_result().unwrap();
+    let job = world.state.job_id(&key("train")).unwrap();
+
+    [(); 2].map(|()| {
+        world.plan();
+        let mut tasks = Vec::new();
+        for rank in [Rank(0), Rank(1)] {
+            let (_, ordered) = world.state.order(ReplicaId { job, rank }).unwrap();
+            let Order::Prepare(mut spec) = ordered.order else { panic!("{ordered:?}") };
+            let order = MergeOrder::take_from(&mut spec.role.pod.annotations).unwrap();
+            tasks.push(order.map(|order| order.task));
+        }
+        world.settle();
+        suspend_and_resume(&mut world);
+        tasks
+    })
+}
+
+#[test]
+fn the_node_of_rank_0_collects_the_copies_of_a_folder_at_a_restart() {
+    let [first, second] = merge_tasks(["0.4.0", "0.4.0"]);
+    assert_eq!(first, [Some(MergeTask::Record), Some(MergeTask::Record)]);
+    let [Some(MergeTask::Collect { members, .. }), Some(MergeTask::Receive(source))] = &second[..]
+    else {
+        panic!("{second:?}")
+    };
+    assert!(members.len() == 1 && members[0] != *source, "{second:?}");
+}
+
+#[test]
+fn a_gang_with_an_older_agent_gets_one_warning_instead_of_a_merge() {
+    let [_, second] = merge_tasks(["0.3.0", "0.4.0"]);
+    let tasks: Vec<MergeTask> = second.into_iter().flatten().collect();
+    assert!(matches!(tasks[..], [MergeTask::Warn { .. }]), "{tasks:?}");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Sends files that ranks wrote to the coordinator as a tar archive.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use muster_folders::List;
@@ -54,17 +55,24 @@ pub(super) async fn send(
     };
     let archiving = tokio::task::spawn_blocking(move || {
         let sent = folder.sent.as_ref().and_then(|name| folders.list(name));
-        let write = || write_archive(&folder, sent.as_ref(), &wanted, &outputs);
+        // Another node offers these, and may have changed them since.
+        let received = if wanted.written && folder.sent.is_some() {
+            runtime.received_files(&query.job)?
+        } else {
+            BTreeSet::new()
+        };
+        let write = || write_archive(&folder, sent.as_ref(), &received, &wanted, &outputs);
         muster_privileges::access_files(folder.rights.as_ref(), write)?
     });
     archiving.await?
 }
 
 /// Archives the wanted files of a folder. `sent` lists the files that were sent to the node with
-/// the job. Blocks.
+/// the job, and the `received` files are left out. Blocks.
 fn write_archive(
     folder: &WorkingFolder,
     sent: Option<&List>,
+    received: &BTreeSet<PathBuf>,
     wanted: &wire::FilesWanted,
     outputs: &mpsc::Sender<Output>,
 ) -> io::Result<()> {
@@ -90,12 +98,13 @@ fn write_archive(
     archive.follow_symlinks(false);
     append(&mut archive, &source, Path::new(&wanted.name), &|file| {
         let inside = file.strip_prefix(&source).unwrap_or(file);
-        sent.is_none_or(|sent| !sent.has(inside, file))
+        !received.contains(file) && sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
 
     // The list of sent files may have been evicted, so it does not tell whether this is a copy.
     if wanted.written && folder.sent.is_some() {
-        append_siblings(&mut archive, &folder.path, &Path::new(&wanted.name).join(PARENT_FOLDER))?;
+        let name = Path::new(&wanted.name).join(PARENT_FOLDER);
+        append_siblings(&mut archive, &folder.path, &name, &|file| !received.contains(file))?;
     }
     archive.into_inner()?.flush()
 }
@@ -106,6 +115,7 @@ fn append_siblings(
     archive: &mut Builder<MessageWriter<'_>>,
     copy: &Path,
     name: &Path,
+    is_wanted: &dyn Fn(&Path) -> bool,
 ) -> io::Result<()> {
     let Some(parent) = copy.parent() else { return Ok(()) };
     if fs::read_dir(parent)?.nth(1).is_none() {
@@ -115,7 +125,7 @@ fn append_siblings(
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
         if entry.path() != copy {
-            append(archive, &entry.path(), &name.join(entry.file_name()), &|_| true)?;
+            append(archive, &entry.path(), &name.join(entry.file_name()), is_wanted)?;
         }
     }
     Ok(())
@@ -198,7 +208,7 @@ mod tests {
         let wanted = wire::FilesWanted { name: "out".into(), written: true, ..Default::default() };
         let (outputs, mut received) = mpsc::channel(4);
 
-        write_archive(&folder, None, &wanted, &outputs).unwrap();
+        write_archive(&folder, None, &BTreeSet::new(), &wanted, &outputs).unwrap();
 
         let Ok(Output::Data(bytes)) = received.try_recv() else { panic!("no data was sent") };
         let mut archive = tar::Archive::new(&bytes[..]);

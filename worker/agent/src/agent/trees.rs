@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::data::{DataTree, NodeData};
 use super::step_folders::StepFolders;
-use crate::runtime::Runtime;
+use crate::runtime::{MERGE_REQUEST_PREFIX, Runtime};
 
 /// Names a directory in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +63,14 @@ impl std::fmt::Debug for TreeSource {
 #[tonic::async_trait]
 impl Source for TreeSource {
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let is_for_merge = matches!(
+            &request.selection,
+            Selection::Name(name) if name.starts_with(MERGE_REQUEST_PREFIX)
+        );
+        if is_for_merge && let Some(copies) = self.runtime.folder_copies() {
+            return copies.get(request).await;
+        }
+
         let (Selection::Name(name), 0) = (request.selection, request.offset) else {
             return Err(Status::invalid_argument("request a whole tree, by name"));
         };

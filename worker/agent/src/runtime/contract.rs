@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_agent_core::{Observation, Update};
 use muster_model::{
@@ -130,6 +131,20 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<WorkingFolder, LogError> {
         self.logs(query)?;
         Ok(WorkingFolder { path: submitted.to_owned(), sent: None, rights: None })
+    }
+
+    /// Returns the absolute paths of the files in a job's copy of its folder that came from another
+    /// node of the gang at a restart, and have not changed since. Blocks.
+    ///
+    /// # Errors
+    /// When the copy cannot be read.
+    fn received_files(&self, _job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
+        Ok(BTreeSet::new())
+    }
+
+    /// Returns the copies of jobs' folders, as a source for the other agents of a restarting gang.
+    fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {
+        None
     }
 
     /// Returns the trial folder of a replica's job.

@@ -14,6 +14,7 @@ mod gpu_access;
 mod index_hint;
 mod inputs;
 mod isolation;
+mod merge;
 mod models;
 mod orphans;
 mod prepare;
@@ -52,6 +53,7 @@ use crate::machine::GpuOffer;
 pub use adopt::Error;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
+pub(crate) use merge::MERGE_REQUEST_PREFIX;
 pub(crate) use models::MODELS_DIR;
 pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
@@ -190,6 +192,14 @@ impl Runtime for ProcessRuntime {
         let is_confined = self.shared.config.isolates_users && account.uid != 0;
         let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
         Ok(WorkingFolder { rights, ..folder::working_folder(data, &query.job, submitted) })
+    }
+
+    fn received_files(&self, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
+        merge::received_files(&self.shared, job)
+    }
+
+    fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {
+        Some(Arc::new(merge::CopySource(Arc::clone(&self.shared))))
     }
 
     fn trial_folder(&self, query: &LogQuery) -> io::Result<WorkingFolder> {

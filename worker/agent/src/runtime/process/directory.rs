@@ -8,6 +8,7 @@
 //! logs/<job uid>/<role>-<index>.g<generation>.log
 //!                                 a replica's output; stays when the replica is removed
 //! folders/<job uid>/copy/<name>/  the folder that was sent for a job; stays as long as its logs
+//! folders/<job uid>/*.json        the job's starts on this node, and the files of its last merge
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models

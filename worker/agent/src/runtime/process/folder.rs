@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_model::{Generation, LaunchSpec, Rank, RestartArguments, Uid};
+use muster_model::{Generation, LaunchSpec, Uid};
 use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
@@ -19,37 +19,19 @@ use super::sweep;
 use crate::runtime::contract::{EventKind, WorkingFolder};
 
 /// The file that holds the name of the folder from which the copy was made.
-const NAME_FILE: &str = "name";
-
-/// The notice for a program that may resume from its own files, if it [`has_other_copies`].
-pub(super) const SEPARATE_COPIES_NOTICE: &str = "each node has its own copy of the folder, so a \
-    checkpoint that one rank wrote there is missing on the other nodes, whose ranks may now fail \
-    or start from the beginning; write checkpoints to a volume that all nodes share, or use \
-    muster.checkpoint()";
-
-/// Whether replicas that work together with this one run in other copies of the folder.
-pub(super) fn has_other_copies(spec: &LaunchSpec) -> bool {
-    let options = spec.role.pod.options();
-    let is_array = options.array_index(spec.index_in_role).is_some();
-    options.folder().is_some() && !is_array && spec.replicas_on_node < spec.gang_size
-}
+pub(super) const NAME_FILE: &str = "name";
 
 /// If the job has a sent folder, creates or updates its copy and makes that the replica's submit
-/// directory. The copy belongs to `account`, if there is one.
+/// directory. The copy belongs to `account`, if there is one. `is_merged` is whether it then gets
+/// the files of other nodes.
 pub(super) async fn materialize(
     shared: &Arc<Shared>,
     key: Key,
     mut spec: LaunchSpec,
     account: Option<&Account>,
+    is_merged: bool,
 ) -> Result<LaunchSpec, Failure> {
     let Some(name) = spec.role.pod.options().folder().map(str::to_owned) else { return Ok(spec) };
-
-    // The coordinator sets the variable at every start but the first.
-    let resumes =
-        spec.role.main_env.iter().any(|variable| variable.name == RestartArguments::VARIABLE);
-    if resumes && spec.id.rank == Rank(0) && has_other_copies(&spec) {
-        shared.emit(key, EventKind::Notice { text: SEPARATE_COPIES_NOTICE.to_owned() }).await;
-    }
 
     let folder = shared.data.folder_of(&spec.job_uid);
     let copies = shared.data.copies_of(&spec.job_uid);
@@ -61,7 +43,7 @@ pub(super) async fn materialize(
     let previous =
         if copy.exists() { fs::read_to_string(folder.join(NAME_FILE)).ok() } else { None };
     if previous.as_ref() != Some(&name) {
-        if previous.is_none() && spec.fence.generation > Generation(1) {
+        if previous.is_none() && spec.fence.generation > Generation(1) && !is_merged {
             let text = format!(
                 "{} starts in a new copy of its folder; what was written on other nodes is not in \
                  it",

@@ -23,6 +23,7 @@ use super::directory::{self, connect};
 use super::folder;
 use super::gpu_access;
 use super::index_hint;
+use super::merge;
 use super::models;
 use super::prepare::{self, Environments, Purpose, StartedShim};
 use super::set_aside;
@@ -201,8 +202,7 @@ impl Replica {
         let prepared = async {
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
-            let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
-            let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
+            let spec = Box::pin(self.prepare_folder(spec, chosen.as_ref())).await?;
             let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
             let (spec, leases) =
                 models::provide(&self.shared, self.key, spec, chosen.as_mut(), in_place).await?;
@@ -250,6 +250,25 @@ impl Replica {
             prepare::Request { spec, environments, gpus, chosen, purpose: Purpose::Replica };
         let started = prepare::start_shim(&self.shared, request).await?;
         Ok(Some((started, start_permit)))
+    }
+
+    /// Gives the folder in which the replica runs the files that it starts with.
+    async fn prepare_folder(
+        &self,
+        mut spec: LaunchSpec,
+        chosen: Option<&ReplicaAccount>,
+    ) -> Result<LaunchSpec, Failure> {
+        let owner = chosen.map(|chosen| &chosen.account);
+        let order = merge::take_order(&mut spec)?;
+        let order = order.filter(|_| spec.role.pod.options().folder().is_some());
+
+        let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
+        let spec =
+            folder::materialize(&self.shared, self.key, spec, owner, order.is_some()).await?;
+        if let Some(order) = &order {
+            merge::run(&self.shared, &spec, order, chosen).await?;
+        }
+        Ok(spec)
     }
 
     /// Returns the account that the replica runs as, or `None` if that is the agent's user.

@@ -28,6 +28,7 @@ use super::{folder, isolation};
 use crate::runtime::contract::EventKind;
 use snapshots::{KEPT_DAYS, Snapshots, Unfinished};
 use written::Search;
+pub(super) use written::{SKIPPED_MARKERS, SKIPPED_NAMES};
 
 /// A stopping agent finishes the copies, because the program already runs.
 const SET_ASIDE: TaskKind =
@@ -188,7 +189,17 @@ fn refusal(spec: &LaunchSpec, error: &Error) -> Failure {
     ))
 }
 
-fn namespace_option(spec: &LaunchSpec) -> String {
+/// Lists the first few paths for a message.
+pub(super) fn some_names(paths: &[PathBuf]) -> String {
+    let shown = paths.iter().take(MAX_NAMES_SHOWN);
+    let mut names: Vec<String> = shown.map(|path| path.display().to_string()).collect();
+    if paths.len() > names.len() {
+        names.push("...".to_owned());
+    }
+    names.join(", ")
+}
+
+pub(super) fn namespace_option(spec: &LaunchSpec) -> String {
     match spec.job.namespace.as_str() {
         "default" => String::new(),
         namespace => format!("-n {namespace} "),
@@ -229,12 +240,6 @@ impl Outcome {
         }
         let Some(snapshot) = &self.snapshot else { return notices };
 
-        let shown = self.files.iter().take(MAX_NAMES_SHOWN);
-        let mut names: Vec<String> = shown.map(|path| path.display().to_string()).collect();
-        if self.files.len() > names.len() {
-            names.push("...".to_owned());
-        }
-
         let place = if spec.role.pod.options().folder().is_some() {
             format!(
                 "on its node; fetch them with `muster cp {}{}/{}:{} .`",
@@ -249,11 +254,8 @@ impl Outcome {
         notices.push(format!(
             "the program may overwrite the files that it wrote ({}), so copies are kept for up to \
              {KEPT_DAYS} days {place}",
-            names.join(", ")
+            some_names(&self.files)
         ));
-        if folder::has_other_copies(spec) {
-            notices.push(folder::SEPARATE_COPIES_NOTICE.to_owned());
-        }
         notices
     }
 }

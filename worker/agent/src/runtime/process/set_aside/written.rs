@@ -19,11 +19,12 @@ const MAX_ENTRIES: usize = 500_000;
 /// A directory with more entries than this, none of them new, is taken for a data set.
 pub(super) const DATA_SET_ENTRIES: usize = 500;
 /// Directories that tools fill.
-const SKIPPED_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
+pub(in crate::runtime::process) const SKIPPED_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
 /// The kernel's files always look new. A job may be submitted from `/`.
 const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
 /// Entries that mark a directory as an environment or a cache.
-const SKIPPED_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+pub(in crate::runtime::process) const SKIPPED_MARKERS: [&str; 3] =
+    ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 
 #[derive(Debug)]
 pub(super) struct Search<'a> {

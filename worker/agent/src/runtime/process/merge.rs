@@ -1,0 +1,347 @@
+//! Gives all nodes of a restarting gang the files that its ranks have written in their copies of
+//! the job's folder (ADR 73).
+//!
+//! The gang's first node collects the files of the others, which then take over its result. A
+//! replica is not ready before its node has done so, and no rank starts before all are ready.
+
+mod copy;
+mod files;
+mod peers;
+#[cfg(test)]
+mod tests;
+mod update;
+mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_disk::{Durability, human_size};
+use muster_folders::tree;
+use muster_model::{LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
+use muster_privileges::ownership;
+use muster_shim::Failure;
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::account::ReplicaAccount;
+use super::isolation;
+use super::shared::{Key, Shared};
+use crate::runtime::contract::EventKind;
+use copy::{FolderCopy, Inventory, Start, Starts};
+pub(super) use peers::CopySource;
+pub(crate) use peers::MERGE_REQUEST_PREFIX;
+use peers::{Question, RemoteCopy};
+use versions::{Choice, Versions};
+
+/// Limit for the nodes outside the gang that are asked at the same time.
+const MAX_CONCURRENT_QUESTIONS: usize = 64;
+
+/// Why a copy was not merged.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("agents serve no files to each other in a cluster without TLS")]
+    NotServed,
+    #[error("the transfer from node {node} has failed: {source}")]
+    Transfer { node: String, source: Box<tree::Error> },
+    #[error(
+        "they need {}, and the disk has {} to spare. Free some space, and run `muster resume`; a \
+         directory with a file named CACHEDIR.TAG is not copied",
+        human_size(*.needed),
+        human_size(*.spare)
+    )]
+    NoRoom { needed: u64, spare: u64 },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The merge of one node before one generation.
+#[derive(Debug)]
+struct Merge<'a> {
+    copy: Arc<FolderCopy>,
+    key: Key,
+    spec: &'a LaunchSpec,
+    /// The names of the gang's nodes.
+    gang: &'a [String],
+    /// Whether earlier starts may have left files that belong to root.
+    allows_root: bool,
+}
+
+/// Removes the coordinator's order from a replica's annotations, and returns it.
+pub(super) fn take_order(spec: &mut LaunchSpec) -> Result<Option<MergeOrder>, Failure> {
+    MergeOrder::take_from(&mut spec.role.pod.annotations).map_err(|error| {
+        Failure::permanent(format!("the order to merge the job's files is invalid: {error}"))
+    })
+}
+
+/// Does this node's part, unless another replica has done it. `spec` must refer to the copy.
+pub(super) async fn run(
+    shared: &Arc<Shared>,
+    spec: &LaunchSpec,
+    order: &MergeOrder,
+    chosen: Option<&ReplicaAccount>,
+) -> Result<(), Failure> {
+    let name = spec.submit_dir.as_deref().and_then(|path| Path::new(path).file_name());
+    let Some(name) = name else { return Ok(()) };
+
+    let lock = shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock;
+    let copy = FolderCopy {
+        shared: Arc::clone(shared),
+        job: spec.job_uid.clone(),
+        name: name.into(),
+        account: chosen.map(|chosen| chosen.account.clone()),
+        _lock: Some(lock.lock_owned().await),
+    };
+    let merge = Merge {
+        copy: Arc::new(copy),
+        key: (spec.id, spec.fence),
+        spec,
+        gang: &order.nodes,
+        allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
+    };
+
+    Box::pin(merge.run(&order.task)).await.map_err(|error| {
+        let reason = format!(
+            "the files that the job has written cannot be copied to node {}: {error}",
+            shared.config.node.name
+        );
+        Failure { reason, permanent: matches!(error, Error::NoRoom { .. }), cause: None }
+    })
+}
+
+/// Returns the absolute paths of the files that this node has only because of a merge. Blocks.
+pub(super) fn received_files(shared: &Arc<Shared>, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
+    let copy = FolderCopy::open(shared, job.clone(), PathBuf::new());
+    let merged = copy.merged()?;
+    let Some(start) = copy.starts()?.last.filter(|_| !merged.0.is_empty()) else {
+        return Ok(BTreeSet::new());
+    };
+    copy.as_job(|root| Ok(files::received(root, &merged, &start.node)))
+}
+
+impl Merge<'_> {
+    async fn run(&self, task: &MergeTask) -> Result<(), Error> {
+        let fence = self.spec.fence;
+        let starts = self.copy.blocking(FolderCopy::starts).await?;
+        if starts.last_fence() == Some(fence) {
+            return Ok(());
+        }
+
+        let result = match task {
+            MergeTask::Record => Ok(false),
+            MergeTask::Warn { reason } => {
+                self.warn(reason).await;
+                Ok(false)
+            }
+            MergeTask::Collect { members, others } => self.collect(starts, members, others).await,
+            MergeTask::Receive(first) => self.receive(starts, first).await,
+        };
+        let is_merged = match result {
+            // A cluster has TLS on all nodes or on none, so all of them get here.
+            Err(error @ Error::NotServed) => {
+                if matches!(task, MergeTask::Collect { .. }) {
+                    self.warn(&error.to_string()).await;
+                }
+                false
+            }
+            result => result?,
+        };
+
+        let node = self.copy.shared.config.node.name.clone();
+        let last = Some(Start { fence, node, nodes: self.gang.to_vec(), is_merged });
+        let starts = Starts { unpacked: Some(fence), last };
+        self.copy.blocking(move |copy| copy.write_starts(&starts, Durability::Buffered)).await?;
+        Ok(())
+    }
+
+    /// Lets other nodes read the copy.
+    async fn open_to_peers(&self, starts: Starts) -> io::Result<()> {
+        let starts = Starts { unpacked: Some(self.spec.fence), ..starts };
+        let allows_root = self.allows_root;
+        let opening = self.copy.blocking(move |copy| {
+            if let Some(account) = copy.account.as_ref().filter(|_| allows_root) {
+                ownership::give(&copy.root(), account)?;
+            }
+            if copy.shared.config.isolates_users {
+                isolation::record_account(&copy.shared.data, &copy.job, copy.account.as_ref())?;
+            }
+            copy.write_starts(&starts, Durability::Buffered)
+        });
+        opening.await
+    }
+
+    /// Gathers the files of all nodes. Returns whether there was any other copy.
+    async fn collect(
+        &self,
+        starts: Starts,
+        members: &[MergePeer],
+        others: &[MergePeer],
+    ) -> Result<bool, Error> {
+        let fence = self.spec.fence;
+        // The first merge of a placement has already taken what earlier nodes have.
+        let has_moved = starts.last_fence().is_none_or(|last| last.attempt != fence.attempt);
+        let mut found = self.ask_members(members).await?;
+        if has_moved {
+            found.extend(self.ask_others(others).await);
+        }
+
+        let mut last_starts = BTreeMap::new();
+        last_starts.insert(self.copy.shared.config.node.name.clone(), starts.last.clone());
+        for (remote, inventory) in &found {
+            last_starts.insert(remote.node.clone(), inventory.last.clone());
+        }
+        if let Some(text) = loss_notice(&last_starts) {
+            self.notify(text).await;
+        }
+        if found.is_empty() {
+            return Ok(false);
+        }
+
+        self.open_to_peers(starts).await?;
+        let own = self.copy.blocking(FolderCopy::inventory).await?;
+        self.prefer_new_folder(&own.sent, &mut found).await?;
+        let mut copies = vec![&own.versions];
+        copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));
+        let choices = versions::choose(&copies, self.gang);
+
+        let mut sources = vec![None];
+        sources.extend(found.into_iter().map(|(remote, _)| Some(remote)));
+        self.update(&own, choices, &sources).await?;
+        Ok(true)
+    }
+
+    /// Takes over the files of the gang's first node. Returns whether that node has merged them.
+    async fn receive(&self, starts: Starts, first: &MergePeer) -> Result<bool, Error> {
+        self.open_to_peers(starts).await?;
+        let own = self.copy.blocking(FolderCopy::inventory).await?;
+
+        self.report(format!("waiting for node {} to collect the job's files", first.node));
+        let remote = RemoteCopy::new(&self.copy, first)?;
+        let merged = remote.wait_for(Question::Merged(self.spec.fence)).await?;
+        if !merged.last.is_some_and(|start| start.is_merged) {
+            return Ok(false);
+        }
+
+        let Versions(merged) = merged.versions;
+        let choices =
+            merged.into_iter().map(|(path, version)| (path, Choice { version, source: 0 }));
+        self.update(&own, choices.collect(), &[Some(remote)]).await?;
+        Ok(true)
+    }
+
+    /// Returns the inventories of the gang's other nodes, in their order.
+    async fn ask_members(
+        &self,
+        members: &[MergePeer],
+    ) -> Result<Vec<(RemoteCopy, Inventory)>, Error> {
+        if !members.is_empty() {
+            self.report("asking the other nodes for the job's files".to_owned());
+        }
+        let mut questions = JoinSet::new();
+        for (index, member) in members.iter().enumerate() {
+            let remote = RemoteCopy::new(&self.copy, member)?;
+            let question = Question::MemberInventory(self.spec.fence);
+            questions.spawn(async move {
+                let inventory = remote.wait_for(question).await;
+                inventory.map(|inventory| (index, (remote, inventory)))
+            });
+        }
+
+        let mut found = BTreeMap::new();
+        while let Some(joined) = questions.join_next().await {
+            let (index, answer) = joined.map_err(io::Error::from)??;
+            found.insert(index, answer);
+        }
+        Ok(found.into_values().collect())
+    }
+
+    /// Returns the inventories of the nodes that the job has left, and that answer.
+    async fn ask_others(&self, others: &[MergePeer]) -> Vec<(RemoteCopy, Inventory)> {
+        let mut found = Vec::new();
+        for batch in others.chunks(MAX_CONCURRENT_QUESTIONS) {
+            self.report("looking for the job's files on the nodes that it has left".to_owned());
+            let mut questions = JoinSet::new();
+            for remote in batch.iter().filter_map(|peer| RemoteCopy::new(&self.copy, peer).ok()) {
+                questions.spawn(async move {
+                    let inventory = remote.inventory().await;
+                    (remote, inventory)
+                });
+            }
+            for (remote, inventory) in questions.join_all().await {
+                match inventory {
+                    Ok(Some(inventory)) => found.push((remote, inventory)),
+                    Ok(None) => {}
+                    Err(error) => debug!(%error, "a node outside a gang is left out of a merge"),
+                }
+            }
+        }
+        found.sort_by(|(left, _), (right, _)| left.node.cmp(&right.node));
+        found
+    }
+
+    /// A job may resume with another folder, whose files a node that it has left must not replace.
+    async fn prefer_new_folder(
+        &self,
+        folder: &str,
+        found: &mut [(RemoteCopy, Inventory)],
+    ) -> io::Result<()> {
+        if found.iter().all(|(_, inventory)| inventory.sent == folder) {
+            return Ok(());
+        }
+        let name = folder.to_owned();
+        let sent = self.copy.blocking(move |copy| Ok(copy.sent_files(&name))).await?;
+        let Some(sent) = sent else { return Ok(()) };
+
+        let is_sent = |path: &Path| {
+            path.strip_prefix(&self.copy.name).is_ok_and(|inside| sent.get(inside).is_some())
+        };
+        for (_, inventory) in found.iter_mut().filter(|(_, inventory)| inventory.sent != folder) {
+            inventory.versions.0.retain(|path, _| !is_sent(path));
+        }
+        Ok(())
+    }
+
+    async fn warn(&self, reason: &str) {
+        self.notify(format!(
+            "the files that the job has written are not copied between its nodes, because \
+             {reason}. Ranks that resume from these files may fail, or start from different \
+             states; write checkpoints to a volume that all nodes share, or use muster.checkpoint()"
+        ))
+        .await;
+    }
+
+    async fn notify(&self, text: String) {
+        self.copy.shared.emit(self.key, EventKind::Notice { text }).await;
+    }
+
+    fn report(&self, text: String) {
+        self.copy.shared.report_progress(self.key, text);
+    }
+}
+
+/// Says which nodes' files are missing, given the latest start of each node that has answered.
+fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>) -> Option<String> {
+    let Some(latest) = last_starts.values().flatten().max_by_key(|start| start.fence) else {
+        return Some(
+            "no node with a record of the job's earlier starts can be reached, so all ranks may \
+             start without the files that it has written"
+                .to_owned(),
+        );
+    };
+
+    let is_lost = |node: &&str| last_starts.get(*node).is_none_or(Option::is_none);
+    let lost: Vec<&str> = latest.nodes.iter().map(String::as_str).filter(is_lost).collect();
+    if lost.is_empty() {
+        return None;
+    }
+    let has_lost_first = latest.nodes.first().is_some_and(|first| first == lost[0]);
+    Some(format!(
+        "what the job wrote in its folder on {} in generation {} cannot be reached{}. All ranks \
+         start with the same remaining files, so a script with its own checkpoints goes back to an \
+         earlier one, or finds none",
+        lost.join(", "),
+        latest.fence.generation,
+        if has_lost_first { ", including the files of rank 0" } else { "" }
+    ))
+}

@@ -1,0 +1,189 @@
+//! A node's copy of a job's folder, and the agent's records about it.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use muster_blobs::Digest;
+use muster_disk::{Durability, write_atomic_private};
+use muster_folders::{List, tree};
+use muster_model::{Fence, Uid};
+use muster_privileges::{Account, Confinement, access_files};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedMutexGuard;
+
+use super::files::Scan;
+use super::versions::Versions;
+use crate::runtime::process::folder::NAME_FILE;
+use crate::runtime::process::isolation;
+use crate::runtime::process::shared::Shared;
+
+const STARTS_FILE: &str = "starts.json";
+const MERGED_FILE: &str = "merged.json";
+
+/// How far the starts of a job on this node have come.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Starts {
+    /// The latest start for which the folder that was sent is in place.
+    pub(super) unpacked: Option<Fence>,
+    /// The latest start for which the copy has become ready.
+    pub(super) last: Option<Start>,
+}
+
+impl Starts {
+    pub(super) fn last_fence(&self) -> Option<Fence> {
+        self.last.as_ref().map(|start| start.fence)
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Start {
+    pub(super) fence: Fence,
+    /// The node's name. The outputs of a finished job can be moved to another node.
+    pub(super) node: String,
+    /// The names of the gang's nodes.
+    pub(super) nodes: Vec<String>,
+    pub(super) is_merged: bool,
+}
+
+/// What a node knows about its copy.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    pub(super) last: Option<Start>,
+    /// The name of the folder that was sent.
+    pub(super) sent: String,
+    pub(super) versions: Versions,
+}
+
+/// A copy. All methods but [`FolderCopy::blocking`] block.
+#[derive(Debug)]
+pub(super) struct FolderCopy {
+    pub(super) shared: Arc<Shared>,
+    pub(super) job: Uid,
+    /// The name of the copy in [`FolderCopy::root`].
+    pub(super) name: PathBuf,
+    /// The account that owns the files, unless the agent's user does.
+    pub(super) account: Option<Account>,
+    /// Keeps other replicas out until the last thread has stopped changing the copy.
+    pub(super) _lock: Option<OwnedMutexGuard<()>>,
+}
+
+impl FolderCopy {
+    /// Opens a copy for reading, as the account that last used it.
+    pub(super) fn open(shared: &Arc<Shared>, job: Uid, name: PathBuf) -> Self {
+        let account = shared.config.isolates_users.then(|| {
+            isolation::recorded_account(&shared.data, &job).unwrap_or_else(Account::anonymous)
+        });
+        let account = account.filter(|account| account.uid != 0);
+        Self { shared: Arc::clone(shared), job, name, account, _lock: None }
+    }
+
+    /// Runs `work` on a thread that may block.
+    pub(super) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let copy = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&copy)).await?
+    }
+
+    /// Runs `work` on the root, with the job's rights.
+    pub(super) fn as_job<T: Send>(
+        &self,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
+        let rights: Option<Confinement> = self
+            .account
+            .clone()
+            .map(|account| isolation::file_rights(&self.shared.data, &self.job, account));
+        let root = self.root();
+        access_files(rights.as_ref(), || work(&root))?
+    }
+
+    /// The directory that holds the copy, and what the job has written next to it.
+    pub(super) fn root(&self) -> PathBuf {
+        self.shared.data.copies_of(&self.job)
+    }
+
+    /// The directory with the records, which the job cannot reach.
+    pub(super) fn records(&self) -> PathBuf {
+        self.shared.data.folder_of(&self.job)
+    }
+
+    pub(super) fn starts(&self) -> io::Result<Starts> {
+        self.read(STARTS_FILE)
+    }
+
+    pub(super) fn merged(&self) -> io::Result<Versions> {
+        self.read(MERGED_FILE)
+    }
+
+    pub(super) fn write_starts(&self, starts: &Starts, durability: Durability) -> io::Result<()> {
+        let json = serde_json::to_vec(starts)?;
+        write_atomic_private(&self.records().join(STARTS_FILE), &json, durability)
+    }
+
+    pub(super) fn write_merged(&self, merged: &Versions) -> io::Result<()> {
+        let json = serde_json::to_vec(merged)?;
+        write_atomic_private(&self.records().join(MERGED_FILE), &json, Durability::Synced)
+    }
+
+    fn read<T: DeserializeOwned + Default>(&self, name: &str) -> io::Result<T> {
+        match fs::read(self.records().join(name)) {
+            // A power cut can tear a record. The node's files then count as the oldest, so they
+            // replace nothing, and are kept if they are replaced.
+            Ok(json) => Ok(serde_json::from_slice(&json).unwrap_or_default()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.records().join(NAME_FILE).exists()
+    }
+
+    pub(super) fn sent_files(&self, folder: &str) -> Option<List> {
+        self.shared.images.sent_files(folder)
+    }
+
+    /// Searches the copy for what the job has changed.
+    pub(super) fn inventory(&self) -> io::Result<Inventory> {
+        let name_file = self.records().join(NAME_FILE);
+        let folder = fs::read_to_string(&name_file)?;
+        let sent = self.sent_files(&folder);
+        let unpacked = fs::metadata(&name_file)?.created().unwrap_or(UNIX_EPOCH);
+        let starts = self.starts()?;
+        let merged = self.merged()?;
+
+        let root = self.root();
+        let scan = Scan {
+            root: &root,
+            name: &self.name,
+            sent: sent.as_ref(),
+            unpacked,
+            merged: &merged,
+            last_start: starts.last_fence(),
+            node: &self.shared.config.node.name,
+        };
+        let versions = self.as_job(|_| scan.run())?;
+        Ok(Inventory { last: starts.last, sent: folder, versions })
+    }
+
+    /// Returns the SHA-256 of each file.
+    pub(super) fn digests(&self, paths: &[OsString]) -> io::Result<Vec<String>> {
+        self.as_job(|root| {
+            let root = fs::File::open(root)?;
+            let mut digests = Vec::new();
+            for path in paths {
+                let file = tree::open_file(root.as_fd(), Path::new(path))?;
+                digests.push(Digest::of_reader(file)?.to_string());
+            }
+            Ok(digests)
+        })
+    }
+}

@@ -1,0 +1,202 @@
+//! What agents ask each other during a merge. The requests are names of trees in the `Blobs`
+//! service.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Selection, Source};
+use muster_disk::Durability;
+use muster_folders::tree::{self, Staging};
+use muster_model::{Fence, MergePeer, Uid};
+use muster_service::Backoff;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use tonic::{Code, Status};
+
+use super::Error;
+use super::copy::{FolderCopy, Inventory};
+use crate::runtime::process::directory::is_safe_component;
+use crate::runtime::process::shared::Shared;
+
+/// The start of the names of these requests.
+pub(crate) const MERGE_REQUEST_PREFIX: &str = "merge:";
+const CHUNK_BYTES: usize = 256 << 10;
+/// How long a node of the gang may be unreachable, as it is while its agent restarts.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may take to search its copy.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a node may take to read the files that it compares.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Request {
+    job: Uid,
+    /// The name of the copy.
+    name: PathBuf,
+    question: Question,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// The inventory, or `None` until the node has the folder that was sent for this start.
+    MemberInventory(Fence),
+    /// The inventory, or `None` if the node has no copy.
+    AnyInventory,
+    /// The merged files, or `None` until the node's copy is ready for this start.
+    Merged(Fence),
+    /// The SHA-256 of each file.
+    Digests(Vec<OsString>),
+    /// A tree with the files, which are named by their positions.
+    Files(Vec<OsString>),
+}
+
+/// This node's copies, as a source for other agents.
+#[derive(Debug)]
+pub(in crate::runtime::process) struct CopySource(pub(in crate::runtime::process) Arc<Shared>);
+
+#[tonic::async_trait]
+impl Source for CopySource {
+    async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let Some(Request { job, name, question }) = parse(&request.selection) else {
+            return Err(Status::invalid_argument("this version does not know that request"));
+        };
+        let copy = Arc::new(FolderCopy::open(&self.0, job, name));
+
+        if let Question::Files(paths) = question {
+            return Ok(tree::send(move |sender| {
+                let paths = paths.iter().map(Path::new);
+                copy.as_job(|root| sender.write_files(File::open(root)?.as_fd(), paths))
+            }));
+        }
+
+        let json = copy.blocking(move |copy| answer(copy, &question)).await;
+        let json = json.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let mut chunks: Vec<Result<BlobChunk, Status>> = Vec::new();
+        for data in json.chunks(CHUNK_BYTES) {
+            chunks
+                .push(Ok(BlobChunk { data: Bytes::copy_from_slice(data), ..BlobChunk::default() }));
+        }
+        let chunks: Chunks = Box::pin(tokio_stream::iter(chunks));
+        Ok(chunks)
+    }
+}
+
+fn parse(selection: &Selection) -> Option<Request> {
+    let Selection::Name(name) = selection else { return None };
+    let request: Request = serde_json::from_str(name.strip_prefix(MERGE_REQUEST_PREFIX)?).ok()?;
+    is_safe_component(&request.job.0).then_some(request)
+}
+
+/// Returns the answer as JSON. Blocks.
+fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
+    let starts = copy.starts()?;
+    let inventory = match question {
+        Question::Digests(paths) => return Ok(serde_json::to_vec(&copy.digests(paths)?)?),
+        Question::MemberInventory(fence) if starts.unpacked == Some(*fence) => {
+            Some(copy.inventory()?)
+        }
+        Question::AnyInventory if copy.exists() => Some(copy.inventory()?),
+        Question::Merged(fence) if starts.last_fence() == Some(*fence) => {
+            Some(Inventory { last: starts.last, versions: copy.merged()?, ..Inventory::default() })
+        }
+        _ => None,
+    };
+    Ok(serde_json::to_vec(&inventory)?)
+}
+
+/// Another node's copy.
+#[derive(Debug, Clone)]
+pub(super) struct RemoteCopy {
+    pub(super) node: String,
+    source: Arc<dyn Source>,
+    job: Uid,
+    name: PathBuf,
+}
+
+impl RemoteCopy {
+    pub(super) fn new(own: &FolderCopy, peer: &MergePeer) -> Result<Self, Error> {
+        let source = own.shared.images.peer(&peer.address).ok_or(Error::NotServed)?;
+        Ok(Self { node: peer.node.clone(), source, job: own.job.clone(), name: own.name.clone() })
+    }
+
+    /// Repeats a question until the node has an answer. The coordinator stops the replica if the
+    /// node is lost meanwhile.
+    pub(super) async fn wait_for(&self, question: Question) -> Result<Inventory, Error> {
+        let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+        let mut last_answer = Instant::now();
+        loop {
+            match self.ask::<Option<Inventory>>(question.clone(), SEARCH_TIMEOUT).await {
+                Ok(Some(inventory)) => return Ok(inventory),
+                Ok(None) => last_answer = Instant::now(),
+                Err(tree::Error::Transfer(status)) if status.code() == Code::NotFound => {
+                    return Err(Error::NotServed);
+                }
+                Err(_) if last_answer.elapsed() < UNREACHABLE_TIMEOUT => {}
+                Err(error) => return Err(self.failure(error)),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Returns the inventory of a node outside the gang, if it has a copy.
+    pub(super) async fn inventory(&self) -> Result<Option<Inventory>, Error> {
+        self.ask(Question::AnyInventory, SEARCH_TIMEOUT).await.map_err(|error| self.failure(error))
+    }
+
+    pub(super) async fn digests(&self, paths: Vec<OsString>) -> Result<Vec<String>, Error> {
+        let answer = self.ask(Question::Digests(paths), DIGEST_TIMEOUT).await;
+        answer.map_err(|error| self.failure(error))
+    }
+
+    /// Fetches files into the new directory `target`, where they are named by their positions.
+    pub(super) async fn fetch(&self, paths: Vec<OsString>, target: PathBuf) -> Result<(), Error> {
+        let staging = spawn_blocking(move || Staging::new(&target)).await;
+        let staging = staging.map_err(io::Error::from)?.map_err(|error| self.failure(error))?;
+
+        let chunks = self.get(Question::Files(paths), tree::STALL_TIMEOUT).await;
+        let chunks = chunks.map_err(|error| self.failure(error))?;
+        let staging = staging.receive(chunks).await.map_err(|error| self.failure(error))?;
+
+        let committed = spawn_blocking(move || staging.commit(Durability::Buffered)).await;
+        committed.map_err(io::Error::from)?.map_err(|error| self.failure(error))?;
+        Ok(())
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        question: Question,
+        limit: Duration,
+    ) -> Result<T, tree::Error> {
+        let mut chunks = self.get(question, limit).await?;
+        let mut json = Vec::new();
+        loop {
+            let next = timeout(tree::STALL_TIMEOUT, chunks.next()).await;
+            let Some(chunk) = next.map_err(|_| tree::Error::Stalled)? else { break };
+            json.extend_from_slice(&chunk?.data);
+        }
+        serde_json::from_slice(&json).map_err(|_| tree::Error::Incomplete)
+    }
+
+    async fn get(&self, question: Question, limit: Duration) -> Result<Chunks, tree::Error> {
+        let request = Request { job: self.job.clone(), name: self.name.clone(), question };
+        let json = serde_json::to_string(&request)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let selection = Selection::Name(format!("{MERGE_REQUEST_PREFIX}{json}"));
+        let request = BlobRequest { collection: Collection::Tree, selection, offset: 0 };
+        let response = timeout(limit, self.source.get(request)).await;
+        Ok(response.map_err(|_| tree::Error::Stalled)??)
+    }
+
+    fn failure(&self, source: tree::Error) -> Error {
+        Error::Transfer { node: self.node.clone(), source: Box::new(source) }
+    }
+}

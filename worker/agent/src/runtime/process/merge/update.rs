@@ -1,0 +1,194 @@
+//! Brings a node's copy to the versions that were chosen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_disk::{FileSystem, human_size, sync_file_system};
+use muster_privileges::ownership;
+
+use super::copy::{FolderCopy, Inventory};
+use super::files::{self, INCOMING_DIR, Installation, REPLACED_DIR, Staged};
+use super::peers::RemoteCopy;
+use super::versions::{self, Change, Choices, Kind};
+use super::{Error, Merge};
+use crate::runtime::process::directory::create_private;
+use crate::runtime::process::set_aside::{namespace_option, some_names};
+use crate::runtime::process::sweep::remove_directory;
+
+/// Keeps a request below the limit of a message, even with the longest paths.
+const MAX_PATHS_PER_REQUEST: usize = 500;
+/// Progress is reported after each request.
+const MAX_BYTES_PER_REQUEST: u64 = 1 << 30;
+/// So little is fetched even into the reserve of a disk, which the job itself may be using.
+const ALWAYS_TRIED_BYTES: u64 = 1 << 30;
+
+/// Files that one request names.
+#[derive(Debug)]
+struct Batch<'a> {
+    remote: &'a RemoteCopy,
+    paths: Vec<OsString>,
+    bytes: u64,
+}
+
+impl Merge<'_> {
+    /// `sources` has the copies that the choices refer to, with `None` for this node's.
+    pub(super) async fn update(
+        &self,
+        own: &Inventory,
+        choices: Choices,
+        sources: &[Option<RemoteCopy>],
+    ) -> Result<(), Error> {
+        if choices.is_empty() {
+            return Ok(());
+        }
+
+        let filtering = self.copy.blocking(move |copy| {
+            copy.as_job(|root| Ok(files::without_skipped(root, &copy.name, choices)))
+        });
+        let choices = filtering.await?;
+
+        let last_start = own.last.as_ref().map(|start| start.fence);
+        let mut changes = versions::changes(&own.versions, last_start, &choices);
+        let equal = self.find_equal(&changes, sources).await?;
+        changes.retain(|change| !equal.contains(change.path.as_os_str()));
+
+        let generation = self.spec.fence.generation;
+        let staged = self.fetch(changes, sources).await?;
+        let installing = self.copy.blocking(move |copy| {
+            let mut kept = Vec::new();
+            if !staged.is_empty() {
+                hand_over(copy)?;
+                let name = copy.name.as_path();
+                kept = copy.as_job(|root| Installation { root, name, generation }.run(&staged))?;
+            }
+            copy.write_merged(&copy.as_job(|root| files::record(root, choices))?)?;
+            Ok(kept)
+        });
+
+        let kept = installing.await?;
+        if !kept.is_empty() {
+            let text = format!(
+                "another node has a different version of {}, which all ranks now see; fetch the \
+                 version of {1} with `muster cp {2}{3}/{1}:{REPLACED_DIR}/before-{generation} .`. \
+                 Ranks that need files of their own must put their rank into the name",
+                some_names(&kept),
+                self.spec.short_name,
+                namespace_option(self.spec),
+                self.spec.job.name,
+            );
+            self.notify(text).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the files that several nodes have written with the same content, such as a data set.
+    async fn find_equal(
+        &self,
+        changes: &[Change],
+        sources: &[Option<RemoteCopy>],
+    ) -> Result<BTreeSet<OsString>, Error> {
+        let candidates: Vec<&Change> =
+            changes.iter().filter(|change| change.may_be_equal).collect();
+        let mut equal = BTreeSet::new();
+        for Batch { remote, paths, .. } in batches(&candidates, sources) {
+            self.report(format!("comparing the job's files with those of node {}", remote.node));
+            let own_paths = paths.clone();
+            let (own, other) = tokio::join!(
+                self.copy.blocking(move |copy| copy.digests(&own_paths)),
+                remote.digests(paths.clone())
+            );
+            for ((path, own), other) in paths.into_iter().zip(own?).zip(other?) {
+                if own == other {
+                    equal.insert(path);
+                }
+            }
+        }
+        Ok(equal)
+    }
+
+    /// Fetches the new files into a directory that the job cannot reach.
+    async fn fetch(
+        &self,
+        changes: Vec<Change>,
+        sources: &[Option<RemoteCopy>],
+    ) -> Result<Vec<Staged>, Error> {
+        if changes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let preparing = self.copy.blocking(|copy| {
+            remove_directory(&download_directory(copy))?;
+            create_private(&download_directory(copy))?;
+            Ok(FileSystem::of(&copy.records())?.spare())
+        });
+        let spare = preparing.await?;
+
+        let all: Vec<&Change> = changes.iter().collect();
+        let batches = batches(&all, sources);
+        let needed: u64 = batches.iter().map(|batch| batch.bytes).sum();
+        if needed > spare.max(ALWAYS_TRIED_BYTES) {
+            return Err(Error::NoRoom { needed, spare });
+        }
+
+        let mut files = BTreeMap::new();
+        let mut done = 0;
+        for (number, Batch { remote, paths, bytes }) in batches.into_iter().enumerate() {
+            self.report(format!(
+                "copying the job's files from node {} ({} of {})",
+                remote.node,
+                human_size(done),
+                human_size(needed)
+            ));
+            let directory = PathBuf::from(number.to_string());
+            for (position, path) in paths.iter().enumerate() {
+                files.insert(PathBuf::from(path), directory.join(position.to_string()));
+            }
+            remote.fetch(paths, download_directory(&self.copy).join(directory)).await?;
+            done += bytes;
+        }
+
+        let stage = |change: Change| Staged { file: files.remove(&change.path), change };
+        Ok(changes.into_iter().map(stage).collect())
+    }
+}
+
+/// Groups the files among `changes` into requests.
+fn batches<'a>(changes: &[&Change], sources: &'a [Option<RemoteCopy>]) -> Vec<Batch<'a>> {
+    let mut by_source: BTreeMap<usize, Vec<Batch<'a>>> = BTreeMap::new();
+    for change in changes {
+        let (Kind::File { size }, Some(remote)) = (&change.kind, &sources[change.source]) else {
+            continue;
+        };
+        let path = change.path.as_os_str().to_owned();
+        let batches = by_source.entry(change.source).or_default();
+        let has_room = |batch: &&mut Batch<'a>| {
+            batch.paths.len() < MAX_PATHS_PER_REQUEST && batch.bytes < MAX_BYTES_PER_REQUEST
+        };
+        if let Some(batch) = batches.last_mut().filter(has_room) {
+            batch.paths.push(path);
+            batch.bytes += *size;
+        } else {
+            batches.push(Batch { remote, paths: vec![path], bytes: *size });
+        }
+    }
+    by_source.into_values().flatten().collect()
+}
+
+fn download_directory(copy: &FolderCopy) -> PathBuf {
+    copy.records().join("incoming")
+}
+
+/// Moves the fetched files to where the job's account can put them into place. Blocks.
+fn hand_over(copy: &FolderCopy) -> io::Result<()> {
+    let downloads = download_directory(copy);
+    if let Some(account) = &copy.account {
+        ownership::give(&downloads, account)?;
+    }
+    // A file that a power cut has torn would count as the newest version.
+    sync_file_system(&downloads)?;
+
+    copy.as_job(|root: &Path| remove_directory(&root.join(INCOMING_DIR)))?;
+    fs::rename(downloads, copy.root().join(INCOMING_DIR))
+}

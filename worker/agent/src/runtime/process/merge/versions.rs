@@ -1,0 +1,159 @@
+//! Decides which node's version of each path a gang continues with. No clocks are compared.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Component, Path, PathBuf};
+
+use muster_model::Fence;
+use serde::{Deserialize, Serialize};
+
+/// What a job has put at a path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Kind {
+    File {
+        size: u64,
+    },
+    Link(OsString),
+    /// A link with an absolute target in the copy, whose own path differs between nodes. It holds
+    /// the target relative to the root.
+    InnerLink(OsString),
+    Directory,
+    Deleted,
+}
+
+/// One write to a path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Version {
+    pub(super) kind: Kind,
+    /// The start in which it was written. `None` if the node has not recorded that start.
+    pub(super) fence: Option<Fence>,
+    /// The node on which it was written.
+    pub(super) writer: String,
+    /// The node of the gang that offers it as an output of the job.
+    pub(super) holder: String,
+    /// The modification time of this node's file in nanoseconds, which reveals a later write.
+    pub(super) modified: i64,
+}
+
+impl Version {
+    fn precedence(&self) -> (Option<Fence>, bool) {
+        (self.fence, self.kind != Kind::Deleted)
+    }
+
+    fn has_same_content(&self, other: &Self) -> bool {
+        let is_same_write = self.fence == other.fence && self.writer == other.writer;
+        self.kind == other.kind && (is_same_write || !matches!(self.kind, Kind::File { .. }))
+    }
+}
+
+/// The paths in which a copy differs from the folder that was sent. They are relative to the root,
+/// which is the copy's parent directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "Vec<(OsString, Version)>", try_from = "Vec<(OsString, Version)>")]
+pub(super) struct Versions(pub(super) BTreeMap<PathBuf, Version>);
+
+impl From<Versions> for Vec<(OsString, Version)> {
+    fn from(versions: Versions) -> Self {
+        versions.0.into_iter().map(|(path, version)| (path.into_os_string(), version)).collect()
+    }
+}
+
+impl TryFrom<Vec<(OsString, Version)>> for Versions {
+    type Error = String;
+
+    fn try_from(entries: Vec<(OsString, Version)>) -> Result<Self, String> {
+        let mut versions = BTreeMap::new();
+        for (path, version) in entries {
+            let path = PathBuf::from(path);
+            let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
+            if !is_plain || path.as_os_str().is_empty() {
+                return Err(format!("{} is not a path in a folder", path.display()));
+            }
+            versions.insert(path, version);
+        }
+        Ok(Self(versions))
+    }
+}
+
+/// The version that a gang continues with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Choice {
+    pub(super) version: Version,
+    /// The index of a copy that has it.
+    pub(super) source: usize,
+}
+
+pub(super) type Choices = BTreeMap<PathBuf, Choice>;
+
+/// Returns the union of `copies`. A later start wins over an earlier one. Within one start, a write
+/// wins over a deletion, and then the first copy wins. `gang` has the names of the gang's nodes.
+pub(super) fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
+    let mut choices = Choices::new();
+    for (source, copy) in copies.iter().enumerate() {
+        for (path, version) in &copy.0 {
+            let earlier = choices.get(path);
+            if earlier.is_none_or(|earlier| version.precedence() > earlier.version.precedence()) {
+                choices.insert(path.clone(), Choice { version: version.clone(), source });
+            }
+        }
+    }
+
+    // Whatever exists needs its directories.
+    let mut directories = Choices::new();
+    for (path, choice) in choices.iter().filter(|(_, choice)| choice.version.kind != Kind::Deleted)
+    {
+        for parent in path.ancestors().skip(1) {
+            if choices.get(parent).is_some_and(|found| found.version.kind != Kind::Directory) {
+                let version = Version { kind: Kind::Directory, ..choice.version.clone() };
+                directories.insert(parent.to_owned(), Choice { version, source: choice.source });
+            }
+        }
+    }
+    choices.extend(directories);
+
+    for choice in choices.values_mut() {
+        if let Some(first) = gang.first()
+            && !gang.contains(&choice.version.holder)
+        {
+            choice.version.holder.clone_from(first);
+        }
+    }
+    choices
+}
+
+/// What a node has to do to one path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Change {
+    pub(super) path: PathBuf,
+    pub(super) kind: Kind,
+    pub(super) source: usize,
+    /// Whether the node's own file may have the same content, because it has the same size.
+    pub(super) may_be_equal: bool,
+    /// Whether the node's own file must be kept, because the new one was not written after it.
+    pub(super) keeps_own: bool,
+}
+
+/// Returns how to get from a node's `own` versions to `choices`, parents first. `last_start` is the
+/// node's latest start, whose writes no other node has seen.
+pub(super) fn changes(own: &Versions, last_start: Option<Fence>, choices: &Choices) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (path, Choice { version, source }) in choices {
+        let own = own.0.get(path);
+        if own.is_some_and(|own| own.has_same_content(version)) {
+            continue;
+        }
+        changes.push(Change {
+            path: path.clone(),
+            kind: version.kind.clone(),
+            source: *source,
+            may_be_equal: own.is_some_and(|own| own.kind == version.kind),
+            keeps_own: own.is_some_and(|own| own.fence == last_start || own.fence >= version.fence),
+        });
+    }
+    changes
+}
+
+/// Returns whether a path or one of its parents satisfies `is_match`.
+pub(super) fn is_within(path: &Path, is_match: impl FnMut(&Path) -> bool) -> bool {
+    path.ancestors().filter(|parent| !parent.as_os_str().is_empty()).any(is_match)
+}
