@@ -58,7 +58,7 @@ fn all_ranks_resume_from_the_checkpoint_of_rank_0_after_a_kill() {
 
 #[test]
 #[ignore = "long: needs root"]
-fn files_of_each_rank_are_merged_at_each_restart_and_a_replaced_log_is_kept() {
+fn files_of_each_rank_are_merged_at_each_restart_and_each_node_keeps_its_log() {
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write("train.py", SCRIPT);
     let options = "--env PER_RANK=1 --env DISTURB=7:12 --env HOW=kill --fetch ../results";
@@ -66,9 +66,10 @@ fn files_of_each_rank_are_merged_at_each_restart_and_a_replaced_log_is_kept() {
     assert_results(&cluster, "../results", 10);
     assert_eq!(cluster.read("../results/out/rank-1"), "20");
 
-    assert!(killed.stderr.contains("a different version of log,"), "{killed:?}");
-    run(&cluster, "cp train/worker-1:.muster-replaced/before-2 .");
-    assert_eq!(cluster.read("before-2/log"), "rank 1 saved 5\n");
+    assert!(killed.stderr.contains("different versions of log,"), "{killed:?}");
+    run(&cluster, "cp train/worker-1:log .");
+    let log = cluster.read("log");
+    assert!(log.starts_with("rank 1 saved 5\n") && !log.contains("rank 0"), "{log}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use muster_disk::{Durability, human_size};
 use muster_folders::tree;
-use muster_model::{LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
+use muster_model::{Fence, LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
 use muster_privileges::ownership;
 use muster_shim::Failure;
 use tokio::task::JoinSet;
@@ -45,9 +45,11 @@ enum Error {
     NotServed,
     #[error("the transfer from node {node} has failed: {source}")]
     Transfer { node: String, source: Box<tree::Error> },
+    #[error("the agent of node {node} does not answer other agents ({source})")]
+    NoAnswer { node: String, source: Box<tree::Error> },
     #[error(
-        "they need {}, and the disk has {} to spare. Free some space, and run `muster resume`; a \
-         directory with a file named CACHEDIR.TAG is not copied",
+        "they need {}, and the disk has {} to spare (a directory with a file named CACHEDIR.TAG \
+         is not copied)",
         human_size(*.needed),
         human_size(*.spare)
     )]
@@ -102,11 +104,10 @@ pub(super) async fn run(
     };
 
     Box::pin(merge.run(&order.task)).await.map_err(|error| {
-        let reason = format!(
+        Failure::transient(format!(
             "the files that the job has written cannot be copied to node {}: {error}",
             shared.config.node.name
-        );
-        Failure { reason, permanent: matches!(error, Error::NoRoom { .. }), cause: None }
+        ))
     })
 }
 
@@ -143,6 +144,13 @@ impl Merge<'_> {
                 if matches!(task, MergeTask::Collect { .. }) {
                     self.warn(&error.to_string()).await;
                 }
+                false
+            }
+            // Another attempt would end alike, and the job may not need the files. Nothing has been
+            // changed on this node, and if it is the first one, the others change nothing either.
+            Err(error @ (Error::NoAnswer { .. } | Error::NoRoom { .. })) => {
+                let node = &self.copy.shared.config.node.name;
+                self.warn(&format!("node {node} cannot fetch them: {error}")).await;
                 false
             }
             result => result?,
@@ -182,15 +190,15 @@ impl Merge<'_> {
         // The first merge of a placement has already taken what earlier nodes have.
         let has_moved = starts.last_fence().is_none_or(|last| last.attempt != fence.attempt);
         let mut found = self.ask_members(members).await?;
-        if has_moved {
+        if has_moved && !has_previous_gang(&self.last_starts(&starts, &found), fence) {
             found.extend(self.ask_others(others).await);
         }
+        // The ranks that wrote the files decide a tie, not those of the new placement.
+        found.sort_by_key(|(remote, inventory)| {
+            inventory.last.as_ref()?.nodes.iter().position(|node| *node == remote.node)
+        });
 
-        let mut last_starts = BTreeMap::new();
-        last_starts.insert(self.copy.shared.config.node.name.clone(), starts.last.clone());
-        for (remote, inventory) in &found {
-            last_starts.insert(remote.node.clone(), inventory.last.clone());
-        }
+        let last_starts = self.last_starts(&starts, &found);
         if let Some(text) = loss_notice(&last_starts) {
             self.notify(text).await;
         }
@@ -209,6 +217,20 @@ impl Merge<'_> {
         sources.extend(found.into_iter().map(|(remote, _)| Some(remote)));
         self.update(&own, choices, &sources).await?;
         Ok(true)
+    }
+
+    /// Returns the latest start of this node, and of each node that has answered.
+    fn last_starts(
+        &self,
+        own: &Starts,
+        found: &[(RemoteCopy, Inventory)],
+    ) -> BTreeMap<String, Option<Start>> {
+        let mut last_starts = BTreeMap::new();
+        last_starts.insert(self.copy.shared.config.node.name.clone(), own.last.clone());
+        for (remote, inventory) in found {
+            last_starts.insert(remote.node.clone(), inventory.last.clone());
+        }
+        last_starts
     }
 
     /// Takes over the files of the gang's first node. Returns whether that node has merged them.
@@ -318,6 +340,17 @@ impl Merge<'_> {
     fn report(&self, text: String) {
         self.copy.shared.report_progress(self.key, text);
     }
+}
+
+/// Whether all nodes of the generation before `fence` have answered, so that no other node has
+/// later files.
+fn has_previous_gang(last_starts: &BTreeMap<String, Option<Start>>, fence: Fence) -> bool {
+    let is_previous = |start: &&Start| start.fence.generation.0 + 1 == fence.generation.0;
+    let Some(previous) = last_starts.values().flatten().find(is_previous) else { return false };
+    previous.nodes.iter().all(|node| {
+        let start = last_starts.get(node).and_then(Option::as_ref);
+        start.is_some_and(|start| start.fence == previous.fence)
+    })
 }
 
 /// Says which nodes' files are missing, given the latest start of each node that has answered.

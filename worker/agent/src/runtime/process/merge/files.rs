@@ -22,6 +22,7 @@ pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 pub(super) const REPLACED_DIR: &str = ".muster-replaced";
 /// The number of restarts whose replaced files are kept.
 const KEPT_RESTARTS: usize = 10;
+const OWNER_MAY_READ: u32 = 0o400;
 /// Muster's own directories, and the module's unfinished checkpoints.
 const SKIPPED_PREFIXES: [&str; 3] = [".muster-", ".staging-step-", ".unused-step-"];
 
@@ -77,7 +78,7 @@ impl Scan<'_> {
         Ok(versions)
     }
 
-    /// Returns `None` for what was sent, and for sockets, pipes and devices.
+    /// Returns `None` for what was sent, and for unreadable files, sockets, pipes and devices.
     fn version_of(&self, path: &Path, metadata: &Metadata) -> io::Result<Option<Version>> {
         if !self.merged.0.contains_key(path) && self.was_sent(path, metadata)? {
             return Ok(None);
@@ -85,7 +86,7 @@ impl Scan<'_> {
 
         let kind = if metadata.is_dir() {
             Kind::Directory
-        } else if metadata.is_file() {
+        } else if metadata.is_file() && metadata.mode() & OWNER_MAY_READ != 0 {
             Kind::File { size: metadata.len() }
         } else if metadata.is_symlink() {
             let target = fs::read_link(self.root.join(path))?;
@@ -101,7 +102,8 @@ impl Scan<'_> {
 
     /// Returns the merged version if it is unchanged, or else one of the node's latest start.
     fn version(&self, path: &Path, kind: Kind, modified: i64) -> Version {
-        match self.merged.0.get(path) {
+        let merged = self.merged.0.get(path);
+        match merged {
             Some(merged) if merged.kind == kind && merged.modified == modified => merged.clone(),
             _ => Version {
                 kind,
@@ -109,6 +111,7 @@ impl Scan<'_> {
                 writer: self.node.to_owned(),
                 holder: self.node.to_owned(),
                 modified,
+                is_per_node: merged.is_some_and(|merged| merged.is_per_node),
             },
         }
     }

@@ -141,7 +141,10 @@ impl RemoteCopy {
                     return Err(Error::NotServed);
                 }
                 Err(_) if last_answer.elapsed() < UNREACHABLE_TIMEOUT => {}
-                Err(error) => return Err(self.failure(error)),
+                Err(error) => {
+                    let node = self.node.clone();
+                    return Err(Error::NoAnswer { node, source: Box::new(error) });
+                }
             }
             backoff.wait().await;
         }

@@ -7,8 +7,8 @@ use muster_model::{Attempt, Fence, Generation};
 
 use super::copy::Start;
 use super::files::{self, INCOMING_DIR, Installation, Scan, Staged};
-use super::loss_notice;
-use super::versions::{self, Choice, Choices, Kind, Versions};
+use super::versions::{self, Choice, Choices, Kind, PerNodePaths, Versions};
+use super::{has_previous_gang, loss_notice};
 
 const NAME: &str = "project";
 
@@ -22,13 +22,17 @@ struct Node {
     root: tempfile::TempDir,
     merged: Versions,
     last_start: Option<Fence>,
+    /// What the latest merge has warned about.
+    per_node: PerNodePaths,
 }
 
 impl Node {
     fn new(name: &'static str) -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join(NAME)).unwrap();
-        Self { name, root, merged: Versions::default(), last_start: Some(fence(Generation(1))) }
+        let last_start = Some(fence(Generation(1)));
+        let per_node = PerNodePaths::default();
+        Self { name, root, merged: Versions::default(), last_start, per_node }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -60,8 +64,11 @@ impl Node {
     /// Returns the number of files that were copied.
     fn update(&mut self, choices: Choices, roots: &[PathBuf], generation: Generation) -> usize {
         let root = self.root.path();
-        let choices = files::without_skipped(root, Path::new(NAME), choices);
-        let changes = versions::changes(&self.scan(), self.last_start, &choices);
+        let mut choices = files::without_skipped(root, Path::new(NAME), choices);
+        let own = self.scan();
+        let mut changes = versions::changes(&own, self.last_start, &choices);
+        self.per_node =
+            versions::leave_own_state(self.name, &own, self.last_start, &mut changes, &mut choices);
         fs::create_dir(root.join(INCOMING_DIR)).unwrap();
 
         let mut staged = Vec::new();
@@ -129,17 +136,51 @@ fn all_nodes_get_the_union_and_nothing_is_copied_twice() {
 }
 
 #[test]
-fn the_lowest_rank_wins_a_conflict_and_the_other_file_is_kept() {
+fn each_node_keeps_the_state_that_it_saved_under_a_common_name() {
     let mut first = Node::new("a");
     let mut second = Node::new("b");
-    first.write("snapshot.pt", "epoch 8");
-    second.write("snapshot.pt", "epo");
+    first.write("state.pt", "a 5");
+    second.write("state.pt", "b 5");
+    restart(Generation(2), &mut [&mut first, &mut second], &[]);
+    assert_eq!(first.read("state.pt").unwrap(), "a 5");
+    assert_eq!(second.read("state.pt").unwrap(), "b 5");
+    assert_eq!(second.per_node.own, [Path::new(NAME).join("state.pt")]);
+
+    // A kill between the saves of two nodes does not give one the state of the other.
+    second.write("state.pt", "b 10");
+    restart(Generation(3), &mut [&mut first, &mut second], &[]);
+    assert_eq!(first.read("state.pt").unwrap(), "a 5");
+    first.write("state.pt", "a 100");
+    restart(Generation(4), &mut [&mut first, &mut second], &[]);
+    assert_eq!(second.read("state.pt").unwrap(), "b 10");
+    assert!(files::received(second.root.path(), &second.merged, second.name).is_empty());
+}
+
+#[test]
+fn a_node_without_a_current_state_of_its_own_gets_that_of_another() {
+    let mut first = Node::new("a");
+    let mut second = Node::new("b");
+    let mut third = Node::new("c");
+    first.write("state.pt", "a 5");
+    second.write("state.pt", "b 5");
+    restart(Generation(2), &mut [&mut first, &mut third], &[&second]);
+    assert_eq!(third.read("state.pt").unwrap(), "a 5");
+    assert_eq!(third.per_node.foreign, [Path::new(NAME).join("state.pt")]);
+
+    first.write("state.pt", "a 10");
+    restart(Generation(3), &mut [&mut first, &mut second], &[&third]);
+    assert_eq!(second.read("state.pt").unwrap(), "a 10");
+    assert_eq!(second.read(".muster-replaced/before-3/state.pt").unwrap(), "b 5");
+}
+
+#[test]
+fn a_file_that_gives_way_to_a_directory_is_kept() {
+    let mut first = Node::new("a");
+    let mut second = Node::new("b");
     first.write("out/model", "weights");
     second.write("out", "a file");
 
     restart(Generation(2), &mut [&mut first, &mut second], &[]);
-    assert_eq!(second.read("snapshot.pt").unwrap(), "epoch 8");
-    assert_eq!(second.read(".muster-replaced/before-2/snapshot.pt").unwrap(), "epo");
     assert_eq!(second.read("out/model").unwrap(), "weights");
     assert_eq!(second.read(".muster-replaced/before-2/out").unwrap(), "a file");
     assert!(!first.path(".muster-replaced").exists());
@@ -241,4 +282,9 @@ fn the_nodes_of_the_latest_start_that_do_not_answer_are_named() {
     let notice = loss_notice(&[has_run("a")].into()).unwrap();
     assert!(notice.contains("on b in generation 3") && !notice.contains("rank 0"), "{notice}");
     assert!(loss_notice(&[is_new("c")].into()).is_some());
+
+    let complete = [has_run("a"), has_run("b")].into();
+    assert!(has_previous_gang(&complete, fence(Generation(4))));
+    assert!(!has_previous_gang(&complete, fence(Generation(5))));
+    assert!(!has_previous_gang(&[has_run("a"), is_new("b")].into(), fence(Generation(4))));
 }

@@ -12,7 +12,7 @@ use muster_privileges::ownership;
 use super::copy::{FolderCopy, Inventory};
 use super::files::{self, INCOMING_DIR, Installation, REPLACED_DIR, Staged};
 use super::peers::RemoteCopy;
-use super::versions::{self, Change, Choices, Kind};
+use super::versions::{self, Change, Choices, Kind, PerNodePaths};
 use super::{Error, Merge};
 use crate::runtime::process::directory::create_private;
 use crate::runtime::process::set_aside::{namespace_option, some_names};
@@ -48,12 +48,15 @@ impl Merge<'_> {
         let filtering = self.copy.blocking(move |copy| {
             copy.as_job(|root| Ok(files::without_skipped(root, &copy.name, choices)))
         });
-        let choices = filtering.await?;
+        let mut choices = filtering.await?;
 
         let last_start = own.last.as_ref().map(|start| start.fence);
         let mut changes = versions::changes(&own.versions, last_start, &choices);
         let equal = self.find_equal(&changes, sources).await?;
         changes.retain(|change| !equal.contains(change.path.as_os_str()));
+        let node = &self.copy.shared.config.node.name;
+        let per_node =
+            versions::leave_own_state(node, &own.versions, last_start, &mut changes, &mut choices);
 
         let generation = self.spec.fence.generation;
         let staged = self.fetch(changes, sources).await?;
@@ -69,9 +72,10 @@ impl Merge<'_> {
         });
 
         let kept = installing.await?;
+        self.warn_about_per_node_paths(&per_node).await;
         if !kept.is_empty() {
             let text = format!(
-                "another node has a different version of {}, which all ranks now see; fetch the \
+                "another node has a different version of {}, which replaces this one; fetch the \
                  version of {1} with `muster cp {2}{3}/{1}:{REPLACED_DIR}/before-{generation} .`. \
                  Ranks that need files of their own must put their rank into the name",
                 some_names(&kept),
@@ -82,6 +86,34 @@ impl Merge<'_> {
             self.notify(text).await;
         }
         Ok(())
+    }
+
+    async fn warn_about_per_node_paths(&self, paths: &PerNodePaths) {
+        let node = &self.copy.shared.config.node.name;
+        if !paths.own.is_empty() {
+            let text = format!(
+                "several nodes have written different versions of {}, and node {node} keeps its \
+                 own. If all ranks must resume from the same file, save it on rank 0 only",
+                self.names_in_copy(&paths.own)
+            );
+            self.notify(text).await;
+        }
+        if !paths.foreign.is_empty() {
+            let text = format!(
+                "several nodes have written {}, and node {node} gets the version of one of them. \
+                 Ranks that need files of their own must put their rank into the name",
+                self.names_in_copy(&paths.foreign)
+            );
+            self.notify(text).await;
+        }
+    }
+
+    fn names_in_copy(&self, paths: &[PathBuf]) -> String {
+        let mut inside = Vec::new();
+        for path in paths {
+            inside.push(path.strip_prefix(&self.copy.name).unwrap_or(path.as_path()).to_owned());
+        }
+        some_names(&inside)
     }
 
     /// Returns the files that several nodes have written with the same content, such as a data set.

@@ -21,6 +21,12 @@ pub(super) enum Kind {
     Deleted,
 }
 
+impl Kind {
+    fn is_file_or_link(&self) -> bool {
+        !matches!(self, Self::Directory | Self::Deleted)
+    }
+}
+
 /// One write to a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Version {
@@ -33,11 +39,22 @@ pub(super) struct Version {
     pub(super) holder: String,
     /// The modification time of this node's file in nanoseconds, which reveals a later write.
     pub(super) modified: i64,
+    /// Whether several nodes have written the path in one start. Each may keep its own state there.
+    pub(super) is_per_node: bool,
 }
 
 impl Version {
     fn precedence(&self) -> (Option<Fence>, bool) {
         (self.fence, self.kind != Kind::Deleted)
+    }
+
+    /// Whether two nodes may have written these in the same start.
+    fn is_concurrent_with(&self, other: &Self) -> bool {
+        let is_unknown = self.fence.is_none() || other.fence.is_none();
+        self.kind.is_file_or_link()
+            && other.kind.is_file_or_link()
+            && self.writer != other.writer
+            && (is_unknown || self.fence == other.fence)
     }
 
     fn has_same_content(&self, other: &Self) -> bool {
@@ -98,6 +115,14 @@ pub(super) fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
         }
     }
 
+    for (path, version) in copies.iter().flat_map(|copy| &copy.0) {
+        if let Some(choice) = choices.get_mut(path)
+            && (version.is_per_node || version.is_concurrent_with(&choice.version))
+        {
+            choice.version.is_per_node = true;
+        }
+    }
+
     // Whatever exists needs its directories.
     let mut directories = Choices::new();
     for (path, choice) in choices.iter().filter(|(_, choice)| choice.version.kind != Kind::Deleted)
@@ -142,15 +167,64 @@ pub(super) fn changes(own: &Versions, last_start: Option<Fence>, choices: &Choic
         if own.is_some_and(|own| own.has_same_content(version)) {
             continue;
         }
+        let may_be_only_copy = |own: &Version| {
+            let is_own_state = version.is_per_node && own.writer != version.writer;
+            is_own_state || own.fence == last_start || own.fence >= version.fence
+        };
         changes.push(Change {
             path: path.clone(),
             kind: version.kind.clone(),
             source: *source,
             may_be_equal: own.is_some_and(|own| own.kind == version.kind),
-            keeps_own: own.is_some_and(|own| own.fence == last_start || own.fence >= version.fence),
+            keeps_own: own.is_some_and(may_be_only_copy),
         });
     }
     changes
+}
+
+/// The paths at which each node may have a state of its own.
+#[derive(Debug, Default)]
+pub(super) struct PerNodePaths {
+    /// The node keeps what it has written, which differs from another node's version.
+    pub(super) own: Vec<PathBuf>,
+    /// The node has no version, and gets that of another node.
+    pub(super) foreign: Vec<PathBuf>,
+}
+
+/// Removes the changes that would replace a state of `node` with that of another node, such as a
+/// shard that every node saves under one name, and chooses the `own` versions instead.
+pub(super) fn leave_own_state(
+    node: &str,
+    own: &Versions,
+    last_start: Option<Fence>,
+    changes: &mut Vec<Change>,
+    choices: &mut Choices,
+) -> PerNodePaths {
+    let mut paths = PerNodePaths::default();
+    changes.retain(|change| {
+        let Some(Choice { version: chosen, .. }) = choices.get_mut(&change.path) else {
+            return true;
+        };
+        if !chosen.is_per_node || chosen.kind == Kind::Directory {
+            return true;
+        }
+        let Some(own) = own.0.get(&change.path).filter(|own| own.kind.is_file_or_link()) else {
+            if chosen.kind.is_file_or_link() {
+                paths.foreign.push(change.path.clone());
+            }
+            return true;
+        };
+
+        // The state of a node is outdated if the job has continued without that node.
+        let is_outdated = last_start.is_some() && last_start < chosen.fence;
+        if own.writer != node || is_outdated {
+            return true;
+        }
+        *chosen = Version { is_per_node: true, holder: node.to_owned(), ..own.clone() };
+        paths.own.push(change.path.clone());
+        false
+    });
+    paths
 }
 
 /// Returns whether a path or one of its parents satisfies `is_match`.
