@@ -28,9 +28,8 @@ def connect() -> socket.socket:
 
 
 def add_up(value: int) -> int:
-    peer.write(f"{value}\n")
-    peer.flush()
-    return value + int(peer.readline())
+    peer.sendall(f"{value}\n".encode())
+    return value + int(received.readline())
 
 
 out = Path("out")
@@ -41,7 +40,8 @@ if saved and is_per_rank:
     assert [(out / f"rank-{each}").read_text() for each in range(2)] == [str(done)] * 2
 print(f"rank {rank} starts after step {done}", flush=True)
 
-peer = connect().makefile("rw")
+peer = connect()
+received = peer.makefile()
 for step in range(done + 1, 21):
     weight = add_up(weight * (step + rank)) % 1_000_003
     if step % 5 == 0 and (rank == 0 or is_per_rank):

@@ -156,7 +156,11 @@ fn exit_rank(member: &mut Member, rank: u32, code: u8) {
 #[test]
 fn a_rank_that_fails_after_rank_0_has_succeeded_fails_its_step() {
     let mut spec = two_ranks();
-    let (mut member, mut node) = start(&spec);
+    let mut member = Member::new(controllers());
+    member.upgrade();
+    let mut node = Node::register(&mut member);
+    member.apply(&run_key("a"), &spec);
+    member.settle();
     for _ in 0..3 {
         node.advance(&mut member, |job| Played { exit_code: None, ..echo(job) });
     }
