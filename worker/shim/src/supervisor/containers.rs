@@ -26,6 +26,9 @@ use crate::remote_shell::RemoteShell;
 use crate::spawn::{self, Input, SpawnOptions, Started};
 use crate::{nccl_config, termination_log, training};
 
+/// The signal that makes a monitor kill its container.
+const KILL_REQUEST: Signal = Signal::INT;
+
 /// A monitor among the shim's children.
 #[derive(Debug)]
 pub(super) struct Monitor {
@@ -38,8 +41,12 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns the signal that makes the monitor kill its container.
     pub(super) fn kill_signal(&self) -> Option<Signal> {
-        (!self.is_removal).then_some(Signal::INT)
+        (!self.is_removal).then_some(KILL_REQUEST)
     }
+}
+
+fn exit_by(signal: Signal) -> ExitStatus {
+    ExitStatus::Signal(signal.as_raw().try_into().expect("signal numbers are small"))
 }
 
 impl Supervisor {
@@ -286,7 +293,13 @@ impl Supervisor {
                 ended.status = ExitStatus::StartFailed { reason: why, permanent, cause };
             }
             Ok(Some(status)) => ended.status = status,
-            Ok(None) | Err(_) => self.remove_container(file, ended.container),
+            Ok(None) | Err(_) => {
+                // A monitor that has only just started dies of the request to kill its container.
+                if ended.status == exit_by(KILL_REQUEST) {
+                    ended.status = exit_by(Signal::KILL);
+                }
+                self.remove_container(file, ended.container);
+            }
         }
         if ended.role == ChildKind::Removal && !ended.status.is_success() {
             log_error(format_args!("a container could not be removed: {}", ended.status));
