@@ -306,7 +306,11 @@ def exit_if_ray_has_ended(node: Any) -> None:
             status = entry.process.poll()
             if status is not None:
                 say(f"Ray's {name} has ended with status {status}")
-                print_log_tails(Path(node.get_logs_dir_path()), name)
+                logs = Path(node.get_logs_dir_path())
+                if name == "raylet":
+                    # The raylet ends with its agent, and only the agent's log says why.
+                    print_log_tails(logs, "dashboard_agent")
+                print_log_tails(logs, name)
                 exit_like(status if status < 0 else EXIT_NODE_FAILED)
 
 

@@ -131,7 +131,7 @@ fn jobs_wait_for_quota_count_in_the_ledger_and_do_not_succeed_without_a_driver()
 }
 
 #[test]
-#[ignore = "long: installs Ray"]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
 fn actors_run_on_both_nodes_and_the_driver_decides() {
     let Some(cluster) = cluster_with(RAY) else { return };
     let arguments = on_two_nodes(RAY, "--memory 4Gi --exit-code --env EXIT_CODE=7 -- actors.py");
@@ -151,7 +151,7 @@ fn actors_run_on_both_nodes_and_the_driver_decides() {
 }
 
 #[test]
-#[ignore = "long: installs Ray and torch"]
+#[ignore = "long: installs Ray and torch, and runs alone because of its fixed timeouts"]
 fn ray_train_computes_what_one_process_does() {
     let packages = format!("{RAY},torch");
     let Some(cluster) = cluster_with(&packages) else { return };
@@ -164,7 +164,7 @@ fn ray_train_computes_what_one_process_does() {
 }
 
 #[test]
-#[ignore = "long: installs Ray"]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
 fn the_gang_recovers_from_a_killed_worker_and_a_killed_head() {
     let Some(cluster) = cluster_with(RAY) else { return };
     run(&cluster, &on_two_nodes(RAY, "-d --name job -- actors.py hold"));
@@ -197,7 +197,7 @@ fn the_gang_recovers_from_a_killed_worker_and_a_killed_head() {
 }
 
 #[test]
-#[ignore = "long: installs Ray"]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
 fn two_jobs_share_their_nodes_and_not_their_heads() {
     let Some(cluster) = cluster_with(RAY) else { return };
     run(&cluster, &on_two_nodes(RAY, "-d --name first -- actors.py hold"));
@@ -229,7 +229,7 @@ fn two_jobs_share_their_nodes_and_not_their_heads() {
 }
 
 #[test]
-#[ignore = "long: installs Ray"]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
 fn ray_sends_no_report_and_asks_no_metadata_service() {
     let Some(cluster) = cluster_with(RAY) else { return };
     cluster.write("proxy.py", include_str!("ray/proxy.py"));
@@ -246,7 +246,7 @@ fn ray_sends_no_report_and_asks_no_metadata_service() {
 }
 
 #[test]
-#[ignore = "long: installs two versions of Ray"]
+#[ignore = "long: installs two versions of Ray, and runs alone because of its fixed timeouts"]
 fn a_runtime_environment_reaches_the_driver_in_the_newest_and_the_oldest_ray() {
     for packages in [RAY, OLDEST_RAY] {
         let Some(cluster) = cluster_with(packages) else { return };
