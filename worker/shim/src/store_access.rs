@@ -15,6 +15,8 @@ use crate::record::Launch;
 
 /// The variable of a job or an agent that lets anybody use the store.
 pub(super) const OPEN_STORE_VARIABLE: &str = "MUSTER_OPEN_STORE";
+/// The variable in which torchft finds its lighthouse.
+pub(super) const LIGHTHOUSE_VARIABLE: &str = "TORCHFT_LIGHTHOUSE";
 
 const VERIFIER_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -28,6 +30,7 @@ pub(super) fn rules(
 ) -> Option<Access> {
     match open_store_setting(launch) {
         Some("1" | "true") => return None,
+        None | Some("") if uses_torchft(launch) => return None,
         None | Some("" | "0" | "false") => {}
         Some(other) => {
             notice(format!("{OPEN_STORE_VARIABLE}={other} is ignored; set it to 1 or 0"))
@@ -82,6 +85,14 @@ pub(super) fn start_verifier(
     let host = context.leader_address.clone();
     let rank = launch.spec.id.rank.0;
     Verifier::start(host, port, rank, key, owner_check(launch, network)).map(Some)
+}
+
+/// The groups of torchft are separate jobs, and they all meet in the store of one of them.
+fn uses_torchft(launch: &Launch) -> bool {
+    let pod = &launch.spec.role.pod;
+    let mut variables = pod.main_container().env.iter();
+    matches!(pod.options().lighthouse(), Ok(Some(_)))
+        || variables.any(|variable| variable.name == LIGHTHOUSE_VARIABLE)
 }
 
 /// Returns the job's value of the variable, or else the agent's.

@@ -112,7 +112,8 @@ impl Supervisor {
     fn serve_lighthouse(&mut self) -> io::Result<()> {
         if let Ok(Some(spec)) = self.launch.spec.role.pod.options().lighthouse() {
             let address = self.network.serve_lighthouse(&self.launch, spec.settings)?;
-            self.launch.node.agent.push(("TORCHFT_LIGHTHOUSE".into(), format!("http://{address}")));
+            let name = store_access::LIGHTHOUSE_VARIABLE.into();
+            self.launch.node.agent.push((name, format!("http://{address}")));
         }
         Ok(())
     }
