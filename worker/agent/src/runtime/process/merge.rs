@@ -115,9 +115,11 @@ pub(super) async fn run(
 pub(super) fn received_files(shared: &Arc<Shared>, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
     let copy = FolderCopy::open(shared, job.clone(), PathBuf::new());
     let merged = copy.merged()?;
-    let Some(start) = copy.starts()?.last.filter(|_| !merged.0.is_empty()) else {
+    if merged.0.is_empty() {
         return Ok(BTreeSet::new());
-    };
+    }
+
+    let Some(start) = copy.starts()?.last else { return Ok(BTreeSet::new()) };
     copy.as_job(|root| Ok(files::received(root, &merged, &start.node)))
 }
 
@@ -168,7 +170,7 @@ impl Merge<'_> {
         let starts = Starts { unpacked: Some(self.spec.fence), ..starts };
         let allows_root = self.allows_root;
         let opening = self.copy.blocking(move |copy| {
-            if let Some(account) = copy.account.as_ref().filter(|_| allows_root) {
+            if allows_root && let Some(account) = &copy.account {
                 ownership::give(&copy.root(), account)?;
             }
             if copy.shared.config.isolates_users {

@@ -259,8 +259,10 @@ impl Replica {
         chosen: Option<&ReplicaAccount>,
     ) -> Result<LaunchSpec, Failure> {
         let owner = chosen.map(|chosen| &chosen.account);
-        let order = merge::take_order(&mut spec)?;
-        let order = order.filter(|_| spec.role.pod.options().folder().is_some());
+        let mut order = merge::take_order(&mut spec)?;
+        if spec.role.pod.options().folder().is_none() {
+            order = None;
+        }
 
         let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
         let spec =
