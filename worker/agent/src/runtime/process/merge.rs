@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_disk::{Durability, human_size};
+use muster_disk::human_size;
 use muster_folders::tree;
 use muster_model::{Fence, LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
 use muster_privileges::ownership;
@@ -161,7 +161,7 @@ impl Merge<'_> {
         let node = self.copy.shared.config.node.name.clone();
         let last = Some(Start { fence, node, nodes: self.gang.to_vec(), is_merged });
         let starts = Starts { unpacked: Some(fence), last };
-        self.copy.blocking(move |copy| copy.write_starts(&starts, Durability::Buffered)).await?;
+        self.copy.blocking(move |copy| copy.write_starts(&starts)).await?;
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Merge<'_> {
             if copy.shared.config.isolates_users {
                 isolation::record_account(&copy.shared.data, &copy.job, copy.account.as_ref())?;
             }
-            copy.write_starts(&starts, Durability::Buffered)
+            copy.write_starts(&starts)
         });
         opening.await
     }

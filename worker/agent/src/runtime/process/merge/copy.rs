@@ -116,31 +116,19 @@ impl FolderCopy {
     }
 
     pub(super) fn starts(&self) -> io::Result<Starts> {
-        self.read(STARTS_FILE)
+        read_record(&self.records().join(STARTS_FILE))
     }
 
     pub(super) fn merged(&self) -> io::Result<Versions> {
-        self.read(MERGED_FILE)
+        read_record(&self.records().join(MERGED_FILE))
     }
 
-    pub(super) fn write_starts(&self, starts: &Starts, durability: Durability) -> io::Result<()> {
-        let json = serde_json::to_vec(starts)?;
-        write_atomic_private(&self.records().join(STARTS_FILE), &json, durability)
+    pub(super) fn write_starts(&self, starts: &Starts) -> io::Result<()> {
+        write_record(&self.records().join(STARTS_FILE), starts)
     }
 
     pub(super) fn write_merged(&self, merged: &Versions) -> io::Result<()> {
-        let json = serde_json::to_vec(merged)?;
-        write_atomic_private(&self.records().join(MERGED_FILE), &json, Durability::Synced)
-    }
-
-    fn read<T: DeserializeOwned + Default>(&self, name: &str) -> io::Result<T> {
-        match fs::read(self.records().join(name)) {
-            // A power cut can tear a record. The node's files then count as the oldest, so they
-            // replace nothing, and are kept if they are replaced.
-            Ok(json) => Ok(serde_json::from_slice(&json).unwrap_or_default()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-            Err(error) => Err(error),
-        }
+        write_record(&self.records().join(MERGED_FILE), merged)
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -185,5 +173,53 @@ impl FolderCopy {
             }
             Ok(digests)
         })
+    }
+}
+
+/// Syncs the record, because the age of the node's files is unknown without it.
+fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
+    write_atomic_private(path, &serde_json::to_vec(record)?, Durability::Synced)
+}
+
+/// Returns the default if the record has never been written.
+fn read_record<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
+    let json = match fs::read(path) {
+        Ok(json) => json,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(T::default()),
+        Err(error) => return Err(error),
+    };
+
+    serde_json::from_slice(&json).map_err(|error| {
+        let message = format!(
+            "{} is damaged ({error}), so it is unknown which node has the latest files; check \
+             this node's disk, and delete the record to go on without it",
+            path.display()
+        );
+        io::Error::new(ErrorKind::InvalidData, message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::{Attempt, Generation};
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_record_is_an_error_and_a_missing_one_is_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(STARTS_FILE);
+        assert_eq!(read_record::<Starts>(&path).unwrap().unpacked, None);
+
+        let unpacked = Some(Fence { attempt: Attempt(1), generation: Generation(2) });
+        write_record(&path, &Starts { unpacked, last: None }).unwrap();
+        assert_eq!(read_record::<Starts>(&path).unwrap().unpacked, unpacked);
+
+        let json = fs::read(&path).unwrap();
+        for length in [0, json.len() / 2] {
+            fs::write(&path, &json[..length]).unwrap();
+            let error = read_record::<Starts>(&path).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::InvalidData);
+        }
     }
 }

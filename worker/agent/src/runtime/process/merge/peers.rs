@@ -169,7 +169,8 @@ impl RemoteCopy {
         let chunks = chunks.map_err(|error| self.failure(error))?;
         let staging = staging.receive(chunks).await.map_err(|error| self.failure(error))?;
 
-        let committed = spawn_blocking(move || staging.commit(Durability::Buffered)).await;
+        // A file that a power cut has torn would count as a later write of this node.
+        let committed = spawn_blocking(move || staging.commit(Durability::Synced)).await;
         committed.map_err(io::Error::from)?.map_err(|error| self.failure(error))?;
         Ok(())
     }

@@ -75,16 +75,21 @@ impl From<Versions> for Vec<(OsString, Version)> {
     }
 }
 
-impl TryFrom<Vec<(OsString, Version)>> for Versions {
-    type Error = String;
+/// A path that is empty, or that could lead out of a copy.
+#[derive(Debug, thiserror::Error)]
+#[error("{} is not a path in a folder", .0.display())]
+pub(super) struct InvalidPath(PathBuf);
 
-    fn try_from(entries: Vec<(OsString, Version)>) -> Result<Self, String> {
+impl TryFrom<Vec<(OsString, Version)>> for Versions {
+    type Error = InvalidPath;
+
+    fn try_from(entries: Vec<(OsString, Version)>) -> Result<Self, InvalidPath> {
         let mut versions = BTreeMap::new();
         for (path, version) in entries {
             let path = PathBuf::from(path);
             let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
             if !is_plain || path.as_os_str().is_empty() {
-                return Err(format!("{} is not a path in a folder", path.display()));
+                return Err(InvalidPath(path));
             }
             versions.insert(path, version);
         }
