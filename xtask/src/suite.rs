@@ -117,7 +117,7 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
             Outcome::Passed => results.passed += 1,
             Outcome::Failed => {
                 results.failed += 1;
-                findings.push(format!("{test} failed; its output is above"));
+                findings.push(format!("{test} failed:\n{}", finished.failure_excerpt()));
             }
             Outcome::Skipped { records } => {
                 results.skipped += 1;

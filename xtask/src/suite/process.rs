@@ -16,6 +16,9 @@ const PASSED: &str = "test result: ok. 1 passed;";
 /// A test below the long tier hangs if it takes longer than this, even if it has to wait for the
 /// download of an environment.
 const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
+/// Limits for the part of a failed test's output that is repeated at the end of a run.
+const EXCERPT_LINES: usize = 70;
+const EXCERPT_LINE_CHARS: usize = 300;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(PartialEq, Eq)]
@@ -43,6 +46,23 @@ pub(super) struct Finished {
     pub(super) time: Duration,
     /// Everything that the test and its children printed.
     pub(super) output: String,
+}
+
+impl Finished {
+    /// Returns the output from the first panic on, or else its end. The viewer of a CI log may show
+    /// only the last of thousands of lines.
+    pub(super) fn failure_excerpt(&self) -> String {
+        let lines: Vec<&str> = self.output.lines().collect();
+        let panic = lines.iter().position(|line| line.contains(" panicked at "));
+        let first = panic.unwrap_or(lines.len().saturating_sub(EXCERPT_LINES));
+
+        let mut excerpt = String::new();
+        for line in lines[first..].iter().take(EXCERPT_LINES) {
+            excerpt.extend(line.chars().take(EXCERPT_LINE_CHARS));
+            excerpt.push('\n');
+        }
+        excerpt
+    }
 }
 
 pub(super) struct Launcher {
@@ -138,6 +158,22 @@ fn wait_or_kill(child: &mut Child, limit: Duration) -> io::Result<Option<ExitSta
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_excerpt_of_a_failure_begins_at_the_panic_or_shows_the_end() {
+        let excerpt = |output: String| {
+            Finished { outcome: Outcome::Failed, time: Duration::ZERO, output }.failure_excerpt()
+        };
+        let noise = "noise\n".repeat(2 * EXCERPT_LINES);
+
+        let panic = "thread 'a' panicked at a.rs:1:1:\nthe reason\n";
+        let panicked = excerpt(format!("{noise}{panic}{noise}"));
+        assert!(panicked.starts_with(panic), "{panicked}");
+        assert_eq!(panicked.lines().count(), EXCERPT_LINES);
+
+        let killed = excerpt(format!("{noise}the test was killed"));
+        assert!(killed.ends_with("noise\nthe test was killed\n"), "{killed}");
+    }
 
     #[test]
     fn a_process_is_killed_only_if_it_reaches_the_limit() {
