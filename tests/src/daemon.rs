@@ -86,6 +86,11 @@ impl Daemon {
     }
 
     fn terminate(&mut self) {
+        // The pid of a daemon that has been awaited may belong to another test's process by now.
+        if matches!(self.child.try_wait(), Ok(Some(_))) {
+            return;
+        }
+
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let Some(pid) = pid {
             // The daemon may have exited already.
