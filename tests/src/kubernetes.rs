@@ -197,8 +197,13 @@ impl Kubernetes {
         }
     }
 
-    /// Prints what explains most failures: the state of pods and jobs, warnings and logs.
-    fn report(&self) {
+    /// Prints what explains most failures: components that have exited, the state of pods and jobs,
+    /// warnings and logs.
+    fn report(&mut self) {
+        for exit in self.component_exits() {
+            eprintln!("{exit}");
+        }
+
         let tail = format!("--tail={REPORTED_LOG_LINES}");
         let operator = ["logs", "-n", OPERATOR_NAMESPACE, "deployment/muster-operator", &tail];
         let warnings = ["get", "events", "--all-namespaces", "--field-selector=type=Warning"];

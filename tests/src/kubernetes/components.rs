@@ -149,12 +149,22 @@ impl Kubernetes {
     /// Waits for a condition, but fails at once if a component exits.
     pub(super) fn wait_for_component(&mut self, description: &str, holds: impl Fn(&Self) -> bool) {
         until(description, || {
-            for process in self.components.iter_mut().chain(&mut self.kubelet) {
-                assert!(process.exit_status().is_none(), "{}", process.log_tail());
-            }
+            let exits = self.component_exits();
+            assert!(exits.is_empty(), "while waiting until {description}, {}", exits.join("\n"));
             std::thread::park_timeout(api::POLL_INTERVAL);
             holds(self).then_some(())
         });
+    }
+
+    /// Returns the exit status and the end of the log of each component that has exited.
+    pub(super) fn component_exits(&mut self) -> Vec<String> {
+        let mut exits = Vec::new();
+        for process in self.components.iter_mut().chain(&mut self.kubelet) {
+            if let Some(status) = process.exit_status() {
+                exits.push(format!("a component has ended with {status}; {}", process.log_tail()));
+            }
+        }
+        exits
     }
 }
 
