@@ -24,7 +24,8 @@ COPY examples/jaxjob/train.py .
 CMD ["python3", "train.py"]
 
 FROM python:3 AS tensorflow
-RUN pip install --no-cache-dir tensorflow-cpu tensorboard
+# TensorFlow cannot be imported with NumPy 2.6.
+RUN pip install --no-cache-dir tensorflow-cpu "numpy<2.6" tensorboard
 
 FROM tensorflow AS tensorflow-together
 COPY examples/tfjob/train.py /var/tf_dist_mnist/dist_mnist.py

@@ -111,7 +111,7 @@ rules:
       - "**/{notebook-servers,kubeflownotebookswg}/jupyter-tensorflow*"
       - "**/kubeflow-images-public/tensorflow-*-notebook-*"
     python: "{python}"
-    packages: ["tensorflow=={version}", numpy, pandas, scipy, scikit-learn, matplotlib]
+    packages: ["tensorflow=={version}", "numpy<2.6", pandas, scipy, scikit-learn, matplotlib]
   - name: scipy-notebook
     image:
       - "{quay.io/,}jupyter/{scipy,datascience}-notebook:python-{python}"
@@ -144,6 +144,7 @@ rules:
     python: ">=3.9,<3.13"
     packages: ["tensorflow=={version}"]
     gpuPackages: ["tensorflow[and-cuda]=={version}"]
+  # From 2.20 on, TensorFlow has no upper limit for NumPy, but it cannot be imported with NumPy 2.6.
   - name: tensorflow
     image:
       - "**/tensorflow/tensorflow:{version}-*"
@@ -157,8 +158,8 @@ rules:
       - "{kubeflowkatib,ghcr.io/kubeflow/katib}/tf-mnist-with-summaries"
       - "{kubeflowkatib,ghcr.io/kubeflow/katib}/enas-cnn-cifar10{,-cpu,-gpu}"
     python: ">=3.10,<3.14"
-    packages: ["tensorflow=={version}", tensorboard]
-    gpuPackages: ["tensorflow[and-cuda]=={version}", tensorboard]
+    packages: ["tensorflow=={version}", "numpy<2.6", tensorboard]
+    gpuPackages: ["tensorflow[and-cuda]=={version}", "numpy<2.6", tensorboard]
 
   # --- JAX, XGBoost, LightGBM, Paddle ------------------------------------------------------------------------
   - name: jax
@@ -269,8 +270,8 @@ rules:
   - name: serve-tensorflow
     image: ["muster.dev/servers/tensorflow:{version}", "muster.dev/servers/tensorflow"]
     python: ">=3.10,<3.14"
-    packages: ["tensorflow=={version}", orjson, httptools, uvloop, h2]
-    gpuPackages: ["tensorflow[and-cuda]=={version}", orjson, httptools, uvloop, h2]
+    packages: ["tensorflow=={version}", "numpy<2.6", orjson, httptools, uvloop, h2]
+    gpuPackages: ["tensorflow[and-cuda]=={version}", "numpy<2.6", orjson, httptools, uvloop, h2]
   - name: serve-pytorch-before-2.9
     image: "muster.dev/servers/pytorch:{version<2.9}"
     python: ">=3.9,<3.14"
