@@ -66,7 +66,7 @@ pub(crate) async fn write(
     Ok(applied)
 }
 
-/// Like [`write`], but does not show the warnings.
+/// Like [`write()`], but does not show the warnings.
 pub(crate) async fn write_quietly(
     client: &Client,
     subject: &str,

@@ -47,6 +47,7 @@ pub(crate) struct Listeners {
     /// The URL at which people reach --http-listen, such as https://muster.example.org. It turns
     /// TLS on.
     #[arg(long, value_name = "URL")]
+    #[expect(rustdoc::bare_urls, reason = "the comment is the flag's help")]
     pub(crate) public_url: Option<PublicUrl>,
     /// The URL at which people reach --listen, if that is through a load balancer. [default: the
     /// members' advertised addresses]

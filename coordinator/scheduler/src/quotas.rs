@@ -58,7 +58,7 @@ pub struct QueueAssignment {
     pub priority: i32,
     /// Whether [`Quotas::may_preempt`] can allow the job any victim.
     pub can_preempt: bool,
-    /// See [`JobView::was_preempted`].
+    /// See [`muster_model::JobView::was_preempted`].
     pub was_preempted: bool,
     /// Whether the job, while it waits, holds back the later jobs of its queue.
     pub is_strict_fifo: bool,
