@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub struct Level(u32);
 
 /// The major and minor version that introduced each level, indexed by level.
-const VERSIONS: [(u32, u32); 4] = [(0, 1), (0, 2), (0, 3), (0, 4)];
+const VERSIONS: [(u32, u32); 5] = [(0, 1), (0, 2), (0, 3), (0, 4), (0, 5)];
 
 impl Level {
     /// The records of version 0.1.
@@ -31,6 +31,8 @@ impl Level {
     pub const V0_3: Self = Self(2);
     /// The records of version 0.4.
     pub const V0_4: Self = Self(3);
+    /// The records of version 0.5.
+    pub const V0_5: Self = Self(4);
 
     /// The level that a member of this version reads. An unknown newer version reads at least the
     /// newest known level.
@@ -400,7 +402,8 @@ mod tests {
             ("0.2.0-rc1", Level::V0_2),
             ("0.3.1", Level::V0_3),
             ("0.4.0", Level::V0_4),
-            ("1.0.0", Level::V0_4),
+            ("0.5.0", Level::V0_5),
+            ("1.0.0", Level::V0_5),
         ] {
             assert_eq!(Level::of_version(version), level, "{version}");
         }
