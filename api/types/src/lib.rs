@@ -66,12 +66,14 @@ pub mod service;
 mod stack;
 pub mod steps;
 mod survival;
+mod switch;
 mod taint;
 mod template;
 mod time;
 mod topology;
 mod training;
 mod trial_folder;
+mod unreadable;
 mod usage;
 mod user;
 mod verdict;
@@ -155,6 +157,7 @@ pub use seeded::seed_bug;
 pub use seeded::seeded_bug;
 pub use stack::{Stack, StackGroup, StackGroups, StackOwner};
 pub use survival::{Recovery, Survival};
+pub use switch::{InvalidSwitch, parse_switch};
 pub use taint::{Taint, TaintChange, TaintEffect, TaintError, Tolerated, Toleration};
 pub use template::{
     EnvTemplate, FileTemplate, Part, Peer, PeerPart, PeerSet, Peers, Roster, Template, Variable,
@@ -166,6 +169,7 @@ pub use training::{
     Arrival, Closed, Fault, Gathering, JobDeadline, Offer, Restore, SaveRequest, TrainingOrder,
     TrainingReport, TrainingSettings,
 };
+pub use unreadable::UnreadableManifest;
 pub use usage::{RecentUsage, UsageRate};
 pub use user::UserName;
 pub use verdict::{

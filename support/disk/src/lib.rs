@@ -6,6 +6,7 @@
 mod atomic;
 mod cache;
 mod pool;
+mod read;
 mod report;
 mod reserved;
 mod space;
@@ -14,6 +15,10 @@ mod trash;
 pub use atomic::{Durability, write_atomic, write_atomic_private};
 pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use pool::{Pool, PooledCache, shrink};
+pub use read::{
+    entries, metadata_optional, optional, parse_optional, read_optional, read_text_optional,
+    unreadable,
+};
 pub use report::{BudgetUsage, CacheUsage};
 pub use reserved::{remove_reserved, write_reserved};
 pub use space::{FileSystem, human_size, sync_file_system, usage};
