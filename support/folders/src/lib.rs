@@ -6,6 +6,7 @@
 //!
 //! Directories that jobs have written move between nodes as a [`tree`] instead.
 
+mod archive_end;
 mod arrivals;
 mod boot_stamp;
 mod cache;
@@ -22,6 +23,7 @@ mod store;
 pub mod tree;
 mod writer;
 
+pub use archive_end::check_archive_end;
 pub use arrivals::Arrivals;
 pub use cache::FolderCache;
 pub use content::Content;

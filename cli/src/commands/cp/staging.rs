@@ -16,7 +16,6 @@ use super::{Copied, with_path};
 const PREFIX: &str = ".muster-cp-";
 /// A directory of this age was left by a command that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
-const BLOCK_BYTES: usize = 512;
 
 /// A hidden directory that is deleted on drop.
 pub(super) struct Staging {
@@ -88,11 +87,7 @@ pub(super) fn unpack(input: impl Read, directory: &Path) -> io::Result<Copied> {
         }
     }
 
-    // An archive ends with two empty blocks, of which the iterator has read one.
-    let rest = io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    if rest < BLOCK_BYTES as u64 {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the transfer ended early"));
-    }
+    muster_folders::check_archive_end(archive.into_inner())?;
     Ok(copied)
 }
 

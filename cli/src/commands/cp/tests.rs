@@ -169,3 +169,20 @@ fn an_archive_cannot_reach_out_of_its_destination() {
         assert_eq!(describe(outside.path()), before, "{entries:?}");
     }
 }
+
+#[test]
+fn an_archive_with_more_zeros_than_a_header_announces_is_refused() {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, content) in [("data/growing", &[0; 4096][..]), ("data/model.pt", &[1; 512])] {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(512);
+        header.set_mode(0o644);
+        archive.append_data(&mut header, name, content).unwrap();
+    }
+
+    let target = folder(&[]);
+    let copy = target.path().join("copy");
+    let error = receive(&archive.into_inner().unwrap(), &copy).unwrap_err();
+    assert!(error.to_string().contains("a file grew"), "{error}");
+    assert!(!copy.exists());
+}

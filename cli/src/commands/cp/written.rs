@@ -295,6 +295,7 @@ fn unpack(mut archive: Archive, to: &Path, max_bytes: u64) -> io::Result<Unpacke
             unpacked.files += 1;
         }
     }
+    muster_folders::check_archive_end(archive.into_inner())?;
     Ok(unpacked)
 }
 
@@ -310,9 +311,10 @@ fn list(mut archive: Archive, replica: &str) -> io::Result<Listing> {
         }
         if entry.raw_file_position().saturating_add(entry.size()) > MAX_LISTING_BYTES {
             listing.is_partial = true;
-            break;
+            return Ok(listing);
         }
     }
+    muster_folders::check_archive_end(archive.into_inner())?;
     Ok(listing)
 }
 

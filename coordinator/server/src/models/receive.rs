@@ -73,7 +73,8 @@ impl Receiver {
     fn unpack(&self, name: &Path, reader: impl Read) -> Result<Files, ImportError> {
         let mut files = Files::new();
         let mut bytes = 0_u64;
-        for entry in tar::Archive::new(reader).entries()? {
+        let mut archive = tar::Archive::new(reader);
+        for entry in archive.entries()? {
             let entry = entry?;
             let kind = entry.header().entry_type();
             if kind.is_dir() {
@@ -95,6 +96,7 @@ impl Receiver {
             let file = self.store(&path, entry, size, mode)?;
             files.insert(path, file);
         }
+        muster_folders::check_archive_end(archive.into_inner())?;
         Ok(files)
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs;
-use std::io::{self, Write};
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use muster_folders::List;
 use muster_model::Namespace;
 use muster_proto::v1 as wire;
 use muster_proto::v1::call_output::Body as Output;
-use tar::Builder;
+use rustix::fs::SeekFrom;
+use tar::{Builder, Header};
 use tokio::sync::mpsc;
 
 use super::logs;
@@ -140,8 +141,11 @@ fn append(
 ) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {
-        let is_plain = metadata.is_file() || metadata.is_symlink();
-        if is_plain && is_wanted(path) {
+        if metadata.is_file() && is_wanted(path) {
+            append_file(archive, path, name).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            })?;
+        } else if metadata.is_symlink() && is_wanted(path) {
             archive.append_path_with_name(path, name)?;
         }
         return Ok(());
@@ -163,6 +167,32 @@ fn append(
         }
     }
 
+    Ok(())
+}
+
+/// Adds a file with the size that it has now. The tar crate would copy a growing file to its end,
+/// and the receiver would take the excess for the next header.
+fn append_file(archive: &mut Builder<impl Write>, path: &Path, name: &Path) -> io::Result<()> {
+    let mut file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let size = metadata.len();
+    let is_sparse = rustix::fs::seek(&file, SeekFrom::Hole(0)).is_ok_and(|hole| hole < size);
+    file.rewind()?;
+
+    let has_shrunk = if is_sparse {
+        // Here the tar crate copies only the regions that it has listed in the header.
+        archive.append_file(name, &mut file)?;
+        file.metadata()?.len() < size
+    } else {
+        let mut header = Header::new_gnu();
+        header.set_metadata(&metadata);
+        let mut content = file.take(size);
+        archive.append_data(&mut header, name, &mut content)?;
+        content.limit() > 0
+    };
+    if has_shrunk {
+        return Err(io::Error::other("it shrank while it was copied; try again"));
+    }
     Ok(())
 }
 
@@ -194,6 +224,48 @@ impl Write for MessageWriter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Changes the size of a file as soon as its header is written.
+    struct Resizing {
+        file: File,
+        size: u64,
+        bytes: Vec<u8>,
+    }
+
+    impl Write for Resizing {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.file.set_len(self.size)?;
+            self.bytes.write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Archives a file twice, and returns the sizes that a receiver gets.
+    fn received_sizes(size: u64, later_size: u64) -> io::Result<Vec<u64>> {
+        let (mut file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        file.write_all(&[b'x'; 1000]).unwrap();
+        file.set_len(size).unwrap();
+        let mut archive = Builder::new(Resizing { file, size: later_size, bytes: Vec::new() });
+        append_file(&mut archive, &path, Path::new("first"))?;
+        append_file(&mut archive, &path, Path::new("second"))?;
+
+        let bytes = archive.into_inner().unwrap().bytes;
+        let mut archive = tar::Archive::new(&bytes[..]);
+        archive.entries()?.map(|entry| io::copy(&mut entry?, &mut io::sink())).collect()
+    }
+
+    #[test]
+    fn a_file_that_grows_harms_no_other_and_one_that_shrinks_is_an_error() {
+        // The larger file has a hole.
+        for size in [1000, 1_000_000] {
+            assert_eq!(received_sizes(size, size + 2048).unwrap(), [size, size + 2048]);
+            let error = received_sizes(size, 10).unwrap_err();
+            assert!(error.to_string().contains("shrank"), "{error}");
+        }
+    }
 
     #[test]
     fn files_next_to_a_copy_are_archived_after_its_list_was_evicted() {

@@ -79,6 +79,7 @@ fn fill(
         // A container that runs as its image's user must be able to replace its parent's files.
         archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
         archive.unpack(&staging).map_err(failed)?;
+        muster_folders::check_archive_end(archive.into_inner()).map_err(failed)?;
     }
 
     fs::set_permissions(&staged, Permissions::from_mode(0o777))
