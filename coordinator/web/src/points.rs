@@ -68,21 +68,24 @@ fn parse_selection(query: &Query) -> Result<CurveQuery> {
 
 async fn collect(mut pieces: BoxStream<'static, CurvePiece>) -> Value {
     let mut curves: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut all_means: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     let mut axes = BTreeMap::new();
     let mut gaps = Vec::new();
     while let Some(piece) = pieces.next().await {
         match piece {
-            CurvePiece::Points(CurvePoints { name, axis, steps, values, .. }) => {
+            CurvePiece::Points(CurvePoints { name, axis, steps, values, means, .. }) => {
                 let points = steps.into_iter().zip(values);
                 let curve = curves.entry(name.clone()).or_default();
                 curve.extend(points.map(|(step, value)| point_json(step, value)));
+                let means = means.iter().map(|one| json!([one.last_step, one.value, one.count]));
+                all_means.entry(name.clone()).or_default().extend(means);
                 axes.insert(name, axis);
             }
             CurvePiece::Gap(message) => gaps.push(message),
         }
     }
     gaps.truncate(MAX_REPORTED_GAPS);
-    json!({"curves": curves, "axes": axes, "gaps": gaps})
+    json!({"curves": curves, "means": all_means, "axes": axes, "gaps": gaps})
 }
 
 fn csv_body(job: String, pieces: BoxStream<'static, CurvePiece>) -> Body {
@@ -130,6 +133,7 @@ mod tests {
             steps: vec![1, 2],
             values: vec![-1.234_567_890_123e-9, f64::NAN],
             times_ms: vec![1_700_000_000_005],
+            means: Vec::new(),
         };
         let prefix = r#"train,"'=1+1,""<b>""",step"#;
         assert_eq!(

@@ -107,7 +107,8 @@ pub(super) fn point_json(step: u64, value: f64) -> Value {
     if value.is_finite() { json!([step, value]) } else { json!([step, value.to_string()]) }
 }
 
-/// Returns the curves of collected metrics, over the numbers of their reports.
+/// Returns the curves of collected metrics, over the numbers of their reports. A value that was
+/// only kept for being extreme gets the weight 0, so that it does not distort the smoothed line.
 pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
     let curve = |metric: &Metric| {
         let extremes = [&metric.min, &metric.max].into_iter().flatten();
@@ -116,10 +117,17 @@ pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
             metric.curve.iter().chain(extremes).chain([&metric.latest]).collect();
         samples.sort_by_key(|sample| sample.number);
         samples.dedup_by_key(|sample| sample.number);
-        let points = samples
-            .iter()
-            .filter_map(|sample| Some(point_json(sample.number, sample.as_point()?.value())));
-        (truncate_text(&metric.name), points.collect::<Value>())
+
+        let evenly_spaced: BTreeSet<u64> = metric.points().map(|sample| sample.number).collect();
+        let mut points = Vec::new();
+        for point in samples.iter().filter_map(|sample| sample.as_point()) {
+            if point.value().is_finite() && !evenly_spaced.contains(&point.step) {
+                points.push(json!([point.step, point.value(), 0]));
+            } else {
+                points.push(point_json(point.step, point.value()));
+            }
+        }
+        (truncate_text(&metric.name), Value::from(points))
     };
     metrics.iter().filter(|metric| metric.min.is_some()).map(curve).collect()
 }

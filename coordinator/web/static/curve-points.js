@@ -22,6 +22,7 @@ import { call, printable, redraw } from './connection.js';
 /**
  * @typedef {object} Answer
  * @property {Record<string, Point[]>} curves
+ * @property {Record<string, Point[]>} [means] The mean of each interval, with its weight.
  * @property {Record<string, string>} axes
  * @property {string[]} gaps
  */
@@ -102,10 +103,11 @@ export function withOmittedCurves(source) {
 }
 
 /**
- * Returns the best points that are known so far for each name.
+ * Returns the best points that are known so far for each name, and the means of thinned curves once
+ * the nodes have answered.
  * @param {Source} source
  * @param {{axis: string, names: string[], span?: Span, limit: number}} wanted
- * @returns {{curves: Map<string, Point[]>, gaps: string[]}}
+ * @returns {{curves: Map<string, Point[]>, means?: Map<string, Point[]>, gaps: string[]}}
  */
 export function detailedCurves(source, { axis, names, span, limit }) {
   const curves = new Map(Object.entries(source.curves));
@@ -120,7 +122,8 @@ export function detailedCurves(source, { axis, names, span, limit }) {
     const after = summary.filter(([at]) => at > points.at(-1)[0]);
     curves.set(name, [...before, ...points, ...after]);
   }
-  return { curves, gaps: answer?.gaps ?? [] };
+  const means = answer && new Map(Object.entries(answer.means ?? {}));
+  return { curves, means, gaps: answer?.gaps ?? [] };
 }
 
 /**

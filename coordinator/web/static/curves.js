@@ -4,6 +4,7 @@ import { redraw } from './connection.js';
 import { detailedCurves, saveCsv, withOmittedCurves } from './curve-points.js';
 import { count, facts, figure } from './format.js';
 import { colour, compact, enlargedTitle, legend, lineCharts, zoomOf } from './plot.js';
+import { isFinitePoint } from './plot-view.js';
 import { route } from './route.js';
 
 /** @typedef {import('./curve-points.js').Source} Source */
@@ -40,12 +41,29 @@ function smoothed(points) {
   const keep = settings.smoothing / 100;
   let sum = 0;
   let weight = 0;
-  return points.map(([at, value]) => {
+  const weighted = points.filter((point) => point[2] !== 0);
+  return weighted.map(([at, value, ownWeight = 1]) => {
     if (typeof value !== 'number') return [at, value];
-    sum = sum * keep + value;
-    weight = weight * keep + 1;
+    sum = sum * keep + value * ownWeight;
+    weight = weight * keep + ownWeight;
     return [at, sum / weight];
   });
+}
+
+/**
+ * Returns the points that smoothing averages, or `undefined` if there are none. A thinned curve has
+ * only the extremes of its intervals, so their means take its place.
+ * @param {Source} source
+ * @param {ReturnType<typeof detailedCurves>} fetched
+ * @param {string} name
+ */
+function pointsToAverage(source, { curves, means }, name) {
+  const points = curves.get(name) ?? [];
+  if (!source.thinned?.includes(name)) return points;
+  if (!means?.get(name)?.length) return undefined;
+
+  const notFinite = points.filter(([, value]) => typeof value !== 'number');
+  return [...means.get(name), ...notFinite].toSorted((a, b) => a[0] - b[0]);
 }
 
 /**
@@ -132,19 +150,28 @@ function chartsOf(sources, names, axis) {
   const share = Math.floor(POINT_BUDGET / sources.length / detailed.length);
   const limit = Math.min(MAX_LINE_POINTS, Math.max(MIN_LINE_POINTS, share));
   const fetched = sources.map((one) => detailedCurves(one, { axis, names: detailed, span, limit }));
+  const gaps = fetched.flatMap((one) => one.gaps);
 
   const charts = names.map((name) => {
     const lines = fetched.map(({ curves }) => curves.get(name) ?? []);
-    const series = lines.map((points, index) => ({
-      name: sources[index].name,
-      colour: colour(index),
-      ...(settings.smoothing ? { points: smoothed(points), unsmoothed: points } : { points }),
-    }));
+    const series = sources.map((source, index) => {
+      const line = { name: source.name, colour: colour(index), points: lines[index] };
+      if (!settings.smoothing) return line;
+
+      const averaged = pointsToAverage(source, fetched[index], name);
+      if (averaged) return { ...line, points: smoothed(averaged), unsmoothed: line.points };
+      if (fetched[index].means?.has(name) && line.points.some(isFinitePoint)) {
+        gaps.push(
+          `The curves of "${source.name}" are not smoothed: that needs their points, on a node of version 0.5 or later.`,
+        );
+      }
+      return line;
+    });
     const controls = [displayControls(), csvButton(sources, [name], span)];
     const { isLogarithmic } = settings;
     return { title: name, note: note(lines, axis), axis, isLogarithmic, series, controls };
   });
-  return { charts, gaps: fetched.flatMap(({ gaps }) => gaps) };
+  return { charts, gaps };
 }
 
 /**

@@ -11,7 +11,8 @@ const MIN_MARK_DISTANCE = 9;
 
 /**
  * A position and a value, which is `NaN`, `inf` or `-inf` as text if it is not finite.
- * @typedef {[number, number | string]} Point
+ * The third element is its weight in an average, which is 1 by default.
+ * @typedef {[number, number | string, number?]} Point
  */
 
 /**
@@ -46,7 +47,7 @@ const MIN_MARK_DISTANCE = 9;
 export const swatch = (paint) => html`<i class="swatch" .style=${`background: ${paint}`}></i>`;
 
 /** @param {Point | undefined} point */
-const isFinitePoint = (point) => typeof point?.[1] === 'number';
+export const isFinitePoint = (point) => typeof point?.[1] === 'number';
 
 /**
  * Returns the runs of points that the line connects.

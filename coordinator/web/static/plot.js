@@ -221,7 +221,9 @@ export function lineCharts(charts, maxWidth) {
   const drawn = charts.filter((chart) => chart.series.some((line) => line.points.length));
   const element = (/** @type {Chart} */ chart) => {
     const lines = drawn.filter(({ axis }) => axis === chart.axis).flatMap(({ series }) => series);
-    const ends = lines.flatMap(({ points }) => (points.length ? [points[0], points.at(-1)] : []));
+    const ends = lines
+      .map((line) => line.unsmoothed ?? line.points)
+      .flatMap((points) => (points.length ? [points[0], points.at(-1)] : []));
     let [from, to] = chart.span ?? extent(ends.map(([at]) => at));
     if (chart.isTime) from = Math.min(from, to - MINUTE);
     if (from === to) [from, to] = [Math.max(0, from - 1), to + 1];

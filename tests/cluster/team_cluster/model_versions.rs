@@ -317,3 +317,25 @@ fn kubectl_shows_a_model_and_cannot_change_or_delete_it() {
     clients.assert_refused(&patch, "muster model rm");
     assert_eq!(clients.json(&["get", "model", "net"])["spec"], before);
 }
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_second_training_keeps_the_curve_of_the_first_and_gives_a_version_its_value() {
+    const STAGE: &str = "
+import sys, muster
+muster.init(name=sys.argv[1])
+for step in 1, 2:
+    muster.step(step, loss=float(sys.argv[2]) / step)
+with muster.checkpoint(2) as checkpoint:
+    checkpoint.path('model').write_text('weights')
+";
+    let Some(cluster) = TeamCluster::up() else { return };
+    cluster.write("stage.py", STAGE);
+    cluster.write("train.sh", "python stage.py first 8 && python stage.py second 2");
+    run(&cluster, "run --name train --image python -- sh train.sh");
+
+    let rows = run(&cluster, "curves train loss --csv").stdout;
+    let values: Vec<_> = rows.lines().skip(1).filter_map(|row| row.split(',').nth(4)).collect();
+    assert_eq!(values, ["8.0", "4.0", "2.0", "1.0"]);
+    assert_eq!(add(&cluster, "churn train")["origin"]["metrics"]["loss"]["value"], 1.0);
+}

@@ -120,3 +120,37 @@ fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     tab.click("nav a", "Schedules");
     tab.wait_for_text("tr", "\t0 3 1 1 *");
 }
+
+#[test]
+#[ignore = "verify: needs Chromium"]
+fn a_smoothed_line_follows_the_mean_of_a_noisy_loss() {
+    // The mean is 1, and the extremes of every interval are 0.5 and 5.5.
+    const NOISY: &str = "seq 50000 | sed 's/.*0$/step=& loss=5.5/; t; s/.*/step=& loss=0.5/'";
+    // The values of the line's second half. The faint line's extremes give the scale.
+    const DRAWN_VALUES: &str = "{
+        const heights = (name) => [...document.querySelector(`.plot .${name}`).getAttribute('d')
+            .matchAll(/[ML][-\\d.]+[ ,]([-\\d.]+)/g)].map((match) => Number(match[1]));
+        const bottom = Math.max(...heights('unsmoothed'));
+        const top = Math.min(...heights('unsmoothed'));
+        const line = heights('line');
+        line.slice(line.length / 2).map((y) => 0.5 + (5 * (bottom - y)) / (bottom - top));
+    }";
+    let Some(browser) = Browser::start() else { return };
+    let instance = Instance::up();
+    submit(&instance, Job::shell("noisy", 0, NOISY));
+    instance.wait_for_phase("noisy", "Succeeded");
+
+    let tab = log_in(&browser, &instance);
+    tab.go("/PyTorchJob/default/noisy");
+    tab.wait_for_text("figcaption", "at step 50000");
+    tab.run(
+        "{ const slider = document.querySelector('[type=range]');
+           slider.value = 90;
+           slider.dispatchEvent(new Event('input')); }",
+    );
+    tab.wait("document.querySelector('.plot .unsmoothed') !== null");
+
+    let values: Vec<f64> = serde_json::from_value(tab.run(DRAWN_VALUES)).unwrap();
+    assert!(values.len() > 50, "{values:?}");
+    assert!(values.iter().all(|value| (value - 1.0).abs() < 0.05), "{values:?}");
+}

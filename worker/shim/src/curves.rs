@@ -62,6 +62,8 @@ pub(crate) struct Recorder {
     has_refused_long_name: bool,
     notices: Vec<String>,
     started: Instant,
+    /// When the processes last continued in a new generation.
+    restarted_at: Option<Timestamp>,
     /// Set while points wait to be written.
     flush_at: Option<Instant>,
     next_report: Instant,
@@ -82,6 +84,7 @@ impl Recorder {
             has_refused_long_name: false,
             notices: Vec::new(),
             started: now,
+            restarted_at: None,
             flush_at: None,
             // A short job reports once, together with its exit.
             next_report: now + FLUSH_INTERVAL,
@@ -101,6 +104,7 @@ impl Recorder {
 
     pub(crate) fn record(&mut self, name: &str, measurement: Measurement) {
         let Measurement { source, position, at, value } = measurement;
+        let restarted_at = self.restarted_at;
         let track = match self.tracks.get_mut(name) {
             Some(track) if track.source > source => return,
             Some(track) if track.source == source => track,
@@ -111,7 +115,7 @@ impl Recorder {
         };
 
         let id = track.id;
-        self.has_layout_changed |= track.push(position, value);
+        self.has_layout_changed |= track.push(measurement, restarted_at);
         let point = Point::new(position.map_or(0, |(_, step)| step), value);
         self.writer.push(Record { curve: id, at, point });
         self.has_unreported_points = true;
@@ -153,10 +157,8 @@ impl Recorder {
     }
 
     /// Notes that the processes continue in a new generation, which may repeat steps.
-    pub(crate) fn expect_repeated_steps(&mut self) {
-        for track in self.tracks.values_mut() {
-            track.is_resuming = true;
-        }
+    pub(crate) fn expect_repeated_steps(&mut self, now: Timestamp) {
+        self.restarted_at = Some(now);
     }
 
     /// Makes the next report due.

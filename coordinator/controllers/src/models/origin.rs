@@ -232,6 +232,10 @@ fn reported_until(
     job: &Job,
     last: Option<TrainingStep>,
 ) -> BTreeMap<String, VersionMetric> {
+    let last_span = state.tables().timelines.get(&job.id).and_then(|line| line.spans.last());
+    let final_step = last_span.filter(|span| span.end.is_some()).and_then(|span| span.step);
+    let is_at_end = last.is_none() || last == final_step;
+
     let mut metrics = BTreeMap::new();
     let curves = state.curves(job.id).unwrap_or_default();
     for (name, curve) in curves.iter() {
@@ -239,17 +243,20 @@ fn reported_until(
         if last.is_some() && curve.source != Source::Step {
             continue;
         }
-        let last_step = last.map_or(u64::MAX, |step| step.0);
-        let points = curve.points.iter().take_while(|point| point.step <= last_step);
-        let point = points.filter(|point| point.value().is_finite()).last();
-        if curve.axis == Axis::Step
-            && let Some(point) = point
-        {
-            metrics.insert(
-                name.to_owned(),
-                VersionMetric { value: point.value(), step: Some(point.step) },
-            );
-        }
+
+        let mut points = curve.points.iter().filter(|point| point.value().is_finite());
+        let metric = match curve.axis {
+            Axis::Step => {
+                let point = points.rfind(|point| last.is_none_or(|last| point.step <= last.0));
+                point.map(|point| VersionMetric { value: point.value(), step: Some(point.step) })
+            }
+            // Its steps have started again, as in a second training, so only its end can be placed.
+            Axis::Report if is_at_end && curve.source != Source::Output => {
+                points.next_back().map(|point| VersionMetric { value: point.value(), step: None })
+            }
+            Axis::Report | Axis::Epoch => None,
+        };
+        metrics.extend(metric.map(|metric| (name.to_owned(), metric)));
     }
     metrics
 }

@@ -47,7 +47,7 @@ pub struct CurveQuery {
 pub enum CurveDetail {
     /// Those of the summary. Nodes are only asked for the curves that it omits.
     Summary,
-    /// About this many for each curve, including the extremes of each interval.
+    /// About this many for each curve, including the extremes of each interval, and as many means.
     Thinned(u32),
     /// All of them.
     Full,
@@ -290,7 +290,7 @@ fn to_piece(name: &str, axis: Axis, points: &[Point]) -> Option<CurvePiece> {
         axis: axis.as_str().into(),
         steps: points.iter().map(|point| point.step).collect(),
         values: points.iter().map(|point| point.value()).collect(),
-        times_ms: Vec::new(),
+        ..wire::CurvePoints::default()
     }))
 }
 

@@ -4,6 +4,7 @@
 //! last one. `NAME.gN.curves` holds the [`Layout`] as JSON. It is replaced before the records that
 //! depend on it are appended.
 
+mod means;
 mod reader;
 
 use std::collections::BTreeMap;

@@ -15,18 +15,25 @@ struct Lab {
     recorder: Recorder,
     log: PathBuf,
     folder: TempDir,
+    now: Timestamp,
 }
 
 impl Lab {
     fn new(limit_bytes: u64) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("master-0.g1.log");
-        Self { recorder: Recorder::new(&log, limit_bytes), log, folder }
+        Self { recorder: Recorder::new(&log, limit_bytes), log, folder, now: NOW }
     }
 
     fn step(&mut self, name: &str, step: u64, value: f64) {
         let position = Some((Axis::Step, step));
-        self.recorder.record(name, Measurement { source: Source::Step, position, at: NOW, value });
+        let at = self.now;
+        self.recorder.record(name, Measurement { source: Source::Step, position, at, value });
+    }
+
+    fn restart(&mut self) {
+        self.now.0 += 1000;
+        self.recorder.expect_repeated_steps(self.now);
     }
 
     fn summary(&mut self) -> JobCurves {
@@ -122,7 +129,12 @@ fn the_file_has_the_latest_value_of_each_repeated_step() {
         let mut expected = BTreeMap::new();
         let mut step = 100;
         for value in (0..600).map(f64::from) {
-            step = if below(40) == 0 && step > 50 { step - 1 - below(40) } else { step + 1 };
+            if below(40) == 0 && step > 50 {
+                lab.restart();
+                step -= 1 + below(40);
+            } else {
+                step += 1;
+            }
             expected.split_off(&step);
             expected.insert(step, value);
             lab.step("loss", step, value);
@@ -145,6 +157,65 @@ fn printed_steps_that_start_again_lose_nothing() {
     assert_eq!(lab.summary().get("loss").unwrap().axis, Axis::Report);
     let range = PointRange { from: 12, numbered_from: Some(11), ..whole("loss") };
     assert_eq!(lab.read(range), [(12, 3.0), (13, 2.0), (14, 1.0)]);
+}
+
+#[test]
+fn the_index_of_a_batch_as_the_step_loses_nothing_in_any_source() {
+    for source in [Source::Output, Source::EventFile, Source::Step] {
+        let mut lab = Lab::new(MAX_POINT_BYTES);
+        let expected: Vec<_> = (1..=150).map(|number| (number, number as f64)).collect();
+        for &(number, value) in &expected {
+            let position = Some((Axis::Step, (number - 1) % 50));
+            lab.recorder.record("loss", Measurement { source, position, at: NOW, value });
+        }
+
+        assert_eq!(lab.summary().get("loss").unwrap().axis, Axis::Report, "{source:?}");
+        assert_eq!(lab.read(PointRange { numbered_from: Some(1), ..whole("loss") }), expected);
+    }
+}
+
+#[test]
+fn values_that_are_read_after_a_restart_do_not_hide_it() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    lab.restart();
+    for (step, at, value) in [(1, NOW, 1.0), (2, NOW, 1.0), (3, NOW, 1.0), (2, lab.now, 2.0)] {
+        let position = Some((Axis::Step, step));
+        lab.recorder.record("loss", Measurement { source: Source::EventFile, position, at, value });
+    }
+
+    assert_eq!(lab.summary().get("loss").unwrap().axis, Axis::Step);
+    assert_eq!(lab.read(whole("loss")), [(1, 1.0), (2, 2.0)]);
+}
+
+#[test]
+fn a_thinned_curve_comes_with_the_means_of_all_its_finite_values() {
+    let loss = |step: u64| if step % 97 == 0 { f64::NAN } else { (step % 13).pow(3) as f64 };
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    for step in 1..=5000 {
+        lab.step("loss", step, loss(step));
+    }
+    lab.recorder.finish();
+
+    for limit in [1, 7, 200, 8000] {
+        let range = PointRange { from: 101, limit: Some(limit), ..whole("loss") };
+        let mut means = Vec::new();
+        let read = PointReader::open(&lab.log).unwrap().read(&[range], |points| {
+            means.extend(points.means);
+            Ok(())
+        });
+        read.unwrap();
+
+        assert!(means.len() <= limit as usize + 1, "{} of {limit}", means.len());
+        let mut first_step = 101;
+        for mean in means {
+            let values = (first_step..=mean.last_step).map(loss);
+            let finite: Vec<f64> = values.filter(|value| value.is_finite()).collect();
+            assert_eq!(mean.count, finite.len() as u64);
+            assert!((mean.value - finite.iter().sum::<f64>() / finite.len() as f64).abs() < 1e-9);
+            first_step = mean.last_step + 1;
+        }
+        assert_eq!(first_step, 5001);
+    }
 }
 
 #[test]

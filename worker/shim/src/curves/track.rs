@@ -1,9 +1,10 @@
 //! The summary of one curve, and the steps that the program has repeated.
 
+use muster_model::Timestamp;
 use muster_model::curves::{Axis, MAX_SUMMARY_POINTS, Point, ReportedCurve, Series};
 
-use super::Source;
 use super::points::{CurveLayout, Rewind};
+use super::{Measurement, Source};
 
 /// A curve that goes back more often than this has no meaningful steps.
 const MAX_REWINDS: usize = 256;
@@ -12,8 +13,8 @@ const MAX_REWINDS: usize = 256;
 pub(super) struct Track {
     pub(super) id: u16,
     pub(super) source: Source,
-    /// Whether the next point is the first after a restart of the gang.
-    pub(super) is_resuming: bool,
+    /// When the latest value was measured.
+    last_at: Timestamp,
     count: u64,
     numbered: Series,
     /// `None` once the program's steps have proved unusable.
@@ -26,7 +27,7 @@ impl Track {
         Self {
             id,
             source,
-            is_resuming: false,
+            last_at: Timestamp(0),
             count: 0,
             numbered: Series::default(),
             stepped: axis.map(|axis| (axis, Series::default())),
@@ -39,10 +40,18 @@ impl Track {
     }
 
     /// Adds a value. Returns whether the [`Self::layout`] has changed.
-    pub(super) fn push(&mut self, position: Option<(Axis, u64)>, value: f64) -> bool {
+    pub(super) fn push(
+        &mut self,
+        measurement: Measurement,
+        restarted_at: Option<Timestamp>,
+    ) -> bool {
+        let Measurement { position, at, value, .. } = measurement;
         self.count += 1;
         self.numbered.push(Point::new(self.count, value), MAX_SUMMARY_POINTS);
-        let is_resuming = std::mem::take(&mut self.is_resuming);
+
+        // Event files are read late, so values from before a restart can arrive after it.
+        let is_resuming = restarted_at.is_some_and(|time| self.last_at < time && time <= at);
+        self.last_at = at;
 
         let Some((axis, series)) = &mut self.stepped else { return false };
         let Some((_, step)) = position.filter(|(given, _)| given == axis) else {
@@ -56,9 +65,9 @@ impl Track {
             return false;
         }
 
-        // Printed steps often start again in each epoch, which repeats nothing.
+        // Steps often start again in each epoch, which repeats nothing.
         self.rewinds.retain(|rewind| rewind.step < step);
-        if (self.source == Source::Output && !is_resuming) || self.rewinds.len() == MAX_REWINDS {
+        if !is_resuming || self.rewinds.len() == MAX_REWINDS {
             self.stepped = None;
             return true;
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use muster_model::{GenerationContext, Millis};
 
 use super::{Phase, Supervisor};
+use crate::collector::wall_clock;
 use crate::failure::Failure;
 use crate::{hosts, log_file};
 
@@ -34,7 +35,7 @@ impl Supervisor {
             log_file::extend(&self.launch.log.file, context.generation);
             self.training.adopted(environment(&context));
             if let Some(recorder) = &mut self.output.curves {
-                recorder.expect_repeated_steps();
+                recorder.expect_repeated_steps(wall_clock());
             }
             self.opened = Some(context);
             self.send_forecast();

@@ -9,6 +9,7 @@ use muster_model::curves::{CurveReport, Point, Series};
 use muster_privileges::untrusted;
 use muster_proto::v1::{CurvePoints, PointRange};
 
+use super::means::Means;
 use super::{
     CurveLayout, LAYOUT_EXTENSION, Layout, MAX_POINT_BYTES, POINTS_EXTENSION, RECORD_BYTES, Record,
     Rewind,
@@ -60,6 +61,8 @@ struct Selection<'l> {
     cursor: Cursor<'l>,
     limit: Option<usize>,
     series: Series,
+    /// Only with a limit.
+    means: Option<Means>,
     /// Only without a limit.
     times: Vec<Timestamp>,
 }
@@ -77,6 +80,9 @@ impl Selection<'_> {
         }
 
         let point = Point::new(step, record.point.value());
+        if let Some(means) = &mut self.means {
+            means.push(point);
+        }
         if let Some(limit) = self.limit {
             self.series.push(point, limit);
         } else {
@@ -96,6 +102,7 @@ impl Selection<'_> {
             steps: points.iter().map(|point| point.step).collect(),
             values: points.iter().map(|point| point.value()).collect(),
             times_ms: self.times.drain(..).map(|at| at.0).collect(),
+            means: self.means.take().map_or_else(Vec::new, Means::into_intervals),
         })
     }
 }
@@ -123,11 +130,13 @@ impl PointReader {
         let mut selections = self.slots();
         for range in ranges {
             let Some(curve) = self.layout.get(&range.name) else { continue };
+            let limit = range.limit.map(|limit| limit.min(MAX_THINNED_POINTS) as usize);
             selections[usize::from(curve.id)] = Some(Selection {
                 range,
                 cursor: Cursor::new(curve),
-                limit: range.limit.map(|limit| limit.min(MAX_THINNED_POINTS) as usize),
+                limit,
                 series: Series::default(),
+                means: limit.map(Means::new),
                 times: Vec::new(),
             });
         }
