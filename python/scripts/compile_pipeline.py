@@ -11,7 +11,9 @@ EXIT_NO_SDK = 99
 
 file, output, *wanted = sys.argv[1:]
 sys.argv[:] = [file]
-del sys.path[0]
+# A folder named `kfp` in the current directory must not hide the SDK.
+if "" in sys.path:
+    sys.path.remove("")
 try:
     sdk_compiler: Any = importlib.import_module("kfp.compiler").Compiler
     base_component: Any = importlib.import_module("kfp.dsl.base_component").BaseComponent
@@ -36,6 +38,8 @@ def load() -> dict[str, Any]:
     assert spec and spec.loader
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     sys.path.insert(0, os.path.dirname(os.path.abspath(file)))
+    # The project's root comes last, so that its folders hide no installed package.
+    sys.path.append(os.getcwd())
     sys.dont_write_bytecode = True
     spec.loader.exec_module(module)
     return {name: item for name, item in vars(module).items() if isinstance(item, base_component)}

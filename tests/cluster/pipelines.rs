@@ -60,6 +60,43 @@ fn the_client_of_kubeflow_pipelines_works_unmodified() {
 }
 
 #[test]
+#[ignore = "verify: needs the SDK"]
+fn a_pipeline_imports_from_its_project_and_an_annotation_adds_a_package() {
+    const STEPS: &str = "
+from kfp import dsl
+
+@dsl.component(base_image='python:3.11')
+def version() -> str:
+    import six
+    return six.__version__
+";
+    const PIPELINE: &str = "
+from kfp import dsl, kubernetes
+from flows.steps import version
+
+@dsl.pipeline
+def nightly() -> str:
+    return kubernetes.add_pod_annotation(version(), 'muster.dev/packages', 'six==1.16.0').output
+";
+    let Some(bin) = clients("pipelines-clients") else { return };
+    let instance = Instance::up();
+    let project = tempfile::tempdir().unwrap();
+    std::fs::create_dir(project.path().join("flows")).unwrap();
+    for (name, text) in [
+        ("flows/steps.py", STEPS),
+        ("flows/nightly.py", PIPELINE),
+        ("kfp.py", "raise RuntimeError('the project hides the SDK')"),
+    ] {
+        std::fs::write(project.path().join(name), text).unwrap();
+    }
+
+    let mut command = instance.command(&["pipeline", "run", "flows/nightly.py"]);
+    let done = command.current_dir(project.path()).env("PATH", bin).output().unwrap();
+
+    assert_eq!(Outcome::of(done).ok().stdout, "Output=1.16.0\n");
+}
+
+#[test]
 #[ignore = "long: runs many pipelines with the SDK"]
 fn every_construct_of_the_sdk_gives_what_it_should() {
     let instance = Instance::up();

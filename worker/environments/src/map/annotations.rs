@@ -89,10 +89,15 @@ impl EnvironmentRequest {
     ) -> Result<Self, Error> {
         let options = PodOptions::new(annotations);
         let packages_are_optional = options.packages().is_none();
-        let mut packages = match options.packages().or(options.process_packages()) {
-            Some(text) => Requirement::parse_list(text, directory).map_err(Error::Packages)?,
-            None => Vec::new(),
+        let parse = |text: Option<&str>| match text {
+            Some(text) => Requirement::parse_list(text, directory).map_err(Error::Packages),
+            None => Ok(Vec::new()),
         };
+
+        let added = parse(options.packages())?;
+        let mut packages = parse(options.process_packages())?;
+        packages.retain(|package| added.iter().all(|other| other.name() != package.name()));
+        packages.extend(added);
         for name in options.packages_without_dependencies() {
             for package in packages.iter_mut() {
                 package.skip_dependencies_of(name);

@@ -130,6 +130,11 @@ fn annotations_add_packages_and_choose_environments() {
         ("busybox", vec![(PACKAGES, "six")], "any: six"),
         ("team/x", vec![(PACKAGES, " ")], "unmapped"),
         ("python:3.11", vec![(PROCESS_PACKAGES, "six")], "3.11: six"),
+        (
+            "python:3.11",
+            vec![(PROCESS_PACKAGES, "kfp==2.14.3, pandas==1.0"), (PACKAGES, "six, Pandas")],
+            "3.11: kfp==2.14.3 six pandas",
+        ),
         ("python:3.11", vec![(PROCESS_PACKAGES, "six"), (ENVIRONMENT, "host")], "host"),
         ("pytorch/pytorch", vec![(ENVIRONMENT, "host")], "host"),
         ("pytorch/pytorch", vec![(ENVIRONMENT, "none")], "none"),
