@@ -158,7 +158,17 @@ pub struct DataItem {
 }
 /// Nested message and enum types in `DataItem`.
 pub mod data_item {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
@@ -504,10 +514,10 @@ pub mod folders_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Called by clients that submit jobs.
     #[derive(Debug, Clone)]
     pub struct FoldersClient<T> {
@@ -536,13 +546,14 @@ pub mod folders_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             FoldersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -582,27 +593,46 @@ pub mod folders_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FindFileRequest>,
         ) -> std::result::Result<tonic::Response<super::FindFileReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Folders/FindFile");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/FindFile",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Folders", "FindFile"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "FindFile"));
             self.inner.unary(req, path, codec).await
         }
         /// Stores parts, and returns those of the folder that are still missing.
         pub async fn send_folder(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FolderPart>,
-        ) -> std::result::Result<tonic::Response<super::SendFolderReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SendFolderReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Folders/SendFolder");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/SendFolder",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Folders", "SendFolder"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "SendFolder"));
             self.inner.client_streaming(req, path, codec).await
         }
     }
@@ -614,7 +644,7 @@ pub mod folders_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FoldersServer.
@@ -653,7 +683,10 @@ pub mod folders_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -708,16 +741,21 @@ pub mod folders_server {
                 "/muster.v1.Folders/FindFile" => {
                     #[allow(non_camel_case_types)]
                     struct FindFileSvc<T: Folders>(pub Arc<T>);
-                    impl<T: Folders> tonic::server::UnaryService<super::FindFileRequest> for FindFileSvc<T> {
+                    impl<T: Folders> tonic::server::UnaryService<super::FindFileRequest>
+                    for FindFileSvc<T> {
                         type Response = super::FindFileReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FindFileRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Folders>::find_file(&inner, request).await };
+                            let fut = async move {
+                                <T as Folders>::find_file(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -746,16 +784,23 @@ pub mod folders_server {
                 "/muster.v1.Folders/SendFolder" => {
                     #[allow(non_camel_case_types)]
                     struct SendFolderSvc<T: Folders>(pub Arc<T>);
-                    impl<T: Folders> tonic::server::ClientStreamingService<super::FolderPart> for SendFolderSvc<T> {
+                    impl<
+                        T: Folders,
+                    > tonic::server::ClientStreamingService<super::FolderPart>
+                    for SendFolderSvc<T> {
                         type Response = super::SendFolderReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::FolderPart>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Folders>::send_folder(&inner, request).await };
+                            let fut = async move {
+                                <T as Folders>::send_folder(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -781,16 +826,25 @@ pub mod folders_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -819,10 +873,10 @@ pub mod folder_parts_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The predecessor of Blobs for folders. It is served for peers of version 0.2.
     #[derive(Debug, Clone)]
     pub struct FolderPartsClient<T> {
@@ -851,13 +905,14 @@ pub mod folder_parts_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             FolderPartsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -900,13 +955,21 @@ pub mod folder_parts_client {
             tonic::Response<tonic::codec::Streaming<super::FolderPart>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.FolderParts/GetParts");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.FolderParts/GetParts",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.FolderParts", "GetParts"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.FolderParts", "GetParts"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
@@ -918,7 +981,7 @@ pub mod folder_parts_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FolderPartsServer.
@@ -927,7 +990,8 @@ pub mod folder_parts_server {
         /// Server streaming response type for the GetParts method.
         type GetPartsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FolderPart, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the parts in the order of the request. Ends early at the first unavailable part.
         async fn get_parts(
@@ -957,7 +1021,10 @@ pub mod folder_parts_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1012,21 +1079,24 @@ pub mod folder_parts_server {
                 "/muster.v1.FolderParts/GetParts" => {
                     #[allow(non_camel_case_types)]
                     struct GetPartsSvc<T: FolderParts>(pub Arc<T>);
-                    impl<T: FolderParts>
-                        tonic::server::ServerStreamingService<super::GetPartsRequest>
-                        for GetPartsSvc<T>
-                    {
+                    impl<
+                        T: FolderParts,
+                    > tonic::server::ServerStreamingService<super::GetPartsRequest>
+                    for GetPartsSvc<T> {
                         type Response = super::FolderPart;
                         type ResponseStream = T::GetPartsStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetPartsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as FolderParts>::get_parts(&inner, request).await };
+                            let fut = async move {
+                                <T as FolderParts>::get_parts(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1052,16 +1122,25 @@ pub mod folder_parts_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1211,7 +1290,17 @@ pub struct Applied {
 }
 /// Nested message and enum types in `Applied`.
 pub mod applied {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Outcome {
         Unspecified = 0,
@@ -1401,7 +1490,17 @@ pub struct WatchEvent {
 }
 /// Nested message and enum types in `WatchEvent`.
 pub mod watch_event {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Type {
         Unspecified = 0,
@@ -2049,7 +2148,10 @@ pub struct LocateArtifactsRequest {
 pub struct LocateArtifactsReply {
     /// By URI. Only artifacts that steps have written to nodes are listed.
     #[prost(map = "string, message", tag = "1")]
-    pub artifacts: ::std::collections::HashMap<::prost::alloc::string::String, ArtifactPlace>,
+    pub artifacts: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ArtifactPlace,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArtifactPlace {
@@ -2226,7 +2328,17 @@ pub struct LedgerRequest {
 /// Nested message and enum types in `LedgerRequest`.
 pub mod ledger_request {
     /// Periods are in UTC, and weeks start on Monday.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Period {
         Unspecified = 0,
@@ -2431,10 +2543,10 @@ pub mod muster_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct MusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2462,13 +2574,14 @@ pub mod muster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2509,9 +2622,14 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyRequest>,
         ) -> std::result::Result<tonic::Response<super::ApplyReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Apply");
             let mut req = request.into_request();
@@ -2522,9 +2640,14 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::Object>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Get");
             let mut req = request.into_request();
@@ -2536,9 +2659,14 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/List");
             let mut req = request.into_request();
@@ -2553,9 +2681,14 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::ListReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/ListAll");
             let mut req = request.into_request();
@@ -2571,9 +2704,14 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::WatchEvent>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Watch");
             let mut req = request.into_request();
@@ -2584,9 +2722,14 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Delete");
             let mut req = request.into_request();
@@ -2603,9 +2746,14 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::ChangeReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Change");
             let mut req = request.into_streaming_request();
@@ -2616,15 +2764,25 @@ pub mod muster_client {
         pub async fn cancel_indexes(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelIndexesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelIndexesReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelIndexesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/CancelIndexes");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/CancelIndexes",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "CancelIndexes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "CancelIndexes"));
             self.inner.unary(req, path, codec).await
         }
         /// Adds time to the limit of a job, or of each index of an array. Only an admin of the cluster may
@@ -2632,15 +2790,25 @@ pub mod muster_client {
         pub async fn extend_time_limit(
             &mut self,
             request: impl tonic::IntoRequest<super::ExtendTimeLimitRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExtendTimeLimitReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendTimeLimitReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/ExtendTimeLimit");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/ExtendTimeLimit",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "ExtendTimeLimit"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "ExtendTimeLimit"));
             self.inner.unary(req, path, codec).await
         }
         /// Explains why a job is waiting.
@@ -2648,9 +2816,14 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainRequest>,
         ) -> std::result::Result<tonic::Response<super::ExplainReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Explain");
             let mut req = request.into_request();
@@ -2664,9 +2837,14 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::LogChunk>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Logs");
             let mut req = request.into_request();
@@ -2681,9 +2859,14 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::ExecOutput>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Exec");
             let mut req = request.into_streaming_request();
@@ -2698,11 +2881,18 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::FilesPiece>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetFiles");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetFiles",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetFiles"));
             self.inner.server_streaming(req, path, codec).await
@@ -2711,14 +2901,25 @@ pub mod muster_client {
         pub async fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNodeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/RemoveNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/RemoveNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "RemoveNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
         /// Cordons or uncordons a node. A cordoned node gets no new gangs.
@@ -2726,13 +2927,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CordonNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/CordonNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/CordonNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "CordonNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "CordonNode"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets and removes labels of a node atomically.
@@ -2740,13 +2949,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LabelNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/LabelNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/LabelNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "LabelNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "LabelNode"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets and removes taints of a node atomically.
@@ -2754,13 +2971,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TaintNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/TaintNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/TaintNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "TaintNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "TaintNode"));
             self.inner.unary(req, path, codec).await
         }
         /// Runs an all-reduce over nodes. One reply, which may take minutes.
@@ -2771,13 +2996,21 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::CheckNodesReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/CheckNodes");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/CheckNodes",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "CheckNodes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "CheckNodes"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// The gangs that have live ranks on a node.
@@ -2785,13 +3018,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListGangsRequest>,
         ) -> std::result::Result<tonic::Response<super::ListGangsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/ListGangs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/ListGangs",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "ListGangs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "ListGangs"));
             self.inner.unary(req, path, codec).await
         }
         /// Evicts a gang from a cordoned node, which stops its ranks on all nodes. The gang waits for a
@@ -2801,13 +3042,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EvictGangRequest>,
         ) -> std::result::Result<tonic::Response<super::EvictGangReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/EvictGang");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/EvictGang",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "EvictGang"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "EvictGang"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the data on the nodes' disks, of the namespaces that the caller may view.
@@ -2818,11 +3067,18 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::ListDataReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/ListData");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/ListData",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "ListData"));
             self.inner.server_streaming(req, path, codec).await
@@ -2832,11 +3088,18 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MoveDataRequest>,
         ) -> std::result::Result<tonic::Response<super::MoveDataReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/MoveData");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/MoveData",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "MoveData"));
             self.inner.unary(req, path, codec).await
@@ -2845,23 +3108,39 @@ pub mod muster_client {
         pub async fn delete_data(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteDataRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteDataReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteDataReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/DeleteData");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/DeleteData",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "DeleteData"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "DeleteData"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/Status");
             let mut req = request.into_request();
@@ -2874,11 +3153,18 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageRequest>,
         ) -> std::result::Result<tonic::Response<super::GetUsageReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetUsage");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetUsage",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetUsage"));
             self.inner.unary(req, path, codec).await
@@ -2889,13 +3175,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CapacityRequest>,
         ) -> std::result::Result<tonic::Response<super::CapacityReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetCapacity");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetCapacity",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetCapacity"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetCapacity"));
             self.inner.unary(req, path, codec).await
         }
         /// Sums or lists what the jobs of the namespaces that the caller may view have used.
@@ -2906,13 +3200,21 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::LedgerReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetLedger");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetLedger",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetLedger"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetLedger"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// A job's checkpoints, generations and goodput.
@@ -2920,13 +3222,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TrainingRequest>,
         ) -> std::result::Result<tonic::Response<super::TrainingReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetTraining");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetTraining",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetTraining"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetTraining"));
             self.inner.unary(req, path, codec).await
         }
         /// Requests a checkpoint of a job, unless one is already requested. GetTraining returns
@@ -2935,26 +3245,42 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TrainingRequest>,
         ) -> std::result::Result<tonic::Response<super::TrainingReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/RequestCheckpoint");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/RequestCheckpoint",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "RequestCheckpoint"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "RequestCheckpoint"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn remove_checkpoints(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveCheckpointsRequest>,
         ) -> std::result::Result<tonic::Response<super::TrainingReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/RemoveCheckpoints");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/RemoveCheckpoints",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "RemoveCheckpoints"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "RemoveCheckpoints"));
             self.inner.unary(req, path, codec).await
         }
         /// Moves a pin to a checkpoint, or removes the pin.
@@ -2962,13 +3288,21 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PinCheckpointRequest>,
         ) -> std::result::Result<tonic::Response<super::TrainingReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/PinCheckpoint");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/PinCheckpoint",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "PinCheckpoint"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "PinCheckpoint"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the current stack traces of a job's training processes.
@@ -2976,27 +3310,46 @@ pub mod muster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TrainingRequest>,
         ) -> std::result::Result<tonic::Response<super::StacksReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetStacks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetStacks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetStacks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetStacks"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the metrics that a trial of an experiment has reported.
         pub async fn get_metrics(
             &mut self,
             request: impl tonic::IntoRequest<super::GetMetricsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetMetricsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetMetricsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetMetrics");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetMetrics",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetMetrics"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetMetrics"));
             self.inner.unary(req, path, codec).await
         }
         /// The curves of a job, with all their points or as summaries.
@@ -3007,13 +3360,21 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::CurvesPiece>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/GetCurves");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/GetCurves",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetCurves"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "GetCurves"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Sends the current progress of a pipeline run, then each change until the run ends.
@@ -3024,28 +3385,46 @@ pub mod muster_client {
             tonic::Response<tonic::codec::Streaming<super::PipelineRunProgress>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/FollowPipelineRun");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/FollowPipelineRun",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "FollowPipelineRun"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "FollowPipelineRun"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Asks the nodes which of them have the artifacts of a run.
         pub async fn locate_artifacts(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateArtifactsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateArtifactsReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LocateArtifactsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/LocateArtifacts");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/LocateArtifacts",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "LocateArtifacts"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "LocateArtifacts"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -3057,7 +3436,7 @@ pub mod muster_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MusterServer.
@@ -3081,7 +3460,8 @@ pub mod muster_server {
         /// Server streaming response type for the ListAll method.
         type ListAllStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ListReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns a consistent snapshot of the list in as many messages as needed.
         async fn list_all(
@@ -3091,7 +3471,8 @@ pub mod muster_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchEvent, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Sends the current objects, then each change. A slow watcher sees the latest state of each
         /// object, but not every intermediate one.
@@ -3106,7 +3487,8 @@ pub mod muster_server {
         /// Server streaming response type for the Change method.
         type ChangeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ChangeReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Multiplexes any number of concurrent Apply, Delete, CordonNode, LabelNode and TaintNode calls
         /// on one stream, for clients that make many changes. Each is authorized like a separate call, and
@@ -3119,13 +3501,19 @@ pub mod muster_server {
         async fn cancel_indexes(
             &self,
             request: tonic::Request<super::CancelIndexesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelIndexesReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelIndexesReply>,
+            tonic::Status,
+        >;
         /// Adds time to the limit of a job, or of each index of an array. Only an admin of the cluster may
         /// exceed the maximum of the job's queue.
         async fn extend_time_limit(
             &self,
             request: tonic::Request<super::ExtendTimeLimitRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExtendTimeLimitReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendTimeLimitReply>,
+            tonic::Status,
+        >;
         /// Explains why a job is waiting.
         async fn explain(
             &self,
@@ -3134,7 +3522,8 @@ pub mod muster_server {
         /// Server streaming response type for the Logs method.
         type LogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn logs(
             &self,
@@ -3143,7 +3532,8 @@ pub mod muster_server {
         /// Server streaming response type for the Exec method.
         type ExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecOutput, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a program in a replica. The first message names the program and the replica.
         async fn exec(
@@ -3153,7 +3543,8 @@ pub mod muster_server {
         /// Server streaming response type for the GetFiles method.
         type GetFilesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FilesPiece, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns files from the working directory of a running or finished replica, as a tar archive.
         async fn get_files(
@@ -3183,7 +3574,8 @@ pub mod muster_server {
         /// Server streaming response type for the CheckNodes method.
         type CheckNodesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CheckNodesReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs an all-reduce over nodes. One reply, which may take minutes.
         async fn check_nodes(
@@ -3205,7 +3597,8 @@ pub mod muster_server {
         /// Server streaming response type for the ListData method.
         type ListDataStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ListDataReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Lists the data on the nodes' disks, of the namespaces that the caller may view.
         async fn list_data(
@@ -3241,7 +3634,8 @@ pub mod muster_server {
         /// Server streaming response type for the GetLedger method.
         type GetLedgerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LedgerReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Sums or lists what the jobs of the namespaces that the caller may view have used.
         async fn get_ledger(
@@ -3281,7 +3675,8 @@ pub mod muster_server {
         /// Server streaming response type for the GetCurves method.
         type GetCurvesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CurvesPiece, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// The curves of a job, with all their points or as summaries.
         async fn get_curves(
@@ -3291,18 +3686,25 @@ pub mod muster_server {
         /// Server streaming response type for the FollowPipelineRun method.
         type FollowPipelineRunStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PipelineRunProgress, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Sends the current progress of a pipeline run, then each change until the run ends.
         async fn follow_pipeline_run(
             &self,
             request: tonic::Request<super::FollowPipelineRunRequest>,
-        ) -> std::result::Result<tonic::Response<Self::FollowPipelineRunStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::FollowPipelineRunStream>,
+            tonic::Status,
+        >;
         /// Asks the nodes which of them have the artifacts of a run.
         async fn locate_artifacts(
             &self,
             request: tonic::Request<super::LocateArtifactsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateArtifactsReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LocateArtifactsReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct MusterServer<T> {
@@ -3325,7 +3727,10 @@ pub mod muster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3380,15 +3785,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/Apply" => {
                     #[allow(non_camel_case_types)]
                     struct ApplySvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ApplyRequest> for ApplySvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::ApplyRequest>
+                    for ApplySvc<T> {
                         type Response = super::ApplyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ApplyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::apply(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::apply(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3417,15 +3828,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/Get" => {
                     #[allow(non_camel_case_types)]
                     struct GetSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::GetRequest> for GetSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::GetRequest>
+                    for GetSvc<T> {
                         type Response = super::Object;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::get(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3454,15 +3871,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ListRequest> for ListSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::ListRequest>
+                    for ListSvc<T> {
                         type Response = super::ListReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::list(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3491,17 +3914,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/ListAll" => {
                     #[allow(non_camel_case_types)]
                     struct ListAllSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::ListRequest> for ListAllSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::ListRequest>
+                    for ListAllSvc<T> {
                         type Response = super::ListReply;
                         type ResponseStream = T::ListAllStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::list_all(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::list_all(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3530,17 +3960,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchEvent;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3569,15 +4006,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/Delete" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::DeleteRequest> for DeleteSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::DeleteRequest>
+                    for DeleteSvc<T> {
                         type Response = super::DeleteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::delete(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3606,17 +4049,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::StreamingService<super::ChangeRequest> for ChangeSvc<T> {
+                    impl<T: Muster> tonic::server::StreamingService<super::ChangeRequest>
+                    for ChangeSvc<T> {
                         type Response = super::ChangeReply;
                         type ResponseStream = T::ChangeStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ChangeRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ChangeRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::change(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::change(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3645,16 +4095,23 @@ pub mod muster_server {
                 "/muster.v1.Muster/CancelIndexes" => {
                     #[allow(non_camel_case_types)]
                     struct CancelIndexesSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::CancelIndexesRequest> for CancelIndexesSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::CancelIndexesRequest>
+                    for CancelIndexesSvc<T> {
                         type Response = super::CancelIndexesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CancelIndexesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::cancel_indexes(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::cancel_indexes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3683,11 +4140,15 @@ pub mod muster_server {
                 "/muster.v1.Muster/ExtendTimeLimit" => {
                     #[allow(non_camel_case_types)]
                     struct ExtendTimeLimitSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ExtendTimeLimitRequest>
-                        for ExtendTimeLimitSvc<T>
-                    {
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::ExtendTimeLimitRequest>
+                    for ExtendTimeLimitSvc<T> {
                         type Response = super::ExtendTimeLimitReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExtendTimeLimitRequest>,
@@ -3724,15 +4185,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/Explain" => {
                     #[allow(non_camel_case_types)]
                     struct ExplainSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ExplainRequest> for ExplainSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::ExplainRequest>
+                    for ExplainSvc<T> {
                         type Response = super::ExplainReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExplainRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::explain(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::explain(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3761,17 +4228,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/Logs" => {
                     #[allow(non_camel_case_types)]
                     struct LogsSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::LogsRequest> for LogsSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::LogsRequest>
+                    for LogsSvc<T> {
                         type Response = super::LogChunk;
                         type ResponseStream = T::LogsStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LogsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::logs(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3800,17 +4274,22 @@ pub mod muster_server {
                 "/muster.v1.Muster/Exec" => {
                     #[allow(non_camel_case_types)]
                     struct ExecSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::StreamingService<super::ExecInput> for ExecSvc<T> {
+                    impl<T: Muster> tonic::server::StreamingService<super::ExecInput>
+                    for ExecSvc<T> {
                         type Response = super::ExecOutput;
                         type ResponseStream = T::ExecStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::ExecInput>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::exec(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::exec(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3839,18 +4318,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetFiles" => {
                     #[allow(non_camel_case_types)]
                     struct GetFilesSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::GetFilesRequest> for GetFilesSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::GetFilesRequest>
+                    for GetFilesSvc<T> {
                         type Response = super::FilesPiece;
                         type ResponseStream = T::GetFilesStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetFilesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_files(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_files(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3879,16 +4364,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/RemoveNode" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveNodeSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::RemoveNodeRequest> for RemoveNodeSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::RemoveNodeRequest>
+                    for RemoveNodeSvc<T> {
                         type Response = super::RemoveNodeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::remove_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::remove_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3917,16 +4407,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/CordonNode" => {
                     #[allow(non_camel_case_types)]
                     struct CordonNodeSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::CordonNodeRequest> for CordonNodeSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::CordonNodeRequest>
+                    for CordonNodeSvc<T> {
                         type Response = super::NodeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CordonNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::cordon_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::cordon_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3955,16 +4450,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/LabelNode" => {
                     #[allow(non_camel_case_types)]
                     struct LabelNodeSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::LabelNodeRequest> for LabelNodeSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::LabelNodeRequest>
+                    for LabelNodeSvc<T> {
                         type Response = super::NodeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LabelNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::label_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::label_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3993,16 +4493,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/TaintNode" => {
                     #[allow(non_camel_case_types)]
                     struct TaintNodeSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::TaintNodeRequest> for TaintNodeSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::TaintNodeRequest>
+                    for TaintNodeSvc<T> {
                         type Response = super::NodeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TaintNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::taint_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::taint_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4031,20 +4536,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/CheckNodes" => {
                     #[allow(non_camel_case_types)]
                     struct CheckNodesSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::CheckNodesRequest>
-                        for CheckNodesSvc<T>
-                    {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::CheckNodesRequest>
+                    for CheckNodesSvc<T> {
                         type Response = super::CheckNodesReply;
                         type ResponseStream = T::CheckNodesStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckNodesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::check_nodes(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::check_nodes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4073,16 +4582,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/ListGangs" => {
                     #[allow(non_camel_case_types)]
                     struct ListGangsSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ListGangsRequest> for ListGangsSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::ListGangsRequest>
+                    for ListGangsSvc<T> {
                         type Response = super::ListGangsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListGangsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::list_gangs(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::list_gangs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4111,16 +4625,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/EvictGang" => {
                     #[allow(non_camel_case_types)]
                     struct EvictGangSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::EvictGangRequest> for EvictGangSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::EvictGangRequest>
+                    for EvictGangSvc<T> {
                         type Response = super::EvictGangReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EvictGangRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::evict_gang(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::evict_gang(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4149,18 +4668,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/ListData" => {
                     #[allow(non_camel_case_types)]
                     struct ListDataSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::ListDataRequest> for ListDataSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::ListDataRequest>
+                    for ListDataSvc<T> {
                         type Response = super::ListDataReply;
                         type ResponseStream = T::ListDataStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListDataRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::list_data(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::list_data(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4189,16 +4714,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/MoveData" => {
                     #[allow(non_camel_case_types)]
                     struct MoveDataSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::MoveDataRequest> for MoveDataSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::MoveDataRequest>
+                    for MoveDataSvc<T> {
                         type Response = super::MoveDataReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MoveDataRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::move_data(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::move_data(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4227,16 +4757,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/DeleteData" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteDataSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::DeleteDataRequest> for DeleteDataSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::DeleteDataRequest>
+                    for DeleteDataSvc<T> {
                         type Response = super::DeleteDataReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteDataRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::delete_data(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::delete_data(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4265,15 +4800,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Muster>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4302,16 +4843,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetUsage" => {
                     #[allow(non_camel_case_types)]
                     struct GetUsageSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::GetUsageRequest> for GetUsageSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::GetUsageRequest>
+                    for GetUsageSvc<T> {
                         type Response = super::GetUsageReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetUsageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_usage(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_usage(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4340,16 +4886,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetCapacity" => {
                     #[allow(non_camel_case_types)]
                     struct GetCapacitySvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::CapacityRequest> for GetCapacitySvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::CapacityRequest>
+                    for GetCapacitySvc<T> {
                         type Response = super::CapacityReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CapacityRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_capacity(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_capacity(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4378,18 +4929,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetLedger" => {
                     #[allow(non_camel_case_types)]
                     struct GetLedgerSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::LedgerRequest> for GetLedgerSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::LedgerRequest>
+                    for GetLedgerSvc<T> {
                         type Response = super::LedgerReply;
                         type ResponseStream = T::GetLedgerStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LedgerRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_ledger(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_ledger(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4418,16 +4975,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetTraining" => {
                     #[allow(non_camel_case_types)]
                     struct GetTrainingSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest> for GetTrainingSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest>
+                    for GetTrainingSvc<T> {
                         type Response = super::TrainingReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TrainingRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_training(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_training(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4456,9 +5018,13 @@ pub mod muster_server {
                 "/muster.v1.Muster/RequestCheckpoint" => {
                     #[allow(non_camel_case_types)]
                     struct RequestCheckpointSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest> for RequestCheckpointSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest>
+                    for RequestCheckpointSvc<T> {
                         type Response = super::TrainingReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TrainingRequest>,
@@ -4495,11 +5061,15 @@ pub mod muster_server {
                 "/muster.v1.Muster/RemoveCheckpoints" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveCheckpointsSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::RemoveCheckpointsRequest>
-                        for RemoveCheckpointsSvc<T>
-                    {
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::RemoveCheckpointsRequest>
+                    for RemoveCheckpointsSvc<T> {
                         type Response = super::TrainingReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveCheckpointsRequest>,
@@ -4536,16 +5106,23 @@ pub mod muster_server {
                 "/muster.v1.Muster/PinCheckpoint" => {
                     #[allow(non_camel_case_types)]
                     struct PinCheckpointSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::PinCheckpointRequest> for PinCheckpointSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::PinCheckpointRequest>
+                    for PinCheckpointSvc<T> {
                         type Response = super::TrainingReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PinCheckpointRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::pin_checkpoint(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::pin_checkpoint(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4574,16 +5151,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetStacks" => {
                     #[allow(non_camel_case_types)]
                     struct GetStacksSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest> for GetStacksSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::TrainingRequest>
+                    for GetStacksSvc<T> {
                         type Response = super::StacksReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TrainingRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_stacks(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_stacks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4612,16 +5194,21 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetMetrics" => {
                     #[allow(non_camel_case_types)]
                     struct GetMetricsSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::GetMetricsRequest> for GetMetricsSvc<T> {
+                    impl<T: Muster> tonic::server::UnaryService<super::GetMetricsRequest>
+                    for GetMetricsSvc<T> {
                         type Response = super::GetMetricsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetMetricsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_metrics(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_metrics(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4650,18 +5237,24 @@ pub mod muster_server {
                 "/muster.v1.Muster/GetCurves" => {
                     #[allow(non_camel_case_types)]
                     struct GetCurvesSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::ServerStreamingService<super::GetCurvesRequest> for GetCurvesSvc<T> {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::GetCurvesRequest>
+                    for GetCurvesSvc<T> {
                         type Response = super::CurvesPiece;
                         type ResponseStream = T::GetCurvesStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetCurvesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Muster>::get_curves(&inner, request).await };
+                            let fut = async move {
+                                <T as Muster>::get_curves(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4690,14 +5283,17 @@ pub mod muster_server {
                 "/muster.v1.Muster/FollowPipelineRun" => {
                     #[allow(non_camel_case_types)]
                     struct FollowPipelineRunSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster>
-                        tonic::server::ServerStreamingService<super::FollowPipelineRunRequest>
-                        for FollowPipelineRunSvc<T>
-                    {
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<
+                        super::FollowPipelineRunRequest,
+                    > for FollowPipelineRunSvc<T> {
                         type Response = super::PipelineRunProgress;
                         type ResponseStream = T::FollowPipelineRunStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FollowPipelineRunRequest>,
@@ -4734,11 +5330,15 @@ pub mod muster_server {
                 "/muster.v1.Muster/LocateArtifacts" => {
                     #[allow(non_camel_case_types)]
                     struct LocateArtifactsSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::LocateArtifactsRequest>
-                        for LocateArtifactsSvc<T>
-                    {
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::LocateArtifactsRequest>
+                    for LocateArtifactsSvc<T> {
                         type Response = super::LocateArtifactsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LocateArtifactsRequest>,
@@ -4772,16 +5372,25 @@ pub mod muster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4908,10 +5517,10 @@ pub mod models_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ModelsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4939,13 +5548,14 @@ pub mod models_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ModelsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4984,14 +5594,25 @@ pub mod models_client {
         pub async fn change_model(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeModelRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeModelReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeModelReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Models/ChangeModel");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Models/ChangeModel",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Models", "ChangeModel"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Models", "ChangeModel"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5003,7 +5624,7 @@ pub mod models_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ModelsServer.
@@ -5013,7 +5634,10 @@ pub mod models_server {
         async fn change_model(
             &self,
             request: tonic::Request<super::ChangeModelRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeModelReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeModelReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ModelsServer<T> {
@@ -5036,7 +5660,10 @@ pub mod models_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5091,16 +5718,23 @@ pub mod models_server {
                 "/muster.v1.Models/ChangeModel" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeModelSvc<T: Models>(pub Arc<T>);
-                    impl<T: Models> tonic::server::UnaryService<super::ChangeModelRequest> for ChangeModelSvc<T> {
+                    impl<
+                        T: Models,
+                    > tonic::server::UnaryService<super::ChangeModelRequest>
+                    for ChangeModelSvc<T> {
                         type Response = super::ChangeModelReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeModelRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Models>::change_model(&inner, request).await };
+                            let fut = async move {
+                                <T as Models>::change_model(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5126,16 +5760,25 @@ pub mod models_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5199,8 +5842,10 @@ pub struct Hello {
     #[prost(map = "string, uint64", tag = "5")]
     pub capacity: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
     #[prost(map = "string, string", tag = "6")]
-    pub labels:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// A random id of the agent process. It distinguishes a reconnect from another agent with the
     /// same name.
     #[prost(bytes = "vec", tag = "7")]
@@ -5366,8 +6011,10 @@ pub struct ProgramMetrics {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepOutputs {
     #[prost(map = "string, string", tag = "1")]
-    pub values:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub values: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Why the values are incomplete.
     #[prost(string, optional, tag = "2")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
@@ -5823,7 +6470,10 @@ pub struct ExecConnect {
 pub struct Question {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "question::About", tags = "2, 3, 4, 5, 10, 11, 12, 13, 14, 20, 30, 31, 40")]
+    #[prost(
+        oneof = "question::About",
+        tags = "2, 3, 4, 5, 10, 11, 12, 13, 14, 20, 30, 31, 40"
+    )]
     pub about: ::core::option::Option<question::About>,
 }
 /// Nested message and enum types in `Question`.
@@ -5904,7 +6554,10 @@ pub struct StepFolders {
 pub struct StepFolderStates {
     /// By path. Folders of which the node has nothing may be left out.
     #[prost(map = "string, message", tag = "1")]
-    pub folders: ::std::collections::HashMap<::prost::alloc::string::String, StepFolderState>,
+    pub folders: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        StepFolderState,
+    >,
     /// HOST:PORT at which other agents can fetch them; empty if they cannot.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
@@ -5970,7 +6623,10 @@ pub struct LocateInputsRequest {
 pub struct LocateInputsReply {
     /// By path. The step uses the original of a folder that is left out.
     #[prost(map = "string, message", tag = "1")]
-    pub folders: ::std::collections::HashMap<::prost::alloc::string::String, InputLocation>,
+    pub folders: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        InputLocation,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InputLocation {
@@ -6161,10 +6817,10 @@ pub mod agents_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct AgentsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6192,13 +6848,14 @@ pub mod agents_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AgentsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6240,9 +6897,14 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::CoordinatorMessage>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/Session");
             let mut req = request.into_streaming_request();
@@ -6257,13 +6919,21 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::CallInput>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/ServeCall");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/ServeCall",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "ServeCall"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "ServeCall"));
             self.inner.streaming(req, path, codec).await
         }
         /// For versions 0.1 and 0.2: the response to LogOpen.
@@ -6271,9 +6941,14 @@ pub mod agents_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LogUpload>,
         ) -> std::result::Result<tonic::Response<super::SendLogReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/SendLog");
             let mut req = request.into_streaming_request();
@@ -6288,9 +6963,14 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::ExecInput>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/Exec");
             let mut req = request.into_streaming_request();
@@ -6305,13 +6985,21 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::ExecOutput>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/ExecInPeer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/ExecInPeer",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "ExecInPeer"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "ExecInPeer"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns, as a tar archive, the trial folder of the job that one of this agent's ranks continues from.
@@ -6322,27 +7010,46 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::FilesPiece>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/GetParentFolder");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/GetParentFolder",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "GetParentFolder"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "GetParentFolder"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Says where the input artifacts of a pipeline step on this agent come from.
         pub async fn locate_inputs(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateInputsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateInputsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LocateInputsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/LocateInputs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/LocateInputs",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "LocateInputs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "LocateInputs"));
             self.inner.unary(req, path, codec).await
         }
         /// Forms torchft quorums for one replica of this agent.
@@ -6353,13 +7060,21 @@ pub mod agents_client {
             tonic::Response<tonic::codec::Streaming<super::LighthouseRound>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/Lighthouse");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/Lighthouse",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "Lighthouse"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "Lighthouse"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -6371,7 +7086,7 @@ pub mod agents_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AgentsServer.
@@ -6380,7 +7095,8 @@ pub mod agents_server {
         /// Server streaming response type for the Session method.
         type SessionStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CoordinatorMessage, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn session(
             &self,
@@ -6389,7 +7105,8 @@ pub mod agents_server {
         /// Server streaming response type for the ServeCall method.
         type ServeCallStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CallInput, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// The response to one Call. The agent cancels the call when the coordinator ends its stream.
         async fn serve_call(
@@ -6404,7 +7121,8 @@ pub mod agents_server {
         /// Server streaming response type for the Exec method.
         type ExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecInput, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// For versions 0.1 and 0.2: the response to ExecConnect.
         async fn exec(
@@ -6414,7 +7132,8 @@ pub mod agents_server {
         /// Server streaming response type for the ExecInPeer method.
         type ExecInPeerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecOutput, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a program, on behalf of one of this agent's ranks, in another replica of the same gang.
         async fn exec_in_peer(
@@ -6424,22 +7143,30 @@ pub mod agents_server {
         /// Server streaming response type for the GetParentFolder method.
         type GetParentFolderStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FilesPiece, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns, as a tar archive, the trial folder of the job that one of this agent's ranks continues from.
         async fn get_parent_folder(
             &self,
             request: tonic::Request<super::ExecSource>,
-        ) -> std::result::Result<tonic::Response<Self::GetParentFolderStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::GetParentFolderStream>,
+            tonic::Status,
+        >;
         /// Says where the input artifacts of a pipeline step on this agent come from.
         async fn locate_inputs(
             &self,
             request: tonic::Request<super::LocateInputsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateInputsReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LocateInputsReply>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Lighthouse method.
         type LighthouseStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LighthouseRound, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Forms torchft quorums for one replica of this agent.
         async fn lighthouse(
@@ -6468,7 +7195,10 @@ pub mod agents_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6523,17 +7253,24 @@ pub mod agents_server {
                 "/muster.v1.Agents/Session" => {
                     #[allow(non_camel_case_types)]
                     struct SessionSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::AgentMessage> for SessionSvc<T> {
+                    impl<T: Agents> tonic::server::StreamingService<super::AgentMessage>
+                    for SessionSvc<T> {
                         type Response = super::CoordinatorMessage;
                         type ResponseStream = T::SessionStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::AgentMessage>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::AgentMessage>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Agents>::session(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::session(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6562,18 +7299,22 @@ pub mod agents_server {
                 "/muster.v1.Agents/ServeCall" => {
                     #[allow(non_camel_case_types)]
                     struct ServeCallSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::CallOutput> for ServeCallSvc<T> {
+                    impl<T: Agents> tonic::server::StreamingService<super::CallOutput>
+                    for ServeCallSvc<T> {
                         type Response = super::CallInput;
                         type ResponseStream = T::ServeCallStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::CallOutput>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Agents>::serve_call(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::serve_call(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6602,15 +7343,23 @@ pub mod agents_server {
                 "/muster.v1.Agents/SendLog" => {
                     #[allow(non_camel_case_types)]
                     struct SendLogSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::ClientStreamingService<super::LogUpload> for SendLogSvc<T> {
+                    impl<
+                        T: Agents,
+                    > tonic::server::ClientStreamingService<super::LogUpload>
+                    for SendLogSvc<T> {
                         type Response = super::SendLogReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::LogUpload>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Agents>::send_log(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::send_log(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6639,17 +7388,22 @@ pub mod agents_server {
                 "/muster.v1.Agents/Exec" => {
                     #[allow(non_camel_case_types)]
                     struct ExecSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::ExecOutput> for ExecSvc<T> {
+                    impl<T: Agents> tonic::server::StreamingService<super::ExecOutput>
+                    for ExecSvc<T> {
                         type Response = super::ExecInput;
                         type ResponseStream = T::ExecStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::ExecOutput>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Agents>::exec(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::exec(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6678,18 +7432,22 @@ pub mod agents_server {
                 "/muster.v1.Agents/ExecInPeer" => {
                     #[allow(non_camel_case_types)]
                     struct ExecInPeerSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::ExecInput> for ExecInPeerSvc<T> {
+                    impl<T: Agents> tonic::server::StreamingService<super::ExecInput>
+                    for ExecInPeerSvc<T> {
                         type Response = super::ExecOutput;
                         type ResponseStream = T::ExecInPeerStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::ExecInput>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Agents>::exec_in_peer(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::exec_in_peer(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6718,11 +7476,16 @@ pub mod agents_server {
                 "/muster.v1.Agents/GetParentFolder" => {
                     #[allow(non_camel_case_types)]
                     struct GetParentFolderSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::ServerStreamingService<super::ExecSource> for GetParentFolderSvc<T> {
+                    impl<
+                        T: Agents,
+                    > tonic::server::ServerStreamingService<super::ExecSource>
+                    for GetParentFolderSvc<T> {
                         type Response = super::FilesPiece;
                         type ResponseStream = T::GetParentFolderStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExecSource>,
@@ -6759,16 +7522,23 @@ pub mod agents_server {
                 "/muster.v1.Agents/LocateInputs" => {
                     #[allow(non_camel_case_types)]
                     struct LocateInputsSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::UnaryService<super::LocateInputsRequest> for LocateInputsSvc<T> {
+                    impl<
+                        T: Agents,
+                    > tonic::server::UnaryService<super::LocateInputsRequest>
+                    for LocateInputsSvc<T> {
                         type Response = super::LocateInputsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LocateInputsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Agents>::locate_inputs(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::locate_inputs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6797,18 +7567,26 @@ pub mod agents_server {
                 "/muster.v1.Agents/Lighthouse" => {
                     #[allow(non_camel_case_types)]
                     struct LighthouseSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::LighthouseReport> for LighthouseSvc<T> {
+                    impl<
+                        T: Agents,
+                    > tonic::server::StreamingService<super::LighthouseReport>
+                    for LighthouseSvc<T> {
                         type Response = super::LighthouseRound;
                         type ResponseStream = T::LighthouseStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::LighthouseReport>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::LighthouseReport>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Agents>::lighthouse(&inner, request).await };
+                            let fut = async move {
+                                <T as Agents>::lighthouse(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6834,16 +7612,25 @@ pub mod agents_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6872,10 +7659,10 @@ pub mod witness_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Served by members and agents. An agent that has lost its leader asks whether there is one.
     #[derive(Debug, Clone)]
     pub struct WitnessClient<T> {
@@ -6904,13 +7691,14 @@ pub mod witness_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             WitnessClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6949,9 +7737,14 @@ pub mod witness_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AskRequest>,
         ) -> std::result::Result<tonic::Response<super::AskReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Witness/Ask");
             let mut req = request.into_request();
@@ -6967,7 +7760,7 @@ pub mod witness_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with WitnessServer.
@@ -7000,7 +7793,10 @@ pub mod witness_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7055,15 +7851,21 @@ pub mod witness_server {
                 "/muster.v1.Witness/Ask" => {
                     #[allow(non_camel_case_types)]
                     struct AskSvc<T: Witness>(pub Arc<T>);
-                    impl<T: Witness> tonic::server::UnaryService<super::AskRequest> for AskSvc<T> {
+                    impl<T: Witness> tonic::server::UnaryService<super::AskRequest>
+                    for AskSvc<T> {
                         type Response = super::AskReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AskRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Witness>::ask(&inner, request).await };
+                            let fut = async move {
+                                <T as Witness>::ask(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7089,16 +7891,25 @@ pub mod witness_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -7127,10 +7938,10 @@ pub mod image_parts_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Served by agents to other agents of a gang: the parts of an image that is being pulled or was
     /// just pulled.
     #[derive(Debug, Clone)]
@@ -7160,13 +7971,14 @@ pub mod image_parts_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ImagePartsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -7209,9 +8021,14 @@ pub mod image_parts_client {
             tonic::Response<tonic::codec::Streaming<super::ImagePart>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.ImageParts/Get");
             let mut req = request.into_request();
@@ -7227,7 +8044,7 @@ pub mod image_parts_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ImagePartsServer.
@@ -7236,7 +8053,8 @@ pub mod image_parts_server {
         /// Server streaming response type for the Get method.
         type GetStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ImagePart, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// The stream ends early if the agent has no more data.
         async fn get(
@@ -7267,7 +8085,10 @@ pub mod image_parts_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7322,17 +8143,24 @@ pub mod image_parts_server {
                 "/muster.v1.ImageParts/Get" => {
                     #[allow(non_camel_case_types)]
                     struct GetSvc<T: ImageParts>(pub Arc<T>);
-                    impl<T: ImageParts> tonic::server::ServerStreamingService<super::GetPartRequest> for GetSvc<T> {
+                    impl<
+                        T: ImageParts,
+                    > tonic::server::ServerStreamingService<super::GetPartRequest>
+                    for GetSvc<T> {
                         type Response = super::ImagePart;
                         type ResponseStream = T::GetStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetPartRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as ImageParts>::get(&inner, request).await };
+                            let fut = async move {
+                                <T as ImageParts>::get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7358,16 +8186,25 @@ pub mod image_parts_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -7556,10 +8393,10 @@ pub mod members_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct MembersClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7587,13 +8424,14 @@ pub mod members_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MembersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -7631,14 +8469,25 @@ pub mod members_client {
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMembersReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/ListMembers");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/ListMembers",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "ListMembers"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "ListMembers"));
             self.inner.unary(req, path, codec).await
         }
         /// Removes a member, first as a voter and then from replication. Its process should be
@@ -7646,29 +8495,50 @@ pub mod members_client {
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/RemoveMember");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/RemoveMember",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "RemoveMember"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "RemoveMember"));
             self.inner.unary(req, path, codec).await
         }
         /// The leader hands its leadership to another voter.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/TransferLeader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/TransferLeader",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "TransferLeader"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets cluster time to the leader's clock, if they are far apart.
@@ -7676,13 +8546,21 @@ pub mod members_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ResetTimeRequest>,
         ) -> std::result::Result<tonic::Response<super::ResetTimeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/ResetTime");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/ResetTime",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "ResetTime"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "ResetTime"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams the current state as a file that `muster restore` reads.
@@ -7693,9 +8571,14 @@ pub mod members_client {
             tonic::Response<tonic::codec::Streaming<super::BackupPiece>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/Backup");
             let mut req = request.into_request();
@@ -7706,14 +8589,25 @@ pub mod members_client {
         pub async fn get_encryption(
             &mut self,
             request: impl tonic::IntoRequest<super::GetEncryptionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EncryptionStatus>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::EncryptionStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/GetEncryption");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/GetEncryption",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "GetEncryption"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "GetEncryption"));
             self.inner.unary(req, path, codec).await
         }
         /// Makes a new key the current one. The leader then rewrites the Secrets in the background.
@@ -7721,13 +8615,21 @@ pub mod members_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RotateKeyRequest>,
         ) -> std::result::Result<tonic::Response<super::RotateKeyReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Members/RotateKey");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/RotateKey",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Members", "RotateKey"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "RotateKey"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -7739,7 +8641,7 @@ pub mod members_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MembersServer.
@@ -7748,18 +8650,27 @@ pub mod members_server {
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMembersReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersReply>,
+            tonic::Status,
+        >;
         /// Removes a member, first as a voter and then from replication. Its process should be
         /// stopped afterwards.
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberReply>,
+            tonic::Status,
+        >;
         /// The leader hands its leadership to another voter.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderReply>,
+            tonic::Status,
+        >;
         /// Sets cluster time to the leader's clock, if they are far apart.
         async fn reset_time(
             &self,
@@ -7768,7 +8679,8 @@ pub mod members_server {
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupPiece, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the current state as a file that `muster restore` reads.
         async fn backup(
@@ -7779,7 +8691,10 @@ pub mod members_server {
         async fn get_encryption(
             &self,
             request: tonic::Request<super::GetEncryptionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EncryptionStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EncryptionStatus>,
+            tonic::Status,
+        >;
         /// Makes a new key the current one. The leader then rewrites the Secrets in the background.
         async fn rotate_key(
             &self,
@@ -7807,7 +8722,10 @@ pub mod members_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7862,16 +8780,23 @@ pub mod members_server {
                 "/muster.v1.Members/ListMembers" => {
                     #[allow(non_camel_case_types)]
                     struct ListMembersSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::ListMembersRequest> for ListMembersSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::ListMembersRequest>
+                    for ListMembersSvc<T> {
                         type Response = super::ListMembersReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListMembersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::list_members(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::list_members(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7900,16 +8825,23 @@ pub mod members_server {
                 "/muster.v1.Members/RemoveMember" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveMemberSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::RemoveMemberRequest> for RemoveMemberSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::RemoveMemberRequest>
+                    for RemoveMemberSvc<T> {
                         type Response = super::RemoveMemberReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveMemberRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::remove_member(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::remove_member(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7938,11 +8870,15 @@ pub mod members_server {
                 "/muster.v1.Members/TransferLeader" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeaderSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::TransferLeaderRequest>
-                        for TransferLeaderSvc<T>
-                    {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::TransferLeaderRequest>
+                    for TransferLeaderSvc<T> {
                         type Response = super::TransferLeaderReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeaderRequest>,
@@ -7979,16 +8915,21 @@ pub mod members_server {
                 "/muster.v1.Members/ResetTime" => {
                     #[allow(non_camel_case_types)]
                     struct ResetTimeSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::ResetTimeRequest> for ResetTimeSvc<T> {
+                    impl<T: Members> tonic::server::UnaryService<super::ResetTimeRequest>
+                    for ResetTimeSvc<T> {
                         type Response = super::ResetTimeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResetTimeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::reset_time(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::reset_time(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8017,17 +8958,24 @@ pub mod members_server {
                 "/muster.v1.Members/Backup" => {
                     #[allow(non_camel_case_types)]
                     struct BackupSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::ServerStreamingService<super::BackupRequest> for BackupSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::ServerStreamingService<super::BackupRequest>
+                    for BackupSvc<T> {
                         type Response = super::BackupPiece;
                         type ResponseStream = T::BackupStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BackupRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Members>::backup(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::backup(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8056,9 +9004,15 @@ pub mod members_server {
                 "/muster.v1.Members/GetEncryption" => {
                     #[allow(non_camel_case_types)]
                     struct GetEncryptionSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::GetEncryptionRequest> for GetEncryptionSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::GetEncryptionRequest>
+                    for GetEncryptionSvc<T> {
                         type Response = super::EncryptionStatus;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetEncryptionRequest>,
@@ -8095,16 +9049,21 @@ pub mod members_server {
                 "/muster.v1.Members/RotateKey" => {
                     #[allow(non_camel_case_types)]
                     struct RotateKeySvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::RotateKeyRequest> for RotateKeySvc<T> {
+                    impl<T: Members> tonic::server::UnaryService<super::RotateKeyRequest>
+                    for RotateKeySvc<T> {
                         type Response = super::RotateKeyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RotateKeyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::rotate_key(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::rotate_key(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8130,16 +9089,25 @@ pub mod members_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -8172,8 +9140,10 @@ pub struct ForwardRequest {
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
     #[prost(map = "string, string", tag = "4")]
-    pub headers:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(bytes = "vec", tag = "5")]
     pub body: ::prost::alloc::vec::Vec<u8>,
 }
@@ -8326,10 +9296,10 @@ pub mod peers_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct PeersClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8357,13 +9327,14 @@ pub mod peers_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PeersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -8403,9 +9374,14 @@ pub mod peers_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerMessages>,
         ) -> std::result::Result<tonic::Response<super::DeliverReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/Deliver");
             let mut req = request.into_streaming_request();
@@ -8417,14 +9393,25 @@ pub mod peers_client {
         pub async fn send_snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPiece>,
-        ) -> std::result::Result<tonic::Response<super::SendSnapshotReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SendSnapshotReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/SendSnapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Peers/SendSnapshot",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Peers", "SendSnapshot"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Peers", "SendSnapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
         /// Adds a new member to the cluster. Only the leader accepts this call.
@@ -8432,9 +9419,14 @@ pub mod peers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/Join");
             let mut req = request.into_request();
@@ -8446,9 +9438,14 @@ pub mod peers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AnnounceRequest>,
         ) -> std::result::Result<tonic::Response<super::AnnounceReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/Announce");
             let mut req = request.into_request();
@@ -8464,9 +9461,14 @@ pub mod peers_client {
             tonic::Response<tonic::codec::Streaming<super::ForwardAnswer>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/Forward");
             let mut req = request.into_request();
@@ -8482,9 +9484,14 @@ pub mod peers_client {
             tonic::Response<tonic::codec::Streaming<super::ExecOutput>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/Exec");
             let mut req = request.into_streaming_request();
@@ -8496,27 +9503,46 @@ pub mod peers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::KeyReportRequest>,
         ) -> std::result::Result<tonic::Response<super::KeyReport>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/ReportKeys");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Peers/ReportKeys",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Peers", "ReportKeys"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Peers", "ReportKeys"));
             self.inner.unary(req, path, codec).await
         }
         /// Stores the offered keys durably, and returns those of the wanted keys that this member has.
         pub async fn exchange_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::ExchangeKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExchangeKeysReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeKeysReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Peers/ExchangeKeys");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Peers/ExchangeKeys",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Peers", "ExchangeKeys"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Peers", "ExchangeKeys"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -8528,7 +9554,7 @@ pub mod peers_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeersServer.
@@ -8544,7 +9570,10 @@ pub mod peers_server {
         async fn send_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPiece>>,
-        ) -> std::result::Result<tonic::Response<super::SendSnapshotReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SendSnapshotReply>,
+            tonic::Status,
+        >;
         /// Adds a new member to the cluster. Only the leader accepts this call.
         async fn join(
             &self,
@@ -8558,7 +9587,8 @@ pub mod peers_server {
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardAnswer, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Forwards an HTTP API request from a follower to the leader. The follower vouches for the
         /// user's identity.
@@ -8569,7 +9599,8 @@ pub mod peers_server {
         /// Server streaming response type for the Exec method.
         type ExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecOutput, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Forwards an exec in a pod in the same way. The metadata muster-user-bin names the user, who
         /// defaults to the owner of the member's data directory.
@@ -8586,7 +9617,10 @@ pub mod peers_server {
         async fn exchange_keys(
             &self,
             request: tonic::Request<super::ExchangeKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExchangeKeysReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeKeysReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct PeersServer<T> {
@@ -8609,7 +9643,10 @@ pub mod peers_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -8664,15 +9701,25 @@ pub mod peers_server {
                 "/muster.v1.Peers/Deliver" => {
                     #[allow(non_camel_case_types)]
                     struct DeliverSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::ClientStreamingService<super::PeerMessages> for DeliverSvc<T> {
+                    impl<
+                        T: Peers,
+                    > tonic::server::ClientStreamingService<super::PeerMessages>
+                    for DeliverSvc<T> {
                         type Response = super::DeliverReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::PeerMessages>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::PeerMessages>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peers>::deliver(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::deliver(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8701,16 +9748,25 @@ pub mod peers_server {
                 "/muster.v1.Peers/SendSnapshot" => {
                     #[allow(non_camel_case_types)]
                     struct SendSnapshotSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::ClientStreamingService<super::SnapshotPiece> for SendSnapshotSvc<T> {
+                    impl<
+                        T: Peers,
+                    > tonic::server::ClientStreamingService<super::SnapshotPiece>
+                    for SendSnapshotSvc<T> {
                         type Response = super::SendSnapshotReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::SnapshotPiece>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::SnapshotPiece>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Peers>::send_snapshot(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::send_snapshot(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8739,15 +9795,21 @@ pub mod peers_server {
                 "/muster.v1.Peers/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Peers> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peers>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8776,15 +9838,21 @@ pub mod peers_server {
                 "/muster.v1.Peers/Announce" => {
                     #[allow(non_camel_case_types)]
                     struct AnnounceSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::AnnounceRequest> for AnnounceSvc<T> {
+                    impl<T: Peers> tonic::server::UnaryService<super::AnnounceRequest>
+                    for AnnounceSvc<T> {
                         type Response = super::AnnounceReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AnnounceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peers>::announce(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::announce(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8813,17 +9881,24 @@ pub mod peers_server {
                 "/muster.v1.Peers/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::ServerStreamingService<super::ForwardRequest> for ForwardSvc<T> {
+                    impl<
+                        T: Peers,
+                    > tonic::server::ServerStreamingService<super::ForwardRequest>
+                    for ForwardSvc<T> {
                         type Response = super::ForwardAnswer;
                         type ResponseStream = T::ForwardStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ForwardRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peers>::forward(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::forward(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8852,17 +9927,22 @@ pub mod peers_server {
                 "/muster.v1.Peers/Exec" => {
                     #[allow(non_camel_case_types)]
                     struct ExecSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::StreamingService<super::ExecInput> for ExecSvc<T> {
+                    impl<T: Peers> tonic::server::StreamingService<super::ExecInput>
+                    for ExecSvc<T> {
                         type Response = super::ExecOutput;
                         type ResponseStream = T::ExecStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::ExecInput>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peers>::exec(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::exec(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8891,16 +9971,21 @@ pub mod peers_server {
                 "/muster.v1.Peers/ReportKeys" => {
                     #[allow(non_camel_case_types)]
                     struct ReportKeysSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::KeyReportRequest> for ReportKeysSvc<T> {
+                    impl<T: Peers> tonic::server::UnaryService<super::KeyReportRequest>
+                    for ReportKeysSvc<T> {
                         type Response = super::KeyReport;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::KeyReportRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Peers>::report_keys(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::report_keys(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8929,16 +10014,23 @@ pub mod peers_server {
                 "/muster.v1.Peers/ExchangeKeys" => {
                     #[allow(non_camel_case_types)]
                     struct ExchangeKeysSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::ExchangeKeysRequest> for ExchangeKeysSvc<T> {
+                    impl<
+                        T: Peers,
+                    > tonic::server::UnaryService<super::ExchangeKeysRequest>
+                    for ExchangeKeysSvc<T> {
                         type Response = super::ExchangeKeysReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExchangeKeysRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Peers>::exchange_keys(&inner, request).await };
+                            let fut = async move {
+                                <T as Peers>::exchange_keys(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8964,16 +10056,25 @@ pub mod peers_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -9219,10 +10320,10 @@ pub mod trust_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct TrustClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9250,13 +10351,14 @@ pub mod trust_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TrustClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -9297,9 +10399,14 @@ pub mod trust_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EnrolRequest>,
         ) -> std::result::Result<tonic::Response<super::EnrolReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/Enrol");
             let mut req = request.into_request();
@@ -9312,9 +10419,14 @@ pub mod trust_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/Renew");
             let mut req = request.into_request();
@@ -9328,53 +10440,94 @@ pub mod trust_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RenewExpiredRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/RenewExpired");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Trust/RenewExpired",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Trust", "RenewExpired"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Trust", "RenewExpired"));
             self.inner.unary(req, path, codec).await
         }
         /// Admins of the cluster create, list and remove all tokens, and other people their own.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/CreateToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Trust/CreateToken",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Trust", "CreateToken"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Trust", "CreateToken"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/ListTokens");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Trust/ListTokens",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Trust", "ListTokens"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Trust", "ListTokens"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn remove_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveTokenReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveTokenReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/RemoveToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Trust/RemoveToken",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Trust", "RemoveToken"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Trust", "RemoveToken"));
             self.inner.unary(req, path, codec).await
         }
         /// Revokes all certificates issued to a subject so far. A member is also removed.
@@ -9382,9 +10535,14 @@ pub mod trust_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
         ) -> std::result::Result<tonic::Response<super::RevokeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/Revoke");
             let mut req = request.into_request();
@@ -9395,9 +10553,14 @@ pub mod trust_client {
             &mut self,
             request: impl tonic::IntoRequest<super::WhoAmIRequest>,
         ) -> std::result::Result<tonic::Response<super::WhoAmIReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Trust/WhoAmI");
             let mut req = request.into_request();
@@ -9413,7 +10576,7 @@ pub mod trust_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TrustServer.
@@ -9442,7 +10605,10 @@ pub mod trust_server {
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenReply>,
+            tonic::Status,
+        >;
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
@@ -9450,7 +10616,10 @@ pub mod trust_server {
         async fn remove_token(
             &self,
             request: tonic::Request<super::RemoveTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveTokenReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveTokenReply>,
+            tonic::Status,
+        >;
         /// Revokes all certificates issued to a subject so far. A member is also removed.
         async fn revoke(
             &self,
@@ -9482,7 +10651,10 @@ pub mod trust_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -9537,15 +10709,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/Enrol" => {
                     #[allow(non_camel_case_types)]
                     struct EnrolSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::EnrolRequest> for EnrolSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::EnrolRequest>
+                    for EnrolSvc<T> {
                         type Response = super::EnrolReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnrolRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Trust>::enrol(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::enrol(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9574,15 +10752,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/Renew" => {
                     #[allow(non_camel_case_types)]
                     struct RenewSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RenewRequest> for RenewSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::RenewRequest>
+                    for RenewSvc<T> {
                         type Response = super::RenewReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RenewRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Trust>::renew(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::renew(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9611,16 +10795,23 @@ pub mod trust_server {
                 "/muster.v1.Trust/RenewExpired" => {
                     #[allow(non_camel_case_types)]
                     struct RenewExpiredSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RenewExpiredRequest> for RenewExpiredSvc<T> {
+                    impl<
+                        T: Trust,
+                    > tonic::server::UnaryService<super::RenewExpiredRequest>
+                    for RenewExpiredSvc<T> {
                         type Response = super::RenewReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RenewExpiredRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::renew_expired(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::renew_expired(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9649,16 +10840,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest> for CreateTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
                         type Response = super::CreateTokenReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::create_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::create_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9687,16 +10883,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/ListTokens" => {
                     #[allow(non_camel_case_types)]
                     struct ListTokensSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ListTokensRequest> for ListTokensSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::ListTokensRequest>
+                    for ListTokensSvc<T> {
                         type Response = super::ListTokensReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListTokensRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::list_tokens(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::list_tokens(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9725,16 +10926,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/RemoveToken" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RemoveTokenRequest> for RemoveTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::RemoveTokenRequest>
+                    for RemoveTokenSvc<T> {
                         type Response = super::RemoveTokenReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::remove_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::remove_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9763,15 +10969,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/Revoke" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RevokeRequest> for RevokeSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::RevokeRequest>
+                    for RevokeSvc<T> {
                         type Response = super::RevokeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Trust>::revoke(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::revoke(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9800,15 +11012,21 @@ pub mod trust_server {
                 "/muster.v1.Trust/WhoAmI" => {
                     #[allow(non_camel_case_types)]
                     struct WhoAmISvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::WhoAmIRequest> for WhoAmISvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::WhoAmIRequest>
+                    for WhoAmISvc<T> {
                         type Response = super::WhoAmIReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WhoAmIRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Trust>::who_am_i(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::who_am_i(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9834,16 +11052,25 @@ pub mod trust_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -10004,10 +11231,10 @@ pub mod people_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct PeopleClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10035,13 +11262,14 @@ pub mod people_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PeopleClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -10080,26 +11308,42 @@ pub mod people_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangePersonRequest>,
         ) -> std::result::Result<tonic::Response<super::PersonInfo>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/AddPerson");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/AddPerson",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "AddPerson"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "AddPerson"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn update_person(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangePersonRequest>,
         ) -> std::result::Result<tonic::Response<super::PersonInfo>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/UpdatePerson");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/UpdatePerson",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "UpdatePerson"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "UpdatePerson"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a person with their credentials and roles.
@@ -10107,13 +11351,21 @@ pub mod people_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetPersonRequest>,
         ) -> std::result::Result<tonic::Response<super::PersonInfo>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/GetPerson");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/GetPerson",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "GetPerson"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "GetPerson"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists people without their credentials and roles.
@@ -10124,13 +11376,21 @@ pub mod people_client {
             tonic::Response<tonic::codec::Streaming<super::PersonInfo>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/ListPeople");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/ListPeople",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "ListPeople"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "ListPeople"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Atomically removes a person with their credentials, roles and Unix account, and suspends their
@@ -10138,42 +11398,75 @@ pub mod people_client {
         pub async fn remove_person(
             &mut self,
             request: impl tonic::IntoRequest<super::RemovePersonRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemovePersonReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePersonReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/RemovePerson");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/RemovePerson",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "RemovePerson"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "RemovePerson"));
             self.inner.unary(req, path, codec).await
         }
         /// Creates an invitation in place of the person's earlier one. The person is added if necessary.
         pub async fn invite_person(
             &mut self,
             request: impl tonic::IntoRequest<super::InvitePersonRequest>,
-        ) -> std::result::Result<tonic::Response<super::InvitePersonReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::InvitePersonReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/InvitePerson");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/InvitePerson",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "InvitePerson"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "InvitePerson"));
             self.inner.unary(req, path, codec).await
         }
         /// Exchanges an invitation for a login. The request authenticates itself.
         pub async fn redeem_invitation(
             &mut self,
             request: impl tonic::IntoRequest<super::RedeemInvitationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.People/RedeemInvitation");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.People/RedeemInvitation",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.People", "RedeemInvitation"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.People", "RedeemInvitation"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -10185,7 +11478,7 @@ pub mod people_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeopleServer.
@@ -10207,7 +11500,8 @@ pub mod people_server {
         /// Server streaming response type for the ListPeople method.
         type ListPeopleStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PersonInfo, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Lists people without their credentials and roles.
         async fn list_people(
@@ -10219,17 +11513,26 @@ pub mod people_server {
         async fn remove_person(
             &self,
             request: tonic::Request<super::RemovePersonRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemovePersonReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePersonReply>,
+            tonic::Status,
+        >;
         /// Creates an invitation in place of the person's earlier one. The person is added if necessary.
         async fn invite_person(
             &self,
             request: tonic::Request<super::InvitePersonRequest>,
-        ) -> std::result::Result<tonic::Response<super::InvitePersonReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InvitePersonReply>,
+            tonic::Status,
+        >;
         /// Exchanges an invitation for a login. The request authenticates itself.
         async fn redeem_invitation(
             &self,
             request: tonic::Request<super::RedeemInvitationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct PeopleServer<T> {
@@ -10252,7 +11555,10 @@ pub mod people_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -10307,16 +11613,23 @@ pub mod people_server {
                 "/muster.v1.People/AddPerson" => {
                     #[allow(non_camel_case_types)]
                     struct AddPersonSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::ChangePersonRequest> for AddPersonSvc<T> {
+                    impl<
+                        T: People,
+                    > tonic::server::UnaryService<super::ChangePersonRequest>
+                    for AddPersonSvc<T> {
                         type Response = super::PersonInfo;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangePersonRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::add_person(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::add_person(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10345,16 +11658,23 @@ pub mod people_server {
                 "/muster.v1.People/UpdatePerson" => {
                     #[allow(non_camel_case_types)]
                     struct UpdatePersonSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::ChangePersonRequest> for UpdatePersonSvc<T> {
+                    impl<
+                        T: People,
+                    > tonic::server::UnaryService<super::ChangePersonRequest>
+                    for UpdatePersonSvc<T> {
                         type Response = super::PersonInfo;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangePersonRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::update_person(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::update_person(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10383,16 +11703,21 @@ pub mod people_server {
                 "/muster.v1.People/GetPerson" => {
                     #[allow(non_camel_case_types)]
                     struct GetPersonSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::GetPersonRequest> for GetPersonSvc<T> {
+                    impl<T: People> tonic::server::UnaryService<super::GetPersonRequest>
+                    for GetPersonSvc<T> {
                         type Response = super::PersonInfo;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetPersonRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::get_person(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::get_person(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10421,20 +11746,24 @@ pub mod people_server {
                 "/muster.v1.People/ListPeople" => {
                     #[allow(non_camel_case_types)]
                     struct ListPeopleSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::ServerStreamingService<super::ListPeopleRequest>
-                        for ListPeopleSvc<T>
-                    {
+                    impl<
+                        T: People,
+                    > tonic::server::ServerStreamingService<super::ListPeopleRequest>
+                    for ListPeopleSvc<T> {
                         type Response = super::PersonInfo;
                         type ResponseStream = T::ListPeopleStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListPeopleRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::list_people(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::list_people(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10463,16 +11792,23 @@ pub mod people_server {
                 "/muster.v1.People/RemovePerson" => {
                     #[allow(non_camel_case_types)]
                     struct RemovePersonSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::RemovePersonRequest> for RemovePersonSvc<T> {
+                    impl<
+                        T: People,
+                    > tonic::server::UnaryService<super::RemovePersonRequest>
+                    for RemovePersonSvc<T> {
                         type Response = super::RemovePersonReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemovePersonRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::remove_person(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::remove_person(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10501,16 +11837,23 @@ pub mod people_server {
                 "/muster.v1.People/InvitePerson" => {
                     #[allow(non_camel_case_types)]
                     struct InvitePersonSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::InvitePersonRequest> for InvitePersonSvc<T> {
+                    impl<
+                        T: People,
+                    > tonic::server::UnaryService<super::InvitePersonRequest>
+                    for InvitePersonSvc<T> {
                         type Response = super::InvitePersonReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::InvitePersonRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as People>::invite_person(&inner, request).await };
+                            let fut = async move {
+                                <T as People>::invite_person(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10539,11 +11882,15 @@ pub mod people_server {
                 "/muster.v1.People/RedeemInvitation" => {
                     #[allow(non_camel_case_types)]
                     struct RedeemInvitationSvc<T: People>(pub Arc<T>);
-                    impl<T: People> tonic::server::UnaryService<super::RedeemInvitationRequest>
-                        for RedeemInvitationSvc<T>
-                    {
+                    impl<
+                        T: People,
+                    > tonic::server::UnaryService<super::RedeemInvitationRequest>
+                    for RedeemInvitationSvc<T> {
                         type Response = super::CreateTokenReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RedeemInvitationRequest>,
@@ -10577,16 +11924,25 @@ pub mod people_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -10648,10 +12004,10 @@ pub mod sign_in_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct SignInClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10679,13 +12035,14 @@ pub mod sign_in_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SignInClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -10724,14 +12081,25 @@ pub mod sign_in_client {
         pub async fn begin_login(
             &mut self,
             request: impl tonic::IntoRequest<super::BeginLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::BeginLoginReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::BeginLoginReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.SignIn/BeginLogin");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.SignIn/BeginLogin",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.SignIn", "BeginLogin"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.SignIn", "BeginLogin"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the credential that a sign-in of the last ten minutes has created, or NOT_FOUND if the
@@ -10739,14 +12107,25 @@ pub mod sign_in_client {
         pub async fn finish_login(
             &mut self,
             request: impl tonic::IntoRequest<super::FinishLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::FinishLoginReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::FinishLoginReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.SignIn/FinishLogin");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.SignIn/FinishLogin",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.SignIn", "FinishLogin"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.SignIn", "FinishLogin"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -10758,7 +12137,7 @@ pub mod sign_in_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SignInServer.
@@ -10774,7 +12153,10 @@ pub mod sign_in_server {
         async fn finish_login(
             &self,
             request: tonic::Request<super::FinishLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::FinishLoginReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FinishLoginReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct SignInServer<T> {
@@ -10797,7 +12179,10 @@ pub mod sign_in_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -10852,16 +12237,21 @@ pub mod sign_in_server {
                 "/muster.v1.SignIn/BeginLogin" => {
                     #[allow(non_camel_case_types)]
                     struct BeginLoginSvc<T: SignIn>(pub Arc<T>);
-                    impl<T: SignIn> tonic::server::UnaryService<super::BeginLoginRequest> for BeginLoginSvc<T> {
+                    impl<T: SignIn> tonic::server::UnaryService<super::BeginLoginRequest>
+                    for BeginLoginSvc<T> {
                         type Response = super::BeginLoginReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BeginLoginRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as SignIn>::begin_login(&inner, request).await };
+                            let fut = async move {
+                                <T as SignIn>::begin_login(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10890,16 +12280,23 @@ pub mod sign_in_server {
                 "/muster.v1.SignIn/FinishLogin" => {
                     #[allow(non_camel_case_types)]
                     struct FinishLoginSvc<T: SignIn>(pub Arc<T>);
-                    impl<T: SignIn> tonic::server::UnaryService<super::FinishLoginRequest> for FinishLoginSvc<T> {
+                    impl<
+                        T: SignIn,
+                    > tonic::server::UnaryService<super::FinishLoginRequest>
+                    for FinishLoginSvc<T> {
                         type Response = super::FinishLoginReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FinishLoginRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as SignIn>::finish_login(&inner, request).await };
+                            let fut = async move {
+                                <T as SignIn>::finish_login(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10925,16 +12322,25 @@ pub mod sign_in_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -11008,10 +12414,10 @@ pub mod blobs_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Members serve it to agents and other members; agents serve it to other agents.
     /// It replaces ImageParts and FolderParts, which remain for peers of version 0.2 and older.
     #[derive(Debug, Clone)]
@@ -11041,13 +12447,14 @@ pub mod blobs_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BlobsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11091,9 +12498,14 @@ pub mod blobs_client {
             tonic::Response<tonic::codec::Streaming<super::BlobChunk>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/muster.v1.Blobs/GetBlobs");
             let mut req = request.into_request();
@@ -11109,7 +12521,7 @@ pub mod blobs_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BlobsServer.
@@ -11118,7 +12530,8 @@ pub mod blobs_server {
         /// Server streaming response type for the GetBlobs method.
         type GetBlobsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BlobChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams blobs in the order of the request. Waits for blobs that the server is still fetching itself, and ends early
         /// at the first blob that it cannot provide.
@@ -11150,7 +12563,10 @@ pub mod blobs_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11205,17 +12621,24 @@ pub mod blobs_server {
                 "/muster.v1.Blobs/GetBlobs" => {
                     #[allow(non_camel_case_types)]
                     struct GetBlobsSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::ServerStreamingService<super::GetBlobsRequest> for GetBlobsSvc<T> {
+                    impl<
+                        T: Blobs,
+                    > tonic::server::ServerStreamingService<super::GetBlobsRequest>
+                    for GetBlobsSvc<T> {
                         type Response = super::BlobChunk;
                         type ResponseStream = T::GetBlobsStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetBlobsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::get_blobs(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::get_blobs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11241,16 +12664,25 @@ pub mod blobs_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -11346,10 +12778,10 @@ pub mod gateways_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct GatewaysClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11377,13 +12809,14 @@ pub mod gateways_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             GatewaysClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11426,27 +12859,46 @@ pub mod gateways_client {
             tonic::Response<tonic::codec::Streaming<super::GatewayBytes>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Gateways/Connect");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Gateways/Connect",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Gateways", "Connect"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Gateways", "Connect"));
             self.inner.streaming(req, path, codec).await
         }
         /// Reports the load that a member's gateway has seen. Only the leader accepts this call.
         pub async fn report_load(
             &mut self,
             request: impl tonic::IntoRequest<super::LoadReport>,
-        ) -> std::result::Result<tonic::Response<super::LoadReportReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LoadReportReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Gateways/ReportLoad");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Gateways/ReportLoad",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Gateways", "ReportLoad"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Gateways", "ReportLoad"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -11458,7 +12910,7 @@ pub mod gateways_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with GatewaysServer.
@@ -11467,7 +12919,8 @@ pub mod gateways_server {
         /// Server streaming response type for the Connect method.
         type ConnectStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::GatewayBytes, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Carries one HTTP connection, on which the caller passes on requests that it has authorized.
         async fn connect(
@@ -11501,7 +12954,10 @@ pub mod gateways_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11556,18 +13012,26 @@ pub mod gateways_server {
                 "/muster.v1.Gateways/Connect" => {
                     #[allow(non_camel_case_types)]
                     struct ConnectSvc<T: Gateways>(pub Arc<T>);
-                    impl<T: Gateways> tonic::server::StreamingService<super::GatewayBytes> for ConnectSvc<T> {
+                    impl<
+                        T: Gateways,
+                    > tonic::server::StreamingService<super::GatewayBytes>
+                    for ConnectSvc<T> {
                         type Response = super::GatewayBytes;
                         type ResponseStream = T::ConnectStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::GatewayBytes>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::GatewayBytes>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Gateways>::connect(&inner, request).await };
+                            let fut = async move {
+                                <T as Gateways>::connect(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11596,16 +13060,21 @@ pub mod gateways_server {
                 "/muster.v1.Gateways/ReportLoad" => {
                     #[allow(non_camel_case_types)]
                     struct ReportLoadSvc<T: Gateways>(pub Arc<T>);
-                    impl<T: Gateways> tonic::server::UnaryService<super::LoadReport> for ReportLoadSvc<T> {
+                    impl<T: Gateways> tonic::server::UnaryService<super::LoadReport>
+                    for ReportLoadSvc<T> {
                         type Response = super::LoadReportReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LoadReport>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Gateways>::report_load(&inner, request).await };
+                            let fut = async move {
+                                <T as Gateways>::report_load(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11631,16 +13100,25 @@ pub mod gateways_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -11669,10 +13147,10 @@ pub mod notebooks_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Lets the browsers of users reach notebooks. Every member accepts these calls.
     #[derive(Debug, Clone)]
     pub struct NotebooksClient<T> {
@@ -11701,13 +13179,14 @@ pub mod notebooks_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NotebooksClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11747,13 +13226,21 @@ pub mod notebooks_client {
             &mut self,
             request: impl tonic::IntoRequest<super::NotebookLinkRequest>,
         ) -> std::result::Result<tonic::Response<super::NotebookLink>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Notebooks/CreateLink");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Notebooks/CreateLink",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Notebooks", "CreateLink"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Notebooks", "CreateLink"));
             self.inner.unary(req, path, codec).await
         }
         /// Carries one HTTP connection of the caller's browser to the gateway.
@@ -11764,13 +13251,21 @@ pub mod notebooks_client {
             tonic::Response<tonic::codec::Streaming<super::GatewayBytes>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Notebooks/Browse");
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Notebooks/Browse",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Notebooks", "Browse"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Notebooks", "Browse"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -11782,7 +13277,7 @@ pub mod notebooks_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NotebooksServer.
@@ -11796,7 +13291,8 @@ pub mod notebooks_server {
         /// Server streaming response type for the Browse method.
         type BrowseStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::GatewayBytes, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Carries one HTTP connection of the caller's browser to the gateway.
         async fn browse(
@@ -11826,7 +13322,10 @@ pub mod notebooks_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11881,16 +13380,23 @@ pub mod notebooks_server {
                 "/muster.v1.Notebooks/CreateLink" => {
                     #[allow(non_camel_case_types)]
                     struct CreateLinkSvc<T: Notebooks>(pub Arc<T>);
-                    impl<T: Notebooks> tonic::server::UnaryService<super::NotebookLinkRequest> for CreateLinkSvc<T> {
+                    impl<
+                        T: Notebooks,
+                    > tonic::server::UnaryService<super::NotebookLinkRequest>
+                    for CreateLinkSvc<T> {
                         type Response = super::NotebookLink;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NotebookLinkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Notebooks>::create_link(&inner, request).await };
+                            let fut = async move {
+                                <T as Notebooks>::create_link(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11919,18 +13425,26 @@ pub mod notebooks_server {
                 "/muster.v1.Notebooks/Browse" => {
                     #[allow(non_camel_case_types)]
                     struct BrowseSvc<T: Notebooks>(pub Arc<T>);
-                    impl<T: Notebooks> tonic::server::StreamingService<super::GatewayBytes> for BrowseSvc<T> {
+                    impl<
+                        T: Notebooks,
+                    > tonic::server::StreamingService<super::GatewayBytes>
+                    for BrowseSvc<T> {
                         type Response = super::GatewayBytes;
                         type ResponseStream = T::BrowseStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::GatewayBytes>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::GatewayBytes>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Notebooks>::browse(&inner, request).await };
+                            let fut = async move {
+                                <T as Notebooks>::browse(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11956,16 +13470,25 @@ pub mod notebooks_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
