@@ -6,25 +6,33 @@ mod tests;
 use std::fmt::Display;
 
 use muster_apimachinery::{ApiStatus, StatusReason};
+use muster_model::UnreadableManifest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A status exists, but this version cannot parse it. Acting as if there were none would repeat or
-/// undo the work that it records.
+/// This version cannot parse a status, or a manifest from which a status is computed. Acting as if
+/// there were none would repeat or undo the work that it records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the status of {object} cannot be read: {cause}; if a newer version of Muster wrote it, \
+    "the {part} of {object} cannot be read: {cause}; if a newer version of Muster wrote it, \
      upgrade to that version, and otherwise delete the object"
 )]
 pub struct UnreadableStatus {
+    part: &'static str,
     object: String,
     cause: String,
 }
 
 impl UnreadableStatus {
     fn new(object: impl Display, cause: impl Display) -> Self {
-        Self { object: object.to_string(), cause: cause.to_string() }
+        Self { part: "status", object: object.to_string(), cause: cause.to_string() }
+    }
+}
+
+impl From<UnreadableManifest> for UnreadableStatus {
+    fn from(error: UnreadableManifest) -> Self {
+        Self { part: "manifest", object: error.object, cause: error.cause }
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use muster_model::{ObjectKey, Reason, Timestamp, Uid};
+use muster_kinds::UnreadableStatus;
+use muster_model::{ObjectKey, Reason, Timestamp, Uid, UnreadableManifest};
 use muster_state::{Object, OwnedIndex, State, Step};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -56,26 +57,26 @@ pub struct View<'v> {
 impl View<'_> {
     /// Returns the object's `spec`, parsed once for each version of its manifest.
     ///
-    /// Returns `None` if it is not a `T`, which admission rules out for the resource's own spec
-    /// type.
-    pub fn spec<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        self.parse_once(|| self.object.spec())
+    /// # Errors
+    /// It is not a `T`, for example because another version has admitted it.
+    pub fn spec<T: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+    ) -> Result<Arc<T>, UnreadableStatus> {
+        self.parse_once(|| self.object.spec(self.key))
     }
 
     /// Returns the object's whole manifest, parsed once for each version.
-    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
-        self.parse_once(|| serde_json::from_str(&self.object.json).ok().map(Manifest))
+    pub(crate) fn manifest(&self) -> Result<Arc<Manifest>, UnreadableStatus> {
+        self.parse_once(|| self.object.manifest(self.key).map(Manifest))
     }
 
     fn parse_once<T: Send + Sync + 'static>(
         &self,
-        parse: impl FnOnce() -> Option<T>,
-    ) -> Option<Arc<T>> {
-        self.cache.with(|parsed: &mut Option<Arc<T>>| {
-            if parsed.is_none() {
-                *parsed = parse().map(Arc::new);
-            }
-            parsed.clone()
+        parse: impl FnOnce() -> Result<T, UnreadableManifest>,
+    ) -> Result<Arc<T>, UnreadableStatus> {
+        self.cache.with(|parsed: &mut Option<Arc<T>>| match parsed {
+            Some(parsed) => Ok(Arc::clone(parsed)),
+            None => Ok(Arc::clone(parsed.insert(Arc::new(parse()?)))),
         })
     }
 

@@ -70,11 +70,12 @@ impl Controller for Experiments {
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         match (view.manifest(), view.spec()) {
-            (Some(manifest), Some(spec)) if view.object.deleting.is_none() => {
+            _ if view.object.deleting.is_some() => Outcome::finished(),
+            (Ok(manifest), Ok(spec)) => {
                 let experiment = Experiment { view, object: &manifest.0, spec: &spec };
                 experiment.reconcile().unwrap_or_else(|error| view.report_unreadable(&error))
             }
-            _ => Outcome::finished(),
+            (Err(error), _) | (_, Err(error)) => view.report_unreadable(&error),
         }
     }
 }

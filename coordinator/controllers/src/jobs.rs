@@ -22,7 +22,12 @@ pub fn known_runtimes(state: &State) -> Runtimes {
 /// Returns the PodGroups that the jobs of a namespace may refer to.
 pub fn known_pod_groups(state: &State, namespace: &str) -> PodGroups {
     let groups = state.objects_in("podgroups.scheduling.k8s.io", namespace);
-    groups.map(|(key, group)| (key.name.clone(), group.spec().unwrap_or_default())).collect()
+    // A job that refers to an unreadable group is treated like one whose group is missing.
+    let readable = groups.filter_map(|(key, group)| {
+        let spec: Option<Value> = group.spec(key).ok()?;
+        Some((key.name.clone(), spec.unwrap_or_default()))
+    });
+    readable.collect()
 }
 
 /// Returns the manifests of the PodDefaults of a namespace.

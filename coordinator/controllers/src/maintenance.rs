@@ -16,8 +16,12 @@ impl Controller for MaintenanceWindows {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let end =
-            view.manifest().and_then(|manifest| timestamp(manifest.0["spec"]["end"].as_str()?));
+        let manifest = match view.manifest() {
+            Ok(manifest) => manifest,
+            Err(error) => return view.report_unreadable(&error),
+        };
+
+        let end = manifest.0["spec"]["end"].as_str().and_then(timestamp);
         match end {
             Some(end) if end > view.now => Outcome { wake: Some(end), ..Outcome::default() },
             Some(_) if view.object.deleting.is_none() => {

@@ -36,7 +36,10 @@ impl Controller for Notebooks {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let manifest = match view.manifest() {
+            Ok(manifest) => manifest,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let manifest = &manifest.0;
         let is_stopped = notebooks::is_stopped(manifest) || view.object.deleting.is_some();
         let before = match view.status::<NotebookStatus>() {

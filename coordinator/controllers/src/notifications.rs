@@ -28,7 +28,10 @@ impl Controller for Notifications {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Some(spec) = view.spec::<NotificationSpec>() else { return Outcome::finished() };
+        let spec = match view.spec::<NotificationSpec>() {
+            Ok(spec) => spec,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let name = &spec.webhook;
         let deadline = view.object.created.plus(DELIVERY_PERIOD);
         let question = Question::Delivery { deadline };

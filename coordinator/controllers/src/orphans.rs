@@ -19,9 +19,10 @@ pub(crate) fn is_orphan(state: &State, item: &Owned) -> bool {
     if owners.is_empty() || owners.iter().any(|uid| is_stored(state, uid)) {
         return false;
     }
-    let object: Value = manifest_text(state, item)
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
+    // An unreadable manifest may name an owner that is not stored.
+    let Some(Ok(object)) = manifest_text(state, item).map(serde_json::from_str::<Value>) else {
+        return false;
+    };
     let references = object["metadata"]["ownerReferences"].as_array();
     !references.into_iter().flatten().any(|reference| may_exist(state, reference))
 }

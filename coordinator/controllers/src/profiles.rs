@@ -6,7 +6,7 @@ mod parts;
 
 use muster_kinds::queues::ChangeError;
 use muster_kinds::{Condition, ConditionStatus, ProfileCondition, ProfileStatus, Resource, Source};
-use muster_model::{Millis, Namespace, ObjectKey, Severity};
+use muster_model::{Millis, Namespace, ObjectKey, Severity, UnreadableManifest};
 use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
@@ -38,6 +38,8 @@ enum Error {
     Queue(ObjectKey, ChangeError),
     #[error(transparent)]
     Invalid(#[from] AdmissionError),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableManifest),
 }
 
 impl Controller for Profiles {
@@ -46,8 +48,12 @@ impl Controller for Profiles {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
+        let spec = match view.object.spec::<Option<Value>>(view.key) {
+            Ok(spec) => spec,
+            Err(error) => return view.report_unreadable(&error.into()),
+        };
         let namespace = Namespace::new(view.key.name.as_str()).ok();
-        let (Some(namespace), Some(spec)) = (namespace, view.spec::<Value>()) else {
+        let (Some(namespace), Some(spec)) = (namespace, spec) else {
             return Outcome::finished();
         };
         if view.object.deleting.is_some() {
@@ -138,7 +144,7 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
             return Err(Error::Foreign(key));
         }
 
-        let stored: Value = serde_json::from_str(&old.json).unwrap_or_default();
+        let stored: Value = old.manifest(&key)?;
         let mut restored = stored.clone();
         if let Err(error) = part.managed.restore(&mut restored, &manifest) {
             return Err(Error::Queue(key, error));

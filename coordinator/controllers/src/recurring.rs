@@ -7,7 +7,7 @@ use muster_kinds::pipelines::{
     RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, RunState, VersionReference,
 };
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::{ObjectKey, Timestamp, Uid};
+use muster_model::{ObjectKey, Timestamp, Uid, UnreadableManifest};
 use muster_pipelines::{Attempt, Macros, Pipeline, Problems, Schedule, StepId};
 use muster_state::{Object, Owned, PutObject, PutOwned, Step};
 use serde_json::json;
@@ -31,7 +31,10 @@ impl Controller for Recurring {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Some(spec) = view.spec::<RecurringSpec>() else { return Outcome::finished() };
+        let spec = match view.spec::<RecurringSpec>() {
+            Ok(spec) => spec,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let schedule = spec.schedule();
         let (Ok(schedule), None) = (schedule, view.object.deleting) else {
             return Outcome::finished();
@@ -172,6 +175,8 @@ enum RunError {
     MissingVersion,
     #[error(transparent)]
     Invalid(#[from] Problems),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableManifest),
 }
 
 /// Builds the run for a scheduled time.
@@ -184,7 +189,7 @@ fn build_run(
     let mut spec = recurring.run.clone();
     if spec.pipeline_spec.is_null() {
         let reference = spec.pipeline_version.unwrap_or_default();
-        let version = pipeline_version(view.state, &reference);
+        let version = pipeline_version(view.state, &reference)?;
         let version = version.ok_or(RunError::MissingVersion)?;
         spec.pipeline_version =
             Some(VersionReference { pipeline_version_id: version.id.0, ..reference });
@@ -225,10 +230,7 @@ fn build_run(
         "spec": spec,
     });
 
-    muster_kinds::inherit_scheduling(
-        &serde_json::from_str(&view.object.json).unwrap_or_default(),
-        &mut manifest,
-    );
+    muster_kinds::inherit_scheduling(&view.object.manifest(view.key)?, &mut manifest);
 
     let object = PutObject {
         based_on: view.state.tables().objects.version(&key),

@@ -77,7 +77,9 @@ impl JobsWithCopies {
 }
 
 fn policy(state: &State) -> Retention {
-    let spec = state.tables().objects.get(&Retention::key()).and_then(Object::spec);
+    let key = Retention::key();
+    // Without a readable policy, everything is kept.
+    let spec = state.tables().objects.get(&key).and_then(|policy| policy.spec(&key).ok());
     spec.map(|spec: serde_json::Value| Retention::of_spec(&spec)).unwrap_or_default()
 }
 
@@ -120,20 +122,23 @@ pub fn ended_at(state: &State, key: &ObjectKey, object: &Object) -> Option<Times
     struct Status {
         completion_time: String,
     }
+    #[derive(Deserialize)]
+    struct ResultSpec {
+        step: Uid,
+    }
+
     if key.resource == RESULTS {
+        // An unreadable entry is of no use to the cache, and expires by its own age.
+        let Ok(ResultSpec { step }) = object.spec(key) else { return Some(object.created) };
         // A later run of the step renews the entry.
-        return Some(step_ended_at(state, object).unwrap_or(object.created));
+        return Some(step_ended_at(state, &step).unwrap_or(object.created));
     }
     timestamp(&serde_json::from_str::<Status>(object.status.as_deref()?).ok()?.completion_time)
 }
 
 /// Returns when the step ended whose result a StepResult names.
-fn step_ended_at(state: &State, result: &Object) -> Option<Timestamp> {
-    #[derive(Deserialize)]
-    struct Spec {
-        step: Uid,
-    }
-    let job = state.job_by_uid(&result.spec::<Spec>()?.step)?;
+fn step_ended_at(state: &State, step: &Uid) -> Option<Timestamp> {
+    let job = state.job_by_uid(step)?;
     match state.tables().archive.get(&job) {
         Some(archived) => Some(archived.completed),
         None => state.status(job)?.completed,

@@ -131,7 +131,10 @@ impl Controller for Runs {
             Err(error) => return view.report_unreadable(&error),
         };
 
-        let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
+        let parsed = match view.spec::<ParsedRun>() {
+            Ok(parsed) => parsed,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let ParsedRun { spec, pipeline, .. } = &*parsed;
         let has_ended = status.state.is_final() && status.retries == spec.retries;
         if view.object.deleting.is_some() {

@@ -31,7 +31,10 @@ impl Controller for Tensorboards {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let manifest = match view.manifest() {
+            Ok(manifest) => manifest,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let logspath = manifest.0["spec"]["logspath"].as_str().unwrap_or_default();
         let Ok(logs) = LogsPath::parse(logspath) else { return Outcome::finished() };
         let Ok(namespace) = Namespace::new(&*view.key.namespace) else {

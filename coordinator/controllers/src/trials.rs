@@ -46,7 +46,10 @@ impl Controller for Trials {
             return Outcome::finished();
         }
 
-        let Some(spec) = view.spec::<TrialSpec>() else { return Outcome::finished() };
+        let spec = match view.spec::<TrialSpec>() {
+            Ok(spec) => spec,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let status = match view.status::<TrialStatus>() {
             Ok(status) => status,
             Err(error) => return view.report_unreadable(&error),

@@ -1,8 +1,8 @@
 //! Looks up the versions of uploaded pipelines.
 
 use muster_kinds::pipelines::{VERSIONS, VersionReference, VersionSpec};
-use muster_model::{ObjectKey, Uid};
-use muster_state::State;
+use muster_model::{ObjectKey, Uid, UnreadableManifest};
+use muster_state::{Owned, State};
 use serde::Deserialize;
 
 /// A version of a pipeline.
@@ -22,22 +22,35 @@ struct PipelineName {
 }
 
 /// Returns the referenced version, or the pipeline's newest one if the reference names no version.
-pub fn pipeline_version(state: &State, reference: &VersionReference) -> Option<PipelineVersion> {
+///
+/// # Errors
+/// The version does not parse.
+pub fn pipeline_version(
+    state: &State,
+    reference: &VersionReference,
+) -> Result<Option<PipelineVersion>, UnreadableManifest> {
     let VersionReference { pipeline_id, pipeline_version_id } = reference;
     let key = match &**pipeline_version_id {
-        "" => newest(state, state.object_by_uid(&Uid(pipeline_id.clone()))?)?,
-        id => state.object_by_uid(&Uid(id.to_owned()))?,
+        "" => state.object_by_uid(&Uid(pipeline_id.clone())).and_then(|key| newest(state, key)),
+        id => state.object_by_uid(&Uid(id.to_owned())),
     };
-    if key.resource != VERSIONS {
-        return None;
-    }
-    let object = state.tables().objects.get(key)?;
-    Some(PipelineVersion { id: object.uid.clone(), spec: object.spec()? })
+    let Some(key) = key.filter(|key| key.resource == VERSIONS) else { return Ok(None) };
+    let Some(object) = state.tables().objects.get(key) else { return Ok(None) };
+    Ok(Some(PipelineVersion { id: object.uid.clone(), spec: object.spec(key)? }))
 }
 
 fn newest<'s>(state: &'s State, pipeline: &ObjectKey) -> Option<&'s ObjectKey> {
-    let versions = state.objects_in(VERSIONS, &pipeline.namespace).filter(|(_, object)| {
-        object.spec::<PipelineName>().is_some_and(|spec| spec.pipeline_name == pipeline.name)
-    });
+    let versions =
+        state.objects_in(VERSIONS, &pipeline.namespace).filter(|(key, object)| match object
+            .spec::<PipelineName>(
+            key,
+        ) {
+            Ok(spec) => spec.pipeline_name == pipeline.name,
+            // An older version must not run in place of an unreadable one.
+            Err(_) => state
+                .owners_of(&Owned::Object((*key).clone()))
+                .iter()
+                .any(|owner| state.object_by_uid(owner) == Some(pipeline)),
+        });
     versions.max_by_key(|(_, object)| object.created).map(|(key, _)| key)
 }

@@ -57,10 +57,16 @@ async fn build_index(
     let mut runs = request.list::<IgnoredSpec>(RUN, namespace).await?;
     runs.retain(|run| run_ids.is_empty() || run_ids.contains(&*run.uid));
     let state = request.state().await?;
+    let is_of_all_runs = run_ids.is_empty();
     let work = move || {
         let mut index = ArtifactIndex::default();
         for run in &runs {
-            index.add(&state, run)?;
+            match index.add(&state, run) {
+                Err(error) if is_of_all_runs => {
+                    tracing::warn!(error = %error.message, "the artifacts of a run are not listed");
+                }
+                added => added?,
+            }
         }
         Ok(index)
     };

@@ -118,8 +118,9 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
     page(&RUNS, rows, &request.query, |row| {
         let id = text(&row, "run_id");
         match muster_controllers::run_spec(&snapshot, &id) {
-            Some(spec) => with_pipeline(row, spec),
-            None => row,
+            Ok(Some(spec)) => with_pipeline(row, spec),
+            Ok(None) => row,
+            Err(error) => with_error(row, &error),
         }
     })
 }
@@ -128,7 +129,11 @@ pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
     let run = request.find::<RunSummary>(RUN, "get", id).await?;
     let snapshot = request.state().await?;
     let mut row = row(&run, &RunStatus::read(&run.key, run.status.as_deref())?);
-    if let Some(progress) = run_progress(&snapshot, &run.key)? {
+    let progress = match run_progress(&snapshot, &run.key) {
+        Ok(progress) => progress,
+        Err(error) => return Ok(with_error(row, &error)),
+    };
+    if let Some(progress) = progress {
         row["run_details"] =
             json!({"task_details": tasks::details(&snapshot, &run.key, id, &progress)});
         row = with_pipeline(row, progress.spec);

@@ -7,7 +7,7 @@ use muster_apiserver::response::driver_status;
 use muster_apiserver::{
     Change, Deletion, Patch, Propagation, UnknownFields, Write, WriteOptions, write_error_status,
 };
-use muster_kinds::{Resource, rfc3339};
+use muster_kinds::{Resource, UnreadableStatus, rfc3339};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
 use muster_state::{Object, State};
 use serde::Deserialize;
@@ -69,17 +69,12 @@ pub(super) struct StoredObject<S> {
     pub(super) status: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Manifest<S> {
-    spec: S,
-}
-
 /// The spec type for callers that do not need the spec.
 pub(super) type IgnoredSpec = IgnoredAny;
 
-fn read<S: DeserializeOwned>(key: &ObjectKey, object: &Object) -> Option<StoredObject<S>> {
-    let Manifest { spec } = serde_json::from_str(&object.json).ok()?;
-    Some(StoredObject {
+fn read<S: DeserializeOwned>(key: &ObjectKey, object: &Object) -> Result<StoredObject<S>> {
+    let spec = object.spec(key).map_err(UnreadableStatus::from)?;
+    Ok(StoredObject {
         key: key.clone(),
         uid: object.uid.0.clone(),
         created: rfc3339_millis(object.created),
@@ -135,7 +130,7 @@ impl Request<'_> {
             ApiStatus::new(StatusReason::Forbidden, message)
         })?;
         let object = state.tables().objects.get(key).ok_or_else(not_found)?;
-        read(key, object).ok_or_else(not_found)
+        read(key, object)
     }
 
     /// Creates an object and returns its id. A `name` that ends with a dash is the prefix of a
@@ -275,7 +270,8 @@ pub(super) fn in_namespace<S: DeserializeOwned>(
     namespace: &Namespace,
 ) -> Result<impl Iterator<Item = StoredObject<S>>> {
     let objects = state.objects_in(&kind.resource()?.info().qualified(), namespace.as_str());
-    Ok(objects.filter_map(|(key, object)| read(key, object)))
+    // An unreadable object must not fail the list. A request for the object itself says why.
+    Ok(objects.filter_map(|(key, object)| read(key, object).ok()))
 }
 
 /// Derives a valid object name from an arbitrary display name, deterministically.

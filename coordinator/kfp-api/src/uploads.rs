@@ -8,6 +8,7 @@ use http::header;
 use multer::Multipart;
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_controllers::{PipelineVersion, pipeline_version};
+use muster_kinds::UnreadableStatus;
 use muster_kinds::pipelines::{Package, VersionReference};
 use muster_model::Namespace;
 use muster_pipelines::Pipeline;
@@ -275,7 +276,11 @@ pub(super) async fn versions(request: &Request<'_>, id: &str) -> Result {
             pipeline_id: id.into(),
             pipeline_version_id: text(&row, "pipeline_version_id"),
         };
-        if let Some(version) = pipeline_version(&state, &reference) {
+        let version = match pipeline_version(&state, &reference) {
+            Ok(version) => version,
+            Err(error) => return super::runs::with_error(row, &error.into()),
+        };
+        if let Some(version) = version {
             row["pipeline_spec"] =
                 combine_specs(version.spec.pipeline_spec, version.spec.platform_spec);
         }
@@ -325,7 +330,8 @@ pub(super) async fn resolve_version(
 ) -> Result<PipelineVersion> {
     let reference =
         VersionReference { pipeline_id: pipeline.into(), pipeline_version_id: version.into() };
-    let found = pipeline_version(&*request.state().await?, &reference).ok_or_else(|| {
+    let found = pipeline_version(&*request.state().await?, &reference);
+    let found = found.map_err(UnreadableStatus::from)?.ok_or_else(|| {
         let message = match version {
             "" => format!("there is no pipeline with the id {pipeline} that has a version"),
             id => format!("there is no pipeline version with the id {id}"),

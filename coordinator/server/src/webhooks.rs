@@ -37,7 +37,8 @@ impl Webhooks {
     pub(crate) async fn deliver(&self, notification: &ObjectKey, deadline: Timestamp) -> Answer {
         let withdrawn = || Answer::Unavailable("the notification is withdrawn".to_owned());
         let read = |state: &State| -> Option<NotificationSpec> {
-            state.tables().objects.get(notification)?.spec()
+            // The controller reports an unreadable notification, and asks for no delivery.
+            state.tables().objects.get(notification)?.spec(notification).ok()
         };
         let Some(spec) = self.driver.read_applied(read) else { return withdrawn() };
 

@@ -87,9 +87,9 @@ impl State {
         if !job.runs_as_owner {
             return Identity::Namespace;
         }
-        match self.mapping(&user).and_then(Object::spec) {
-            Some(Mapping { account, uid }) => Identity::User { user, account, uid },
-            None => Identity::Unmapped { user },
+        match self.mapping(&user).map(|mapping| mapping.spec(&user)) {
+            Some(Ok(Mapping { account, uid })) => Identity::User { user, account, uid },
+            None | Some(Err(_)) => Identity::Unmapped { user },
         }
     }
 
@@ -101,7 +101,10 @@ impl State {
 
     /// Whether the jobs of a namespace may run only on nodes that isolate users.
     pub(crate) fn requires_isolation(&self, namespace: &Namespace) -> bool {
-        let policy = self.tables().objects.get(&isolation_policy_key()).and_then(Object::spec);
+        let key = isolation_policy_key();
+        let Some(object) = self.tables().objects.get(&key) else { return false };
+        // An unreadable policy may cover any namespace.
+        let Ok(policy) = object.spec::<Option<IsolationPolicy>>(&key) else { return true };
         policy.is_some_and(|IsolationPolicy { all_namespaces, namespaces }| {
             all_namespaces == Some(true)
                 || namespaces.iter().flatten().any(|name| name == namespace.as_str())

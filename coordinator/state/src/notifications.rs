@@ -41,7 +41,8 @@ fn webhook_key(name: &str) -> ObjectKey {
 }
 
 fn spec_if_allowed(webhook: Option<&Object>, namespace: &str) -> Option<WebhookSpec> {
-    let spec: WebhookSpec = webhook?.spec()?;
+    // An unreadable webhook allows no namespace.
+    let spec: WebhookSpec = webhook?.spec(WEBHOOKS).ok()?;
     spec.allows(namespace).then_some(spec)
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fmt::Display;
 
 pub use muster_model::Failure;
 use muster_model::all_reduce::Measurement;
@@ -11,8 +12,10 @@ use muster_model::{
     EventReason, Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
     MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
     PreemptionCause, Progress, Rank, RankSet, ReplicaId, ReplicaPhase, RequestId, Resources,
-    RoleIndex, RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
+    RoleIndex, RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UnreadableManifest,
+    UserName,
 };
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::array::IndexRun;
@@ -494,13 +497,27 @@ impl Object {
         self.owner.as_ref().is_some_and(|owner| crate::charged_user(owner) == *user)
     }
 
-    /// Parses the object's `spec` field. Returns `None` if it is missing or is not a `T`.
-    pub fn spec<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+    /// Parses the object's manifest. `name` identifies the object in the error.
+    ///
+    /// # Errors
+    /// The manifest is not a `T`.
+    pub fn manifest<T: DeserializeOwned>(
+        &self,
+        name: impl Display,
+    ) -> Result<T, UnreadableManifest> {
+        serde_json::from_str(&self.json).map_err(|error| UnreadableManifest::new(name, error))
+    }
+
+    /// Parses the object's `spec` field. If it may be missing, `T` must be an `Option`.
+    ///
+    /// # Errors
+    /// The field is not a `T`.
+    pub fn spec<T: DeserializeOwned>(&self, name: impl Display) -> Result<T, UnreadableManifest> {
         #[derive(Deserialize)]
         struct Manifest<T> {
             spec: T,
         }
-        serde_json::from_str::<Manifest<T>>(&self.json).ok().map(|manifest| manifest.spec)
+        self.manifest::<Manifest<T>>(name).map(|manifest| manifest.spec)
     }
 }
 

@@ -6,6 +6,7 @@ use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::Reader;
 use muster_controllers::model_uses;
 use muster_driver::Clock;
+use muster_kinds::UnreadableStatus;
 use muster_kinds::models::{Maker, ModelCopies, ModelSpec, ModelVersion};
 use muster_kinds::timestamp;
 use muster_model::{Namespace, ObjectKey, Uid};
@@ -19,10 +20,7 @@ use super::view::{View, status_of, truncate_text};
 const DEFAULT_COLUMNS: usize = 3;
 
 pub(super) fn read_spec(key: &ObjectKey, object: &Object) -> Result<ModelSpec> {
-    object.spec().ok_or_else(|| {
-        let message = format!("The record of the model {} is unreadable.", key.name);
-        ApiStatus::new(StatusReason::InternalError, message)
-    })
+    Ok(object.spec(key).map_err(UnreadableStatus::from)?)
 }
 
 pub(super) fn list(view: View<'_>) -> Value {

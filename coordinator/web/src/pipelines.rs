@@ -8,6 +8,7 @@ use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext, audit};
 use muster_controllers::pipeline_version;
 use muster_driver::Clock;
+use muster_kinds::UnreadableStatus;
 use muster_kinds::pipelines::{RUNS, RecurringSpec, RecurringStatus, VERSIONS, VersionSpec};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Timestamp, Uid};
@@ -111,7 +112,7 @@ pub(super) fn pipeline_page(view: View<'_>, subject: &Subject) -> Result {
     let mut versions = versions(view.state, &key);
     versions.retain(|_| may("list", "PipelineVersion"));
     let version = chosen_version(&versions, view.query);
-    let spec = version.and_then(|version| version.spec::<VersionSpec>());
+    let spec = version.and_then(|version| version.spec::<VersionSpec>(&version.uid).ok());
     let pipeline = spec.and_then(|spec| Pipeline::read(&spec.pipeline_spec).ok());
     let mut runs = view.newest_first("PipelineRun");
     runs.retain(|(run, _)| run.namespace == key.namespace);
@@ -199,7 +200,8 @@ pub(super) async fn start(
 
     let missing = || not_found("This version of the pipeline was deleted.");
     let version = version.ok_or_else(missing)?;
-    let VersionSpec { pipeline_spec, platform_spec, .. } = version.spec().ok_or_else(missing)?;
+    let VersionSpec { pipeline_spec, platform_spec, .. } =
+        version.spec(&version.uid).map_err(UnreadableStatus::from)?;
     let pipeline = Pipeline::read(&pipeline_spec).map_err(|_| missing())?;
 
     let mut spec = json!({
@@ -300,7 +302,7 @@ fn render_schedule_row(
     status: &RecurringStatus,
 ) -> Option<Value> {
     let subject = Subject::of_object(key)?;
-    let spec = object.spec::<RecurringSpec>()?;
+    let spec = object.spec::<RecurringSpec>(key).ok()?;
     let next = next_time(&spec, status, object.created);
     let phase = match next {
         _ if spec.disabled => "Suspended",
@@ -333,13 +335,13 @@ fn render_schedule_row(
 pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let status = status_of::<RecurringStatus>(&subject.key(), object)?;
-    let recurring = object.spec::<RecurringSpec>().ok_or_else(|| subject.missing())?;
+    let recurring = object.spec::<RecurringSpec>(subject.key()).map_err(UnreadableStatus::from)?;
     let next_times = upcoming_times(&recurring, &status, object.created);
     let mut spec = recurring.run;
     let uploaded = run::uploaded_pipeline(view, &spec);
     if spec.pipeline_spec.is_null()
         && let Some(reference) = spec.pipeline_version.as_ref() && uploaded.is_some()
-        && let Some(version) = pipeline_version(view.state, reference)
+        && let Some(version) = pipeline_version(view.state, reference).map_err(UnreadableStatus::from)?
         // The reference may name a version of another namespace.
         && view.find("PipelineVersion", &version.id.0).is_some()
     {

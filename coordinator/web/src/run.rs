@@ -42,7 +42,8 @@ struct BriefPipeline {
 
 impl BriefSpec {
     pub(super) fn of(object: &Object) -> Self {
-        object.spec().unwrap_or_default()
+        // The row of an unreadable object stays in its list, and its page shows the error.
+        object.spec(&object.uid).unwrap_or_default()
     }
 
     /// The name that the compiled pipeline gives itself.

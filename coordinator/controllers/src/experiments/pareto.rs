@@ -69,7 +69,7 @@ impl Experiment<'_> {
         });
         let trial = ParetoTrial {
             trial_name: key.name.clone(),
-            parameter_assignments: trial::assignments(self.view, key),
+            parameter_assignments: trial::assignments(self.view, key)?,
             objectives: reported.collect(),
         };
         front.insert(front.partition_point(|member| losses(member) < new), trial);

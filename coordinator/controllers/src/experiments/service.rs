@@ -21,7 +21,8 @@ impl Experiments {
     pub fn wanted(state: &State, experiment: &ObjectKey) -> usize {
         let wanted = || {
             let object = state.tables().objects.get(experiment)?;
-            let spec: ExperimentSpec = object.spec()?;
+            // The controller reports an unreadable experiment, and starts no trials.
+            let spec: ExperimentSpec = object.spec(experiment).ok()?;
             match scaling(&spec, &Tally::of(state.owned_index(&object.uid))) {
                 Scaling::Up(count) => Some(count),
                 Scaling::Down(_) => None,

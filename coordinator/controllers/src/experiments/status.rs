@@ -146,7 +146,7 @@ impl Experiment<'_> {
                 status.memory.best = value;
                 status.current_optimal_trial = Optimal {
                     best_trial_name: key.name.clone(),
-                    parameter_assignments: trial::assignments(self.view, key),
+                    parameter_assignments: trial::assignments(self.view, key)?,
                     observation: BestObservation { metrics: observation.metrics },
                 };
             }

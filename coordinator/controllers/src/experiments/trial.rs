@@ -8,7 +8,7 @@ use muster_kinds::experiments::{
 };
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
-use muster_model::{ObjectKey, Uid};
+use muster_model::{ObjectKey, Uid, UnreadableManifest};
 use muster_state::{PutObject, PutOwned};
 use muster_tuning::{Outcome, Suggestion, Trial};
 use serde::Deserialize;
@@ -68,14 +68,18 @@ struct Assignments {
     parameter_assignments: Vec<Assignment>,
 }
 
-fn trial_manifest(view: &View<'_>, trial: &ObjectKey) -> Option<TrialManifest> {
-    serde_json::from_str(&view.state.tables().objects.get(trial)?.json).ok()
+fn trial_manifest(view: &View<'_>, trial: &ObjectKey) -> Result<TrialManifest, UnreadableManifest> {
+    match view.state.tables().objects.get(trial) {
+        Some(object) => object.manifest(trial),
+        None => Ok(TrialManifest::default()),
+    }
 }
 
-pub(super) fn assignments(view: &View<'_>, trial: &ObjectKey) -> Vec<Assignment> {
-    trial_manifest(view, trial)
-        .map(|manifest| manifest.spec.parameter_assignments)
-        .unwrap_or_default()
+pub(super) fn assignments(
+    view: &View<'_>,
+    trial: &ObjectKey,
+) -> Result<Vec<Assignment>, UnreadableManifest> {
+    Ok(trial_manifest(view, trial)?.spec.parameter_assignments)
 }
 
 impl Experiment<'_> {
@@ -137,8 +141,7 @@ impl Experiment<'_> {
         inspect: impl FnOnce(&[Trial]) -> T,
     ) -> Result<T, UnreadableStatus> {
         let parse = |key: &ObjectKey| {
-            // Admission rejects a trial that does not parse.
-            let manifest = trial_manifest(self.view, key).unwrap_or_default();
+            let manifest = trial_manifest(self.view, key)?;
             let assignments = manifest.spec.parameter_assignments.into_iter();
             Ok(Trial {
                 name: key.name.clone(),

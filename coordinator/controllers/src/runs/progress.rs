@@ -51,13 +51,13 @@ impl RunProgress {
 /// Returns the progress of a run, or `None` if the run does not exist.
 ///
 /// # Errors
-/// The status of the run does not parse.
+/// The manifest or the status of the run does not parse.
 pub fn run_progress(
     state: &State,
     key: &ObjectKey,
 ) -> Result<Option<RunProgress>, UnreadableStatus> {
     let Some(object) = state.tables().objects.get(key) else { return Ok(None) };
-    let Some(parsed) = object.spec::<ParsedRun>() else { return Ok(None) };
+    let parsed: ParsedRun = object.spec(key)?;
     let status = RunStatus::read(key, object.status.as_deref())?;
 
     let run = describe_run(key, object, &parsed, &status);
@@ -75,9 +75,12 @@ pub fn run_progress(
 }
 
 /// Returns the spec of the run with this uid, with the macros in its parameters expanded.
-pub fn run_spec(state: &State, id: &str) -> Option<RunSpec> {
-    let key = state.object_by_uid(&Uid(id.to_owned()))?;
-    let object = state.tables().objects.get(key)?;
-    let spec: RunSpec = object.spec()?;
-    Some(RunSpec { parameters: spec.expanded_parameters(id, object.created), ..spec })
+///
+/// # Errors
+/// The manifest of the run does not parse.
+pub fn run_spec(state: &State, id: &str) -> Result<Option<RunSpec>, UnreadableStatus> {
+    let Some(key) = state.object_by_uid(&Uid(id.to_owned())) else { return Ok(None) };
+    let Some(object) = state.tables().objects.get(key) else { return Ok(None) };
+    let spec: RunSpec = object.spec(key)?;
+    Ok(Some(RunSpec { parameters: spec.expanded_parameters(id, object.created), ..spec }))
 }

@@ -132,7 +132,8 @@ struct ResultSpec {
 
 /// Returns what a StepResult says, and the job that it refers to.
 fn result(state: &State, key: &ObjectKey) -> Option<(ResultSpec, JobId)> {
-    let spec: ResultSpec = state.tables().objects.get(key)?.spec()?;
+    // An unreadable entry is a miss of the cache, so the step runs.
+    let spec: ResultSpec = state.tables().objects.get(key)?.spec(key).ok()?;
     let job = state.job_by_uid(&Uid(spec.step.clone()))?;
     Some((spec, job))
 }

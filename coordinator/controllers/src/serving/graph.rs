@@ -29,7 +29,10 @@ impl Controller for InferenceGraphs {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let manifest = match view.manifest() {
+            Ok(manifest) => manifest,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let previous = match view.status::<GraphStatus>() {
             Ok(status) => status,
             Err(error) => return view.report_unreadable(&error),

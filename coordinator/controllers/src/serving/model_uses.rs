@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::serving::{Location, ObservedVersion, SERVICES};
 use muster_kinds::{ResourceStatus as _, UnreadableStatus};
-use muster_model::{ObjectKey, StorageUri};
+use muster_model::{StorageUri, UnreadableManifest};
 use muster_state::State;
 use serde_json::Value;
 
@@ -14,8 +14,8 @@ use crate::models::versions::{Model, ModelUse};
 /// Why it is unknown which versions a service uses.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableService {
-    #[error("the manifest of {service} cannot be read: {cause}; apply it again or delete it")]
-    Manifest { service: ObjectKey, cause: serde_json::Error },
+    #[error(transparent)]
+    Manifest(#[from] UnreadableManifest),
     #[error(transparent)]
     Status(#[from] UnreadableStatus),
 }
@@ -28,8 +28,7 @@ pub enum UnreadableService {
 pub fn model_uses(state: &State, namespace: &str) -> Result<Vec<ModelUse>, UnreadableService> {
     let mut uses = BTreeSet::new();
     for (key, service) in state.objects_in(SERVICES, namespace) {
-        let manifest: Value = serde_json::from_str(&service.json)
-            .map_err(|cause| UnreadableService::Manifest { service: key.clone(), cause })?;
+        let manifest: Value = service.manifest(key)?;
         let mut texts = Vec::new();
         collect_texts(&manifest["spec"], &mut texts);
 

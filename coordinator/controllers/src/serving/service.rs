@@ -52,9 +52,9 @@ impl Controller for InferenceServices {
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         // Nothing is cached, so that an idle service costs no memory here.
-        let manifest = serde_json::from_str::<Value>(&view.object.json).ok();
-        let Some(manifest) = manifest else {
-            return Outcome::finished();
+        let manifest = match view.object.manifest::<Value>(view.key) {
+            Ok(manifest) => manifest,
+            Err(error) => return view.report_unreadable(&error.into()),
         };
         if view.object.deleting.is_some() {
             return Outcome::finished();

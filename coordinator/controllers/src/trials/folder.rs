@@ -13,7 +13,7 @@ pub(super) fn path(view: &View<'_>) -> Option<String> {
     // The search for the text spares other trials the parsing.
     let experiment = stopping::experiment(view)
         .filter(|experiment| experiment.json.contains("suggestion_trial_dir"))?;
-    let spec: Value = experiment.spec()?;
+    let spec: Value = experiment.spec(&experiment.uid).ok()?;
     trial_folder(&spec["algorithm"]).map(str::to_owned)
 }
 
@@ -21,7 +21,7 @@ pub(super) fn path(view: &View<'_>) -> Option<String> {
 /// checkpoint.
 pub(super) fn attach(view: &View<'_>, spec: &TrialSpec, gang: &mut GangSpec) {
     let Some(path) = path(view) else { return };
-    let manifest = view.manifest();
+    let manifest = view.manifest().ok();
     let parent =
         manifest.as_ref().and_then(|trial| trial.0["metadata"]["labels"][PARENT_LABEL].as_str());
     let parent = parent.map(|name| {

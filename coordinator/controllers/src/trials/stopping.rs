@@ -32,7 +32,7 @@ pub(super) fn rules(view: &View<'_>) -> Rules {
     let question = || {
         let experiment =
             experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
-        let spec: Value = experiment.spec()?;
+        let spec: Value = experiment.spec(&experiment.uid).ok()?;
         stopping_services(view.state).get(spec["earlyStopping"]["algorithmName"].as_str()?)?;
         let name = &view.state.object_by_uid(&experiment.uid)?.name;
         Some(Question::StoppingRules { experiment: name.clone() })
@@ -87,7 +87,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let experiment =
         experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
     let own_reports = reports(view, &view.object.uid, metric)?;
-    let experiment_spec: Value = experiment.spec()?;
+    let experiment_spec: Value = experiment.spec(&experiment.uid).ok()?;
     let config = &experiment_spec["earlyStopping"];
     let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let measured = status::measured(view, metric)?;

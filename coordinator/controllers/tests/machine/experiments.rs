@@ -48,7 +48,7 @@ fn experiment() -> Value {
 pub(crate) fn admitted_spec() -> Value {
     let world = World::new(&experiment());
     let stored = world.member.state.tables().objects.get(&experiment_key());
-    stored.and_then(|object| object.spec()).expect("the experiment is stored")
+    stored.and_then(|object| object.spec(&object.uid).ok()).expect("the experiment is stored")
 }
 
 /// Maps a learning rate to the loss that the program reports, if any, and its exit code.

@@ -45,7 +45,7 @@ fn advance_to(member: &mut Member, second: u64) {
 /// Returns the specs of the runs, ordered by their scheduled time.
 fn runs(member: &Member) -> Vec<RunSpec> {
     let mut runs: Vec<RunSpec> =
-        member.state.objects_of(RUNS).map(|(_, run)| run.spec().expect("a run")).collect();
+        member.state.objects_of(RUNS).map(|(key, run)| run.spec(key).expect("a run")).collect();
     runs.sort_by(|a, b| a.scheduled_time.cmp(&b.scheduled_time));
     runs
 }

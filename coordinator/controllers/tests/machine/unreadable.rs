@@ -1,4 +1,4 @@
-//! Objects whose stored status does not parse, as after a downgrade.
+//! Objects whose stored status or manifest does not parse, as after a downgrade.
 
 use muster_controllers::{
     Controller, Experiments, InferenceGraphs, InferenceServices, Manager, Notebooks, Recurring,
@@ -154,4 +154,24 @@ fn a_service_with_an_unreadable_manifest_may_use_any_model() {
 
     let uses = model_uses(&member.state, "default");
     assert!(matches!(uses, Err(UnreadableService::Manifest { .. })), "{uses:?}");
+}
+
+#[test]
+fn controllers_report_an_unreadable_spec_and_change_nothing() {
+    for resource in [EXPERIMENTS, TRIALS, RUNS, RECURRING] {
+        let object = key(resource, "default", "a");
+        let mut member = Member::new(controllers());
+        member.upgrade();
+        member.apply(&object, &json!("from the future"));
+        assert_only_reported(&mut member, &object, &object);
+    }
+}
+
+#[test]
+fn a_run_with_an_unreadable_spec_is_not_taken_for_a_deleted_one() {
+    let run = key(RUNS, "default", "a");
+    let member = start(&run, &json!({"retries": "many"}));
+
+    let error = run_progress(&member.state, &run).err().unwrap().to_string();
+    assert!(error.starts_with(&format!("the manifest of {run} cannot be read")), "{error}");
 }

@@ -30,7 +30,7 @@ pub(super) fn describe(
 ) -> Result<Option<wire::GetSuggestionsRequest>, UnreadableStatus> {
     let objects = &state.tables().objects;
     let Some(experiment) = objects.get(key) else { return Ok(None) };
-    let Ok(manifest) = serde_json::from_str::<Value>(&experiment.json) else { return Ok(None) };
+    let manifest: Value = experiment.manifest(key)?;
     let spec = &manifest["spec"];
     let status = ExperimentStatus::read(key, experiment.status.as_deref())?;
 
@@ -51,7 +51,7 @@ pub(super) fn describe(
     let mut described = Vec::new();
     for (object, key) in trials {
         let status = TrialStatus::read(key, object.status.as_deref())?;
-        described.extend(trial(&key.name, object, status, spec));
+        described.extend(trial(&key.name, object, &object.manifest(key)?, status, spec));
     }
 
     Ok(Some(wire::GetSuggestionsRequest {
@@ -169,11 +169,11 @@ fn parameter(parameter: &Value) -> wire::ParameterSpec {
 fn trial(
     name: &str,
     object: &muster_state::Object,
+    manifest: &Value,
     status: TrialStatus,
     spec: &Value,
 ) -> Option<wire::Trial> {
     use wire::trial_status::TrialConditionType as Condition;
-    let manifest: Value = serde_json::from_str(&object.json).ok()?;
 
     let metrics: Vec<wire::Metric> =
         status.metrics().iter().map(|observed| metric(observed, spec)).collect();

@@ -4,17 +4,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::maintenance::MaintenanceWindow;
 use muster_model::{FieldError, FieldPath, Problem, Reason};
-use serde_json::Value;
+use serde::Deserialize;
 
 use crate::command::PutObject;
 use crate::draft::Draft;
 use crate::level::Feature;
 
+#[derive(Deserialize)]
+struct Manifest {
+    spec: Spec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    end: Option<String>,
+    nodes: Option<BTreeSet<Option<String>>>,
+    node_selector: Option<BTreeMap<String, Option<String>>>,
+}
+
 /// Refuses a window that would have no effect.
 pub(super) fn check(draft: &Draft<'_>, put: &PutObject) -> Result<(), Reason> {
     draft.require(Feature::MaintenanceWindows)?;
-    let spec = spec_of(&put.json);
-    let old = draft.object(&put.key).map(|old| spec_of(&old.json)).unwrap_or_default();
+    let invalid =
+        |errors| Reason::Invalid { object: format!("MaintenanceWindow {}", put.key.name), errors };
+    let Manifest { spec } = serde_json::from_str(&put.json).map_err(|error| {
+        let path = FieldPath::root().field("spec");
+        invalid(vec![FieldError::new(path, Problem::Forbidden, error.to_string())])
+    })?;
+    // The replacement of an unreadable window is checked like a new one.
+    let old = draft.object(&put.key).and_then(|old| old.spec::<Spec>(&put.key).ok());
+    let old = old.unwrap_or_default();
 
     let mut errors = Vec::new();
     let mut refuse = |field: &str, advice: String| {
@@ -22,15 +42,15 @@ pub(super) fn check(draft: &Draft<'_>, put: &PutObject) -> Result<(), Reason> {
         errors.push(FieldError::new(path, Problem::Forbidden, advice));
     };
 
-    let end = spec["end"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+    let end = spec.end.as_ref().and_then(|text| text.parse::<jiff::Timestamp>().ok());
     let now = i64::try_from(draft.now.0).unwrap_or(i64::MAX);
-    if spec["end"] != old["end"] && end.is_some_and(|end| end.as_millisecond() <= now) {
+    if spec.end != old.end && end.is_some_and(|end| end.as_millisecond() <= now) {
         let advice = "the window is in the past; to end a window early, delete it";
         refuse("end", advice.to_owned());
     }
 
-    let window = nodes_of(&spec);
-    let old_window = nodes_of(&old);
+    let window = nodes_of(spec);
+    let old_window = nodes_of(old);
     let added = window.nodes.difference(&old_window.nodes);
     let unknown: Vec<&str> =
         added.map(String::as_str).filter(|name| draft.base.node_id(name).is_none()).collect();
@@ -49,18 +69,13 @@ pub(super) fn check(draft: &Draft<'_>, put: &PutObject) -> Result<(), Reason> {
     if errors.is_empty() {
         return Ok(());
     }
-    Err(Reason::Invalid { object: format!("MaintenanceWindow {}", put.key.name), errors })
-}
-
-fn spec_of(json: &str) -> Value {
-    let manifest: Value = serde_json::from_str(json).unwrap_or_default();
-    manifest["spec"].clone()
+    Err(invalid(errors))
 }
 
 /// Returns a window without times that covers the nodes of a `spec`.
-fn nodes_of(spec: &Value) -> MaintenanceWindow {
-    let nodes: BTreeSet<String> = serde_json::from_value(spec["nodes"].clone()).unwrap_or_default();
-    let selector: BTreeMap<String, String> =
-        serde_json::from_value(spec["nodeSelector"].clone()).unwrap_or_default();
+fn nodes_of(spec: Spec) -> MaintenanceWindow {
+    let nodes = spec.nodes.into_iter().flatten().flatten().collect();
+    let labels = spec.node_selector.into_iter().flatten();
+    let selector = labels.filter_map(|(key, value)| Some((key, value?))).collect();
     MaintenanceWindow { nodes, selector, ..MaintenanceWindow::default() }
 }

@@ -70,7 +70,8 @@ fn collect(state: &State, namespace: &str, resources: &[&str]) -> Value {
     let mut seen = BTreeSet::new();
     let mut total_bytes = 0;
     // Runs hold their pipeline in the same fields as versions do.
-    for spec in sources.into_iter().filter_map(Object::spec::<VersionSpec>) {
+    for source in sources {
+        let Ok(spec) = source.spec::<VersionSpec>(&source.uid) else { continue };
         let package = Package { pipeline: spec.pipeline_spec, platform: spec.platform_spec };
         for entry in entries(&package) {
             let content = entry.content();

@@ -194,7 +194,7 @@ fn object_record(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Rec
 /// Returns `None` for a run that is unreadable, which its row says.
 fn run_values(state: &State, key: &ObjectKey, object: &Object) -> Option<Values> {
     let status: RunStatus = status_of(key, object).ok()?;
-    let used = run::used_parameters(&run_spec(state, &object.uid.0)?);
+    let used = run::used_parameters(&run_spec(state, &object.uid.0).ok()??);
     let parameters = used.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
     let metrics = status.metrics.iter();
     let metrics = metrics.filter_map(|(name, value)| Some((name.as_str(), value.as_f64()?.into())));

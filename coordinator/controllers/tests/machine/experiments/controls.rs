@@ -40,7 +40,7 @@ impl World {
 
     fn set(&mut self, field: &str, value: Value) {
         let mut spec: Value =
-            self.member.state.tables().objects.get(&experiment_key()).unwrap().spec().unwrap();
+            self.member.state.tables().objects.get(&experiment_key()).unwrap().spec("it").unwrap();
         spec[field] = value;
         let put = self.put_of(&experiment_key(), &spec);
         self.member.command(Body::PutObject(put)).into_result().unwrap();
