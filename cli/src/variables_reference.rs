@@ -240,6 +240,9 @@ fn render() -> String {
     page.push_str(
         "Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and \
          `TF_CONFIG`.\n\n\
+         Muster's switches, such as `MUSTER_OPEN_STORE`, take `1`, `true`, `yes` or `on`, \
+         and `0`, `false`, `no` or `off`, in any case. Other values are ignored with \
+         a warning.\n\n\
          ## Defaults for flags\n\nA flag on the command line takes precedence.\n\n\
          | variable | flag | meaning |\n|---|---|---|\n",
     );

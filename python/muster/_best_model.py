@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from . import Checkpoint, _require_session
-from ._folders import CheckpointId, Folders
+from ._folders import CheckpointId, Folders, files_below
 
 _RECEIVED_FOLDER = ".best"
 _CHUNK_BYTES = 32 << 20
@@ -129,8 +129,8 @@ def _list_files(path: Path, skip: tuple[str, ...]) -> set[str]:
         return {path.name} if path.is_file() else set()
     return {
         str(entry.relative_to(path.parent))
-        for entry in path.rglob("*")
-        if entry.is_file() and not str(entry.relative_to(path)).startswith(skip)
+        for entry in files_below(path)
+        if not str(entry.relative_to(path)).startswith(skip)
     }
 
 

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
+from ._folders import files_below
+
 MAX_LISTED_PROBLEMS = 10
 
 
@@ -110,10 +112,10 @@ def copy_checked(source: Path, target: Path, text_column: str) -> None:
 
 
 def _visible_files(folder: Path) -> list[Path]:
-    def is_hidden(file: Path) -> bool:
-        return any(part.startswith(".") for part in file.relative_to(folder).parts)
+    def is_hidden(entry: Path) -> bool:
+        return entry.name.startswith(".") or entry.name == "lost+found"
 
-    return sorted(file for file in folder.rglob("*") if file.is_file() and not is_hidden(file))
+    return sorted(files_below(folder, is_hidden))
 
 
 def _read_lines(file: Path) -> Iterator[str]:

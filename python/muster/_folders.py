@@ -9,6 +9,8 @@ import errno
 import os
 import re
 import shutil
+import stat
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -139,3 +141,18 @@ class Folders:
             for entry in self.root.iterdir()
             if (found := CheckpointId.of_folder(entry.name))
         )
+
+
+def files_below(path: Path, is_skipped: Callable[[Path], bool] = lambda _: False) -> Iterator[Path]:
+    """Yields the files at or below a path. Unlike `rglob`, it raises for an unreadable folder."""
+    try:
+        mode = path.stat().st_mode
+        entries = list(path.iterdir()) if stat.S_ISDIR(mode) else []
+    except FileNotFoundError:
+        return
+
+    if stat.S_ISREG(mode):
+        yield path
+    for entry in entries:
+        if not is_skipped(entry) and (not entry.is_symlink() or entry.is_file()):
+            yield from files_below(entry, is_skipped)

@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 
 from ._connection import Error, Message
-from ._folders import MANIFESTS
+from ._folders import MANIFESTS, files_below
 from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
 
@@ -222,8 +222,7 @@ def sync(path: Path) -> None:
 
 
 def _list_files(folder: Path, paths: list[Path]) -> set[str]:
-    found = (entry for path in paths for entry in (path, *path.rglob("*")))
-    return {str(entry.relative_to(folder)) for entry in found if entry.is_file()}
+    return {str(file.relative_to(folder)) for path in paths for file in files_below(path)}
 
 
 def _sha256(path: Path) -> str:

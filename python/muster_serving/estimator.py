@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -34,7 +35,7 @@ class Estimator(Model):
     takes_partial_rows = True
 
     def __init__(self, model: Any, follows_kserve: bool) -> None:
-        wants_probabilities = os.environ.get("PREDICT_PROBA", "").lower() in ("1", "true")
+        wants_probabilities = _is_on("PREDICT_PROBA")
         preferred = ["predict_proba"] * wants_probabilities + ["predict", "transform"]
         method = next((name for name in preferred if hasattr(model, name)), None)
         if method is None:
@@ -346,3 +347,14 @@ def _read_objects(values: Values) -> list[dict[str, Any]]:
         raise RequestError("the model needs instances that are objects")
     columns = Layout(list(values)).read(values).columns
     return [dict(zip(columns, row)) for row in zip(*columns.values())]
+
+
+def _is_on(name: str) -> bool:
+    """Reads a switch by the rules of `parse_switch` in muster-model."""
+    value = os.environ.get(name, "")
+    word = value.strip().lower()
+    if word in ("1", "true", "yes", "on"):
+        return True
+    if word not in ("", "0", "false", "no", "off"):
+        print(f"warning: {name}={value} is ignored; set it to 1 or 0", file=sys.stderr)
+    return False

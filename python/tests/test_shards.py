@@ -2,6 +2,8 @@
 
 import hashlib
 import json
+import os
+from pathlib import Path
 
 import pytest
 
@@ -105,3 +107,20 @@ def test_discarding_spares_the_files_of_other_ranks(tmp_path):
     writer(tmp_path, 0, 2, first="0")
     discard(writer(tmp_path, 1, 2, second="1").new)
     assert [path.name for path in tmp_path.iterdir()] == ["first"]
+
+
+def test_a_shard_is_not_sealed_without_the_files_of_an_unreadable_folder(tmp_path, monkeypatch):
+    tmp_path.chmod(0o777)
+    monkeypatch.chdir(tmp_path)
+    user = os.geteuid()
+    # Root can read any folder.
+    os.seteuid(user or 65534)
+    try:
+        shard = writer(Path())
+        shard.new.path("model").mkdir(mode=0o300)
+        Path("model/weights").write_text("weights")
+        with pytest.raises(PermissionError, match="model"):
+            seal(shard)
+    finally:
+        os.seteuid(user)
+        Path("model").chmod(0o700)

@@ -65,7 +65,15 @@ type LastUseByStep = BTreeMap<String, Option<Timestamp>>;
 /// the present one.
 pub(crate) fn former_roots(data: &Path, root: &str) -> Vec<String> {
     let file = data.join(ROOTS_FILE);
-    let recorded = fs::read_to_string(&file).unwrap_or_default();
+    let recorded = match muster_disk::read_text_optional(&file) {
+        Ok(recorded) => recorded.unwrap_or_default(),
+        Err(error) => {
+            // Writing the file would lose the paths for good.
+            warn!(%error, "artifacts from before a move of the data directory will not be found");
+            return Vec::new();
+        }
+    };
+
     if recorded.lines().all(|line| line != root) {
         let text = format!("{recorded}{root}\n");
         if let Err(error) = write_atomic(&file, text.as_bytes(), Durability::Synced) {

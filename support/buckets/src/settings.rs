@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use muster_model::parse_switch;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::{Certificate, ClientOptions, HeaderMap, HeaderValue, RetryConfig};
 
@@ -37,8 +38,7 @@ pub(crate) fn client(
             authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
 
-    if setting("S3_VERIFY_SSL").is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false"))
-    {
+    if parse_switch("S3_VERIFY_SSL", setting("S3_VERIFY_SSL").as_deref()) == Ok(Some(false)) {
         options = options.with_allow_invalid_certificates(true);
     }
 

@@ -29,7 +29,7 @@ impl Pool<'_> {
     /// Evicts entries until the pool is within its limit or only held entries are left.
     ///
     /// # Errors
-    /// When a cache cannot be read or changed.
+    /// When a cache cannot be read or changed. The others still give up what exceeds their shares.
     pub fn enforce(&self) -> io::Result<()> {
         self.members.iter().for_each(|member| member.cache.remove_leftovers());
         if self.evict_down_to(|member| member.share)? > self.limit {
@@ -45,13 +45,20 @@ impl Pool<'_> {
         let is_over = |usage: &[u64], index: usize| {
             usage.iter().sum::<u64>() > self.limit && usage[index] > floor(&self.members[index])
         };
+        let mut outcome = Ok(());
         let mut candidates = Vec::new();
         for (index, PooledCache { cache, .. }) in self.members.iter().enumerate() {
             if is_over(&usage, index) {
                 // First delete the data that belongs to no entry.
-                cache.evict(&[])?;
+                let entries = match cache.evict(&[]).and_then(|()| cache.entries()) {
+                    Ok(entries) => entries,
+                    Err(error) => {
+                        outcome = Err(error);
+                        continue;
+                    }
+                };
                 usage[index] = cache.usage();
-                let unused = cache.entries()?.into_iter().filter(|entry| !entry.is_held);
+                let unused = entries.into_iter().filter(|entry| !entry.is_held);
                 candidates.extend(unused.map(|entry| (index, entry)));
             }
         }
@@ -64,9 +71,9 @@ impl Pool<'_> {
             }
         }
         for (member, ids) in self.members.iter().zip(victims).filter(|(_, ids)| !ids.is_empty()) {
-            member.cache.evict(&ids)?;
+            outcome = outcome.and(member.cache.evict(&ids));
         }
-        Ok(usage.iter().sum())
+        outcome.map(|()| usage.iter().sum())
     }
 }
 

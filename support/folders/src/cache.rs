@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use muster_blobs::Digest;
 use muster_disk::{Cache, Entry, assign_shared_sizes};
 
+use crate::error::Error;
 use crate::store::{Store, files_below};
 
 /// The folders of a store. Nothing is evicted while any process holds a
@@ -32,21 +33,21 @@ impl FolderCache {
     }
 
     /// The folders that must not be evicted.
-    fn held(&self) -> HashSet<Digest> {
-        &self.store.kept() | &self.in_use
+    fn held(&self) -> io::Result<HashSet<Digest>> {
+        Ok(&self.store.kept()? | &self.in_use)
     }
 
     /// The folders that are complete or held.
-    fn folders(&self) -> HashSet<Digest> {
-        &self.store.marked("folders") | &self.held()
+    fn folders(&self) -> io::Result<HashSet<Digest>> {
+        Ok(&self.store.marked("folders")? | &self.held()?)
     }
 
     /// The paths and sizes of a folder's list and parts.
-    fn files(&self, folder: Digest) -> Vec<(PathBuf, u64)> {
-        let Ok(Some(list)) = self.store.list(folder) else { return Vec::new() };
+    fn files(&self, folder: Digest) -> Result<Vec<(PathBuf, u64)>, Error> {
+        let Some(list) = self.store.list(folder)? else { return Ok(Vec::new()) };
         let list_size = fs::metadata(self.store.part_path(folder)).map_or(0, |file| file.len());
         let parts = list.parts().chain([(folder, list_size)]);
-        parts.map(|(part, size)| (self.store.part_path(part), size)).collect()
+        Ok(parts.map(|(part, size)| (self.store.part_path(part), size)).collect())
     }
 }
 
@@ -57,8 +58,8 @@ impl Cache for FolderCache {
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
-        let held = self.held();
-        let entries = self.folders().into_iter().map(|folder| {
+        let held = self.held()?;
+        let entries = self.folders()?.into_iter().map(|folder| {
             let last_used =
                 fs::metadata(self.store.marker_path(folder)).and_then(|marker| marker.modified());
             Entry {
@@ -70,7 +71,7 @@ impl Cache for FolderCache {
         });
         let mut entries: Vec<Entry> = entries.collect();
         assign_shared_sizes(&mut entries, |entry| {
-            entry.id.parse().map(|folder| self.files(folder)).unwrap_or_default()
+            entry.id.parse().ok().and_then(|folder| self.files(folder).ok()).unwrap_or_default()
         });
         Ok(entries)
     }
@@ -81,8 +82,18 @@ impl Cache for FolderCache {
         for folder in ids.iter().filter_map(|id| id.parse().ok()) {
             let _ = fs::remove_file(self.store.marker_path(folder));
         }
-        let needed = self.folders().into_iter().flat_map(|folder| self.files(folder));
-        let needed: HashSet<PathBuf> = needed.map(|(path, _)| path).collect();
+
+        let held = self.held()?;
+        let mut needed = HashSet::new();
+        for folder in self.folders()? {
+            match self.files(folder) {
+                Ok(files) => needed.extend(files.into_iter().map(|(path, _)| path)),
+                // Any part may belong to this folder.
+                Err(Error::Io { source, .. }) if held.contains(&folder) => return Err(source),
+                Err(_) => {}
+            }
+        }
+
         for (path, _) in files_below(&self.store.root().join("parts")) {
             if !needed.contains(&path) {
                 let _ = fs::remove_file(path);

@@ -11,7 +11,7 @@
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -89,7 +89,7 @@ impl Store {
     /// # Errors
     /// If a marker cannot be written or deleted.
     pub fn keep(&self, folders: &HashSet<Digest>) -> Result<(), Error> {
-        let before = self.kept();
+        let before = self.kept().map_err(Error::io(&self.root))?;
         let marker = |folder: &Digest| self.root.join("kept").join(folder.digits());
         for path in folders.difference(&before).map(marker) {
             File::create(&path).map_err(Error::io(&path))?;
@@ -101,24 +101,28 @@ impl Store {
     }
 
     /// Returns the folders of the latest call of [`Store::keep`].
-    pub fn kept(&self) -> HashSet<Digest> {
+    ///
+    /// # Errors
+    /// If their markers cannot be listed.
+    pub fn kept(&self) -> io::Result<HashSet<Digest>> {
         self.marked("kept")
     }
 
     /// Returns the folders that have a marker in a directory of the store.
-    pub(crate) fn marked(&self, directory: &str) -> HashSet<Digest> {
-        let markers = fs::read_dir(self.root.join(directory)).into_iter().flatten().flatten();
-        markers
-            .filter_map(|marker| format!("sha256:{}", marker.file_name().to_str()?).parse().ok())
-            .collect()
+    pub(crate) fn marked(&self, directory: &str) -> io::Result<HashSet<Digest>> {
+        let markers = muster_disk::entries(&self.root.join(directory))?.into_iter();
+        let folders = markers
+            .filter_map(|marker| format!("sha256:{}", marker.file_name().to_str()?).parse().ok());
+        Ok(folders.collect())
     }
 
     /// Returns the list of a folder, or `None` if it is missing or does not match its digest.
     ///
     /// # Errors
-    /// If the list matches its digest but is invalid.
+    /// If the list cannot be read, or matches its digest but is invalid.
     pub fn list(&self, folder: Digest) -> Result<Option<List>, Error> {
-        let Ok(bytes) = fs::read(self.part_path(folder)) else { return Ok(None) };
+        let bytes = muster_disk::read_optional(&self.part_path(folder));
+        let Some(bytes) = bytes.map_err(Error::io(&self.root))? else { return Ok(None) };
         if Digest::of(&bytes) != folder {
             return Ok(None);
         }
@@ -143,7 +147,12 @@ impl Store {
     /// # Errors
     /// If the list is invalid, or the marker cannot be written.
     pub fn missing(&self, folder: Digest) -> Result<Vec<Digest>, Error> {
-        let Some(list) = self.list(folder)? else { return Ok(vec![folder]) };
+        let list = match self.list(folder) {
+            Ok(Some(list)) => list,
+            // A new copy replaces an unreadable list.
+            Ok(None) | Err(Error::Io { .. }) => return Ok(vec![folder]),
+            Err(error) => return Err(error),
+        };
         let missing = list.parts().filter(|(part, size)| !self.has(*part, *size));
         let missing: Vec<Digest> = missing.map(|(part, _)| part).collect();
         if missing.is_empty() {

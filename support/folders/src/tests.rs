@@ -377,3 +377,27 @@ fn a_part_or_a_spare_copy_that_a_power_cut_has_torn_is_replaced() {
     let copy = fixture.unpack(&scan, "copy");
     assert_eq!(fs::read_to_string(copy.join("train.py")).unwrap(), "print(1)");
 }
+
+#[test]
+fn nothing_is_evicted_while_the_kept_folders_or_their_lists_are_unreadable() {
+    let fixture = Fixture::new();
+    fixture.write("model", "weights");
+    let scan = fixture.scan().unwrap();
+    fixture.send(&scan).unwrap();
+    let store = &fixture.store;
+    store.keep(&[scan.digest].into()).unwrap();
+    let cache = FolderCache { store: store.clone(), in_use: [].into() };
+    let aside = fixture.dir.path().join("aside");
+
+    for path in [store.root().join("kept"), store.part_path(scan.digest)] {
+        // Even root cannot read a link to itself.
+        fs::rename(&path, &aside).unwrap();
+        symlink(&path, &path).unwrap();
+        let error = muster_disk::shrink(&cache, 0).unwrap_err().to_string();
+        assert!(error.contains(path.to_str().unwrap()), "{error}");
+
+        fs::remove_file(&path).unwrap();
+        fs::rename(&aside, &path).unwrap();
+        assert!(store.missing(scan.digest).unwrap().is_empty());
+    }
+}

@@ -60,7 +60,7 @@ impl Compilation {
         let path = environment.path.clone();
         let folder = File::open(&path).map_err(Error::io("open", &path))?;
         // Another process may have finished before the lock was taken.
-        let marker = Marker::read(&path_of(&folder)).filter(|marker| marker.needs_bytecode);
+        let marker = Marker::read(&path_of(&folder))?.filter(|marker| marker.needs_bytecode);
         let machine = machine.clone();
         Ok(marker.map(|marker| Self { machine, path, folder, marker, _lock: lock }))
     }

@@ -73,8 +73,10 @@ impl EnvironmentStore {
     pub fn list(&self) -> Result<Vec<StoredEnvironment>, Error> {
         let mut stored = Vec::new();
         for path in self.folders()? {
-            if let Some(marker) = Marker::read(&path) {
-                stored.push(self.describe(path, marker)?);
+            match Marker::read(&path) {
+                Ok(Some(marker)) => stored.push(self.describe(path, marker)?),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(%error, "an environment is not listed"),
             }
         }
         stored.sort_by(|a, b| b.last_used.cmp(&a.last_used).then(a.name.cmp(&b.name)));
@@ -147,7 +149,7 @@ impl EnvironmentStore {
             size: marker.size,
             created,
             last_used: state.last_used().unwrap_or(created),
-            users: state.users(),
+            users: state.users()?,
             held,
             needs_bytecode: marker.needs_bytecode,
             key: marker.key,
@@ -164,7 +166,7 @@ impl EnvironmentStore {
         let Some(exclusive) = state.try_exclusive()? else {
             return Ok(false);
         };
-        if !state.users().is_empty() {
+        if !state.users()?.is_empty() {
             return Ok(false);
         }
         let discarded = trash(self.root()).take(path).map_err(Error::io("move away", path))?;
@@ -184,7 +186,8 @@ impl EnvironmentStore {
             let Some(key) = key_of(&path) else {
                 continue;
             };
-            if Marker::exists(&path) {
+            // An unreadable folder may be a complete environment.
+            if Marker::exists(&path).unwrap_or(true) {
                 continue;
             }
 
@@ -202,7 +205,7 @@ impl EnvironmentStore {
             };
 
             // The build may have finished or been removed before the lock was taken.
-            if !Marker::exists(&path) && path.exists() {
+            if !Marker::exists(&path)? && path.exists() {
                 discard(self.root(), &path)?;
                 cleared.push(path);
             }
@@ -235,7 +238,11 @@ impl EnvironmentStore {
 impl Cache for EnvironmentStore {
     fn usage(&self) -> u64 {
         let folders = self.folders().unwrap_or_default();
-        folders.iter().filter_map(|folder| Marker::read(folder)).map(|marker| marker.size).sum()
+        folders
+            .iter()
+            .filter_map(|folder| Marker::read(folder).ok()?)
+            .map(|marker| marker.size)
+            .sum()
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {

@@ -84,7 +84,8 @@ impl Layer {
 /// Python. For example, `mpi4py` finds `libmpi` this way.
 fn link_libraries(from: &Path, to: &Path) -> Result<(), Error> {
     let read = Error::io("read", from);
-    for entry in fs::read_dir(from).map_err(read)?.filter_map(Result::ok) {
+    for entry in fs::read_dir(from).map_err(read)? {
+        let entry = entry.map_err(Error::io("read", from))?;
         let name = entry.file_name();
         if !name.to_string_lossy().starts_with("python") {
             link(&entry.path(), &to.join(name))?;

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_disk::{Durability, sync_file_system, write_atomic};
+use muster_disk::{Durability, optional, read_optional, sync_file_system, write_atomic};
 use muster_privileges::TEMPORARY_IDS;
 use serde::{Deserialize, Serialize};
 
@@ -40,18 +40,23 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    /// Reads the marker of a folder. `None` if there is none, or none that this version can read.
-    pub(crate) fn read(folder: &Path) -> Option<Self> {
-        let file = Self::exists(folder).then(|| folder.join(MARKER_FILE))?;
-        let text = fs::read(file).ok()?;
-        serde_json::from_slice(&text).ok()
+    /// Reads the marker of a folder. `None` if there is none, or none that this version can parse.
+    pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
+        if !Self::exists(folder)? {
+            return Ok(None);
+        }
+        let text = read_optional(&folder.join(MARKER_FILE)).map_err(Error::io("use", folder))?;
+        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
     }
 
     /// Whether the folder has a marker, readable or not.
-    pub(crate) fn exists(folder: &Path) -> bool {
+    pub(crate) fn exists(folder: &Path) -> Result<bool, Error> {
+        let metadata = optional(folder, fs::metadata(folder)).map_err(Error::io("use", folder))?;
         // An installer could write one while the folder is still its own.
-        fs::metadata(folder).is_ok_and(|found| !TEMPORARY_IDS.contains(&found.uid()))
-            && folder.join(MARKER_FILE).exists()
+        if metadata.is_none_or(|found| !found.is_dir() || TEMPORARY_IDS.contains(&found.uid())) {
+            return Ok(false);
+        }
+        folder.join(MARKER_FILE).try_exists().map_err(Error::io("read", folder))
     }
 
     /// Flushes the environment to disk and then writes the marker.
@@ -73,4 +78,19 @@ impl Marker {
 pub(crate) fn looks_intact(folder: &Path) -> bool {
     let python = folder.join("bin/python");
     folder.join("pyvenv.cfg").is_file() && crate::machine::is_program(&python)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_marker_is_not_that_of_an_unfinished_build() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(Marker::read(folder.path()).unwrap().is_none());
+
+        std::os::unix::fs::symlink(MARKER_FILE, folder.path().join(MARKER_FILE)).unwrap();
+        assert!(Marker::exists(folder.path()).is_err());
+        assert!(Marker::read(folder.path()).is_err());
+    }
 }

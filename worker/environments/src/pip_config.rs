@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::machine::{Machine, Variables};
@@ -47,8 +46,10 @@ impl PipConfig {
         let mut options = BTreeMap::new();
         for file in files(machine) {
             // Most of these files do not exist.
-            if let Ok(text) = fs::read_to_string(&file) {
-                options.extend(read_ini(&text));
+            match muster_disk::read_optional(&file) {
+                Ok(Some(bytes)) => options.extend(read_ini(&String::from_utf8_lossy(&bytes))),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(%error, "these settings are ignored, as pip does"),
             }
         }
         for option in RELEVANT_OPTIONS {

@@ -57,7 +57,8 @@ fn copy_all(base: &Environment, to: &Path) -> Result<(), Error> {
     fs::create_dir(to).map_err(Error::io("create", to))?;
     let python = base.bin.join("python").display().to_string();
     let entries = fs::read_dir(&base.bin).map_err(Error::io("read the folder", &base.bin))?;
-    for entry in entries.flatten() {
+    for entry in entries {
+        let entry = entry.map_err(Error::io("read the folder", &base.bin))?;
         let Some(script) = read(&entry.path()) else {
             continue;
         };

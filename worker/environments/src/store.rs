@@ -339,11 +339,11 @@ impl EnsureCall<'_> {
         let key = recipe.key();
         let folder = self.store_context.root.join(recipe.name());
         // Check first, so that a miss creates no state directory.
-        if !Marker::exists(&folder) {
+        if !Marker::exists(&folder)? {
             return Ok(None);
         }
         let lease = EnvironmentState::of(self.store_context.root, &key)?.lease()?;
-        let marker = Marker::read(&folder).filter(|marker| marker.key == key);
+        let marker = Marker::read(&folder)?.filter(|marker| marker.key == key);
         if !looks_intact(&folder) {
             return Ok(None);
         }
@@ -373,7 +373,7 @@ impl EnsureCall<'_> {
         }
 
         let mut notices: Vec<String> = self.choice.notice.iter().cloned().collect();
-        if Marker::exists(&self.store_context.root.join(recipe.name())) {
+        if Marker::exists(&self.store_context.root.join(recipe.name()))? {
             let notice = "the environment was damaged and is built again".to_owned();
             reporter.phase(Phase::Notice(notice.clone()));
             notices.push(notice);

@@ -84,12 +84,11 @@ impl EnvironmentState {
     }
 
     /// Returns the registered processes that are still running, and removes the other records.
-    pub(crate) fn users(&self) -> Vec<ProcessId> {
-        let entries = fs::read_dir(self.folder.join("users"));
+    pub(crate) fn users(&self) -> Result<Vec<ProcessId>, Error> {
+        let entries = muster_disk::entries(&self.folder.join("users"))
+            .map_err(Error::io("find the users in", &self.folder))?;
         let mut users: Vec<ProcessId> = entries
             .into_iter()
-            .flatten()
-            .flatten()
             .filter_map(|entry| {
                 let user = ProcessId::from_file_name(entry.file_name().to_str()?)?;
                 if user.is_alive() {
@@ -100,7 +99,7 @@ impl EnvironmentState {
             })
             .collect();
         users.sort_unstable();
-        users
+        Ok(users)
     }
 
     /// Sets the time of the last use to now.

@@ -40,7 +40,7 @@ impl Users {
         let state = EnvironmentState::at(&self.state);
         // The lease excludes a concurrent removal, which checks for users under the exclusive lock.
         let _lease = state.lease().map_err(|error| self.or_gone(error))?;
-        if !Marker::exists(&self.environment) {
+        if !Marker::exists(&self.environment)? {
             return Err(Error::Gone { path: self.environment.clone() });
         }
         let record = ProcessId::of(pid).map(|user| state.add_user(user)).transpose()?;

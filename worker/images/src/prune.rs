@@ -91,7 +91,7 @@ impl Store {
     fn remove_unreferenced(&self) -> Result<(), Error> {
         let parts = self.root.join("parts");
         let ids = file_names(&self.root.join("layers")).into_iter().chain(file_names(&parts));
-        let used = self.used_layers();
+        let Some(used) = self.used_layers()? else { return Ok(()) };
         let mut unused = Vec::new();
         for id in ids.filter(|id| !used.contains(id)) {
             // A pull holds the locks of its layers until the image's record is written.
@@ -100,7 +100,7 @@ impl Store {
             }
         }
         // A pull may have written its record before the locks were taken, so check again.
-        let used = self.used_layers();
+        let Some(used) = self.used_layers()? else { return Ok(()) };
         for (id, _lock) in unused.into_iter().filter(|(id, _)| !used.contains(id)) {
             for path in [self.layer_folder(&id), parts.join(&id)] {
                 self.trash().discard(&path).map_err(Error::io("move away", &path))?;
@@ -116,11 +116,24 @@ impl Store {
         Ok(())
     }
 
-    fn used_layers(&self) -> HashSet<String> {
-        self.read_records::<ImageRecord>("images")
-            .into_iter()
-            .flat_map(|record| record.layers)
-            .collect()
+    /// Returns `None` while an image is in use whose layers are unknown. An unused image with an
+    /// unreadable record is pulled again when it is needed.
+    fn used_layers(&self) -> Result<Option<HashSet<String>>, Error> {
+        let records = muster_disk::entries(&self.root.join("images"));
+        let mut used = HashSet::new();
+        for entry in records.map_err(Error::io("prune", &self.root))? {
+            let path = entry.path();
+            if let Some(record) = json::read::<ImageRecord>(&path) {
+                used.extend(record.layers);
+            } else if let Some(id) = entry.file_name().to_string_lossy().strip_suffix(".json")
+                && try_lock(&self.lock_file(id), LockMode::Exclusive)?.is_none()
+            {
+                tracing::warn!(path = %path.display(), "no layers are deleted, because the record \
+                    of an image in use is unreadable");
+                return Ok(None);
+            }
+        }
+        Ok(Some(used))
     }
 
     fn read_records<T: serde::de::DeserializeOwned>(&self, folder: &str) -> Vec<T> {

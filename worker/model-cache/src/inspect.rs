@@ -8,7 +8,7 @@ mod transformers;
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read as _};
+use std::io::{self, BufReader, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -121,8 +121,17 @@ fn walk(root: &Path) -> io::Result<Vec<PathBuf>> {
     while let Some((folder, depth)) = pending.pop_front() {
         let entries = match fs::read_dir(&folder) {
             Ok(entries) => entries,
-            Err(error) if depth == 1 => return Err(error),
-            Err(_) => continue,
+            // A volume may have folders such as `lost+found`, and a job may be deleting others.
+            Err(error)
+                if depth > 1
+                    && matches!(
+                        error.kind(),
+                        ErrorKind::PermissionDenied | ErrorKind::NotFound
+                    ) =>
+            {
+                continue;
+            }
+            Err(error) => return Err(muster_disk::unreadable(&folder, error)),
         };
         let is_shown = |entry: &fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
         let entries = entries.flatten().filter(is_shown).take(MAX_ENTRIES - seen);

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use muster_agent_core::launch::network_variables;
 use muster_model::{
     ContainerSpec, Datum, EnvSource, HUB_CONTENT, HUB_WEIGHTS, LaunchSpec, ModelLocation, PodSpec,
-    SourceKind, SourceRef, VolumeSource,
+    SourceKind, SourceRef, VolumeSource, parse_switch,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -45,6 +45,14 @@ const MLFLOW_SETTINGS: [&[&str]; 5] = [
     &[MLFLOW_USER],
     &[MLFLOW_PASSWORD],
     &[ENDPOINT_VARIABLE, "MLFLOW_S3_ENDPOINT_URL"],
+];
+const SWITCHES: [&str; 6] = [
+    "S3_USE_HTTPS",
+    "S3_USER_VIRTUAL_BUCKET",
+    "S3_VERIFY_SSL",
+    "verify_ssl",
+    "awsAnonymousCredential",
+    "anonymous",
 ];
 const HTTP_SETTINGS: [&[&str]; 2] = [&["https-host"], &["headers"]];
 
@@ -103,6 +111,7 @@ impl Settings {
         spec: &LaunchSpec,
         location: &ModelLocation,
         node: &[(String, String)],
+        notices: &mut Vec<String>,
     ) -> Self {
         let ModelLocation::Remote { uri, secret, secret_key, settings } = location else {
             return Self::default();
@@ -116,7 +125,11 @@ impl Settings {
             secret = std::mem::replace(&mut settings, config);
         }
         let container = variables(spec, fetching_container(&spec.role.pod, location));
-        Self::from_layers(uri, [node.iter().cloned().collect(), container, settings, secret])
+        let mut layers = [node.iter().cloned().collect(), container, settings, secret];
+        for layer in &mut layers {
+            notices.extend(remove_invalid_switches(layer));
+        }
+        Self::from_layers(uri, layers)
     }
 
     fn from_layers(uri: &str, layers: impl IntoIterator<Item = Layer>) -> Self {
@@ -165,7 +178,19 @@ impl Settings {
 }
 
 fn is_true(layer: &Layer, name: &str) -> bool {
-    layer.get(name).is_some_and(|value| ["1", "true"].contains(&&*value.to_lowercase()))
+    parse_switch(name, layer.get(name).map(String::as_str)) == Ok(Some(true))
+}
+
+/// Returns a warning for each, without the value, which may come from a Secret.
+fn remove_invalid_switches(layer: &mut Layer) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for name in SWITCHES {
+        if parse_switch(name, layer.get(name).map(String::as_str)).is_err() {
+            layer.remove(name);
+            warnings.push(format!("the value of {name} is ignored; set it to 1 or 0"));
+        }
+    }
+    warnings
 }
 
 /// Adds the usual form of the settings that KServe writes in another way.
@@ -261,5 +286,17 @@ mod tests {
         let agent = ["HF_TOKEN", ACCESS_KEY, SECRET_KEY, "HF_ENDPOINT"];
         let passed = node_variables(&agent.map(|name| (name.to_owned(), "x".to_owned())));
         assert_eq!(passed, [("HF_ENDPOINT".to_owned(), "x".to_owned())]);
+    }
+
+    #[test]
+    fn only_a_switch_that_is_off_turns_https_off() {
+        for (value, url, warnings) in
+            [("yes", "https://s3", 0), ("0", "http://s3", 0), ("ja", "https://s3", 1)]
+        {
+            let mut layer =
+                fields(&format!(r#"{{"S3_ENDPOINT": "s3", "S3_USE_HTTPS": "{value}"}}"#));
+            assert_eq!(remove_invalid_switches(&mut layer).len(), warnings);
+            assert_eq!(Settings::from_layers("s3://a", [layer]).get(ENDPOINT_VARIABLE), Some(url));
+        }
     }
 }

@@ -88,7 +88,7 @@ impl Store {
         let users = self.entry(key).join(USERS_DIR);
         for user in fs::read_dir(&users)?.flatten().map(|user| user.path()) {
             // A recent one may belong to a replica that is still waiting for its environment.
-            if !user.exists() && age(&user) > Duration::from_secs(86_400) {
+            if is_gone(&user) && age(&user) > Duration::from_secs(86_400) {
                 let _ = fs::remove_file(user);
             }
         }
@@ -273,8 +273,13 @@ impl Cache for Store {
 fn lock_unused(path: &Path) -> Option<File> {
     let lock = File::open(path).ok()?;
     lock.try_lock().ok()?;
-    let mut users = fs::read_dir(path.join(USERS_DIR)).into_iter().flatten().flatten();
-    (is_at(&lock, path) && !users.any(|user| user.path().exists())).then_some(lock)
+    let users = muster_disk::entries(&path.join(USERS_DIR)).ok()?;
+    (is_at(&lock, path) && users.iter().all(|user| is_gone(&user.path()))).then_some(lock)
+}
+
+/// Whether the replica that a link leads to is known to have been removed.
+fn is_gone(user: &Path) -> bool {
+    matches!(user.try_exists(), Ok(false))
 }
 
 /// Whether an open directory has not been moved or replaced.
@@ -322,5 +327,12 @@ mod tests {
         assert!(survives());
         fs::remove_dir(&replica).unwrap();
         assert!(!survives() && store.lease(key).is_none());
+    }
+
+    #[test]
+    fn a_model_whose_users_are_unreadable_is_held() {
+        let entry = tempfile::tempdir().unwrap();
+        fs::write(entry.path().join(USERS_DIR), "").unwrap();
+        assert!(lock_unused(entry.path()).is_none());
     }
 }

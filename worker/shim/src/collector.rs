@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher as _};
-use std::io::{Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_agent_core::training::sanitize_text;
+use muster_disk::{entries, metadata_optional, optional, unreadable};
 use muster_model::{
     Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, StepOutputs, Timestamp,
 };
@@ -72,14 +73,14 @@ impl FileCursor {
     /// Whether the file still has the bytes that were read last.
     fn has_same_tail(&self, path: &Path) -> bool {
         let found = read_chunk(path, self.offset - self.tail.len() as u64);
-        found.unwrap_or_default().starts_with(&self.tail)
+        found.is_ok_and(|found| found.unwrap_or_default().starts_with(&self.tail))
     }
 
     /// Whether the file still has all bytes that were read.
     fn has_same_beginning(&self, path: &Path) -> bool {
         let mut again = Self::default();
         while again.offset < self.offset {
-            let Some(chunk) = read_chunk(path, again.offset) else { return false };
+            let Ok(Some(chunk)) = read_chunk(path, again.offset) else { return false };
             again.advance(&chunk[..chunk.len().min((self.offset - again.offset) as usize)]);
         }
         again.hasher.finish() == self.hasher.finish()
@@ -152,13 +153,22 @@ impl Collector {
         std::mem::take(&mut self.notices)
     }
 
+    fn report_unreadable(&mut self, error: &io::Error) {
+        self.notices.push(sanitize_text(&format!("its metrics may be incomplete: {error}")));
+    }
+
     /// `is_final` says that the files no longer grow.
     fn read_new_data(&mut self, is_final: bool) {
         match self.source.clone() {
             MetricsSource::File { path, format } => {
                 self.restart_unless(FileCursor::has_same_tail);
                 let cursor = self.files.entry(path.clone().into()).or_default();
-                while let Some(chunk) = read_chunk(Path::new(&path), cursor.offset) {
+                loop {
+                    let chunk = match read_chunk(Path::new(&path), cursor.offset) {
+                        Ok(Some(chunk)) => chunk,
+                        Err(error) if is_final => return self.report_unreadable(&error),
+                        Ok(None) | Err(_) => return,
+                    };
                     cursor.advance(&chunk);
                     cursor.lines.push(&chunk, |line| match format {
                         MetricsFormat::Text { .. } => self.metrics.line(wall_clock(), line),
@@ -168,7 +178,11 @@ impl Collector {
             }
             MetricsSource::TensorFlowEvents { folder } => {
                 let mut files = Vec::new();
-                find_files(Path::new(&folder), MAX_SEARCH_DEPTH, &mut files);
+                if let Err(error) = find_files(Path::new(&folder), MAX_SEARCH_DEPTH, &mut files)
+                    && is_final
+                {
+                    self.report_unreadable(&error);
+                }
                 for path in files {
                     let folder = path.parent().unwrap_or(&path).to_string_lossy().into_owned();
                     let file = self.event_files.entry(path.clone()).or_default();
@@ -208,19 +222,14 @@ impl Collector {
         let mut remaining = MAX_OUTPUT_VALUE_BYTES;
         for (name, path) in paths {
             let file = find(path);
-            if let Ok(entries) = fs::read_dir(&file) {
-                let names = entries.flatten().map(|entry| entry.file_name().display().to_string());
-                let names: Vec<String> = names.take(MAX_DIRECTORY_ENTRIES).collect();
-                // A truncated list would wrongly imply that the other files are missing.
-                if names.len() < MAX_DIRECTORY_ENTRIES {
-                    let sizes = names.iter().map(|name| bytes_in(&file.join(name)).to_string());
-                    outputs.values.insert(format!("{name}/"), sizes.collect::<Vec<_>>().join("/"));
-                    outputs.values.insert(name.clone(), names.join("/"));
+            let length = match optional(Path::new(path), fs::metadata(&file)) {
+                Ok(Some(metadata)) if metadata.is_file() => metadata,
+                Ok(Some(_)) => {
+                    list_output_folder(name, &file, &mut outputs);
+                    continue;
                 }
-            }
-
-            let Some(length) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) else {
-                continue;
+                Ok(None) => continue,
+                Err(error) => return StepOutputs { error: Some(error.to_string()), ..outputs },
             };
             let Some(rest) = remaining.checked_sub(length.len()) else {
                 let reason = format!(
@@ -232,9 +241,11 @@ impl Collector {
             };
 
             remaining = rest;
-            if let Ok(bytes) = fs::read(&file) {
-                outputs.values.insert(name.clone(), String::from_utf8_lossy(&bytes).into_owned());
-            }
+            let bytes = match fs::read(&file).map_err(|error| unreadable(Path::new(path), error)) {
+                Ok(bytes) => bytes,
+                Err(error) => return StepOutputs { error: Some(error.to_string()), ..outputs },
+            };
+            outputs.values.insert(name.clone(), String::from_utf8_lossy(&bytes).into_owned());
         }
 
         outputs
@@ -277,43 +288,77 @@ impl Collector {
     }
 }
 
+/// Adds the names and sizes of a folder's entries, as far as they are known. A partial list would
+/// wrongly imply that the other files are missing.
+fn list_output_folder(name: &str, folder: &Path, outputs: &mut StepOutputs) {
+    let listing: io::Result<Vec<_>> =
+        fs::read_dir(folder).and_then(|listing| listing.take(MAX_DIRECTORY_ENTRIES).collect());
+    let Some(listing) = listing.ok().filter(|listing| listing.len() < MAX_DIRECTORY_ENTRIES) else {
+        return;
+    };
+
+    let mut names = Vec::new();
+    let mut sizes = Vec::new();
+    for entry in listing {
+        names.push(entry.file_name().display().to_string());
+        sizes.push(
+            bytes_in(&entry.path()).map_or_else(|_| "unknown".to_owned(), |size| size.to_string()),
+        );
+    }
+    outputs.values.insert(format!("{name}/"), sizes.join("/"));
+    outputs.values.insert(name.to_owned(), names.join("/"));
+}
+
 /// Returns the total length of the files at or below a path. Follows no link.
-pub fn bytes_in(path: &Path) -> u64 {
+///
+/// # Errors
+/// A part of it cannot be read.
+pub fn bytes_in(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     let mut pending = vec![path.to_owned()];
     while let Some(path) = pending.pop() {
-        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        let Some(metadata) = metadata_optional(&path)? else { continue };
         if metadata.is_file() {
             bytes += metadata.len();
         } else if metadata.is_dir() {
-            pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|at| at.path()));
+            pending.extend(entries(&path)?.iter().map(fs::DirEntry::path));
         }
     }
-    bytes
+    Ok(bytes)
 }
 
 /// Reads the next chunk of a file from `offset`. Returns `None` if there is no new data.
-fn read_chunk(path: &Path, offset: u64) -> Option<Vec<u8>> {
-    // Opening a pipe would block the shim.
-    let is_file = fs::metadata(path).ok()?.is_file();
-    let mut file = is_file.then(|| File::open(path).ok())??;
-    file.seek(SeekFrom::Start(offset)).ok()?;
-    let mut chunk = Vec::new();
-    file.take(READ_CHUNK_BYTES).read_to_end(&mut chunk).ok()?;
-    (!chunk.is_empty()).then_some(chunk)
+fn read_chunk(path: &Path, offset: u64) -> io::Result<Option<Vec<u8>>> {
+    let read = || {
+        let mut chunk = Vec::new();
+        // Opening a pipe would block the shim.
+        if fs::metadata(path)?.is_file() {
+            let mut file = File::open(path)?;
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(READ_CHUNK_BYTES).read_to_end(&mut chunk)?;
+        }
+        Ok(chunk)
+    };
+    Ok(optional(path, read())?.filter(|chunk| !chunk.is_empty()))
 }
 
-fn find_files(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) {
-    let Some(deeper) = depth.checked_sub(1) else { return };
-    let mut entries: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().collect();
+/// Adds the files of all readable folders, and returns the first error.
+fn find_files(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    let Some(deeper) = depth.checked_sub(1) else { return Ok(()) };
+    let mut entries = entries(folder)?;
     entries.sort_by_key(fs::DirEntry::file_name);
+
+    let mut outcome = Ok(());
     for entry in entries {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => find_files(&entry.path(), deeper, files),
+            Ok(kind) if kind.is_dir() => {
+                outcome = outcome.and(find_files(&entry.path(), deeper, files))
+            }
             Ok(kind) if kind.is_file() => files.push(entry.path()),
             _ => {}
         }
     }
+    outcome
 }
 
 /// Splits text into lines. A carriage return also ends a line, because progress bars use it.
@@ -456,5 +501,27 @@ mod tests {
         }
         assert_eq!(seen, ["one", "two", "3%", "4%"]);
         assert!(lines.finish().is_empty());
+    }
+
+    #[test]
+    fn unreadable_outputs_and_metrics_are_not_missing_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("output");
+        let path = file.display().to_string();
+        let step = collector(StepOutputs::request([("a".into(), path.clone())].into()).source);
+        assert_eq!(step.read_outputs(true, |path| path.into()), StepOutputs::default());
+
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        assert!(step.read_outputs(true, |path| path.into()).error.unwrap().contains(&path));
+        assert!(bytes_in(&file.join("below")).is_err());
+
+        for source in [
+            MetricsSource::File { path: path.clone(), format: MetricsFormat::Json },
+            MetricsSource::TensorFlowEvents { folder: path.clone() },
+        ] {
+            let mut trial = collector(source);
+            trial.read_files_to_end();
+            assert!(trial.take_notices()[0].contains(&path));
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::record::{AmdDevices, Launch};
 
 /// The variable with which a container asks for the cards of its gang on the node. They are not the
 /// default, because scripts for Kubernetes often set `CUDA_VISIBLE_DEVICES=0` for their own card.
-const PEER_GPUS_VARIABLE: &str = "MUSTER_PEER_GPUS";
+pub(crate) const PEER_GPUS_VARIABLE: &str = "MUSTER_PEER_GPUS";
 
 /// The files that NVIDIA's container toolkit leaves out by default: the channels for NVLink between
 /// nodes, and GDRCopy.
@@ -74,7 +74,8 @@ pub(crate) fn with_peers(
     own: &[u32],
     environment: &mut Vec<(String, String)>,
 ) -> io::Result<Vec<u32>> {
-    let is_wanted = matches!(value_of(environment, PEER_GPUS_VARIABLE), Some("1" | "true"));
+    let setting = value_of(environment, PEER_GPUS_VARIABLE);
+    let is_wanted = muster_model::parse_switch(PEER_GPUS_VARIABLE, setting) == Ok(Some(true));
     // Slices do not reach each other's memory, and have no numbers.
     let has_slices = launch.node.slices.values().any(|name| name.starts_with("MIG-"));
     if !is_wanted || own.is_empty() || has_slices {

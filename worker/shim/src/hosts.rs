@@ -104,7 +104,8 @@ fn write(
     names: &str,
 ) -> io::Result<()> {
     let path = directory.join(HOSTS_FILE);
-    let host_entries = fs::read_to_string(HOSTS_PATH).unwrap_or_else(|_| DEFAULT_HOSTS.into());
+    let bytes = muster_disk::read_optional(Path::new(HOSTS_PATH))?;
+    let host_entries = bytes.as_deref().map_or(DEFAULT_HOSTS.into(), String::from_utf8_lossy);
     // A shim that shares its containers' mount namespace reads its own file here.
     let host_entries = host_entries.split(&names_header(launch)).next().unwrap_or_default();
     let entry = node_entry(&launch.node.address).unwrap_or_default();

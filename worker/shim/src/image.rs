@@ -1,6 +1,5 @@
 //! Derives the command, working directory and user of a container from its image.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::value_of;
@@ -15,6 +14,8 @@ pub(super) enum UserError {
     UnknownUser(String),
     #[error("the image's group {0} is not in its /etc/group")]
     UnknownGroup(String),
+    #[error("the image's {path} cannot be read: {kind}")]
+    Unreadable { path: &'static str, kind: std::io::ErrorKind },
 }
 
 /// The user that a program runs as.
@@ -70,9 +71,12 @@ pub(super) fn set_default_variables(environment: &mut Vec<(String, String)>, use
 /// Resolves the user of the manifest, or else of the image, in the `/etc/passwd` and `/etc/group`
 /// of this thread's mount namespace.
 pub(super) fn user(image: &str, security: &SecurityContext) -> Result<User, UserError> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let read = |path| match muster_disk::read_optional(Path::new(path)) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()),
+        Err(error) => Err(UserError::Unreadable { path, kind: error.kind() }),
+    };
     let mut user =
-        look_up_user(&user_spec(image, security), &read("/etc/passwd"), &read("/etc/group"))?;
+        look_up_user(&user_spec(image, security), &read("/etc/passwd")?, &read("/etc/group")?)?;
     user.groups.extend(&security.groups);
     Ok(user)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
-use muster_model::{EnvSource, Generation, GenerationContext, StoreAccess};
+use muster_model::{EnvSource, Generation, GenerationContext, StoreAccess, parse_switch};
 use muster_rendezvous::{Access, Error, Key, OwnerCheck, Verifier};
 use sha2::{Digest as _, Sha256};
 
@@ -28,13 +28,11 @@ pub(super) fn rules(
     network: &'static dyn Network,
     mut notice: impl FnMut(String),
 ) -> Option<Access> {
-    match open_store_setting(launch) {
-        Some("1" | "true") => return None,
-        None | Some("") if uses_torchft(launch) => return None,
-        None | Some("" | "0" | "false") => {}
-        Some(other) => {
-            notice(format!("{OPEN_STORE_VARIABLE}={other} is ignored; set it to 1 or 0"))
-        }
+    match parse_switch(OPEN_STORE_VARIABLE, open_store_setting(launch)) {
+        Ok(Some(true)) => return None,
+        Ok(None) if uses_torchft(launch) => return None,
+        Ok(_) => {}
+        Err(error) => notice(error.to_string()),
     }
 
     let key = generation_key(launch, context)?;

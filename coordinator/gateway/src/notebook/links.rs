@@ -199,7 +199,14 @@ impl NotebookLinks {
     ) -> Option<String> {
         let claim = self.verify(code, lifetime, notebook, user, now)?;
         let file = self.used.lock();
-        let listed = std::fs::read_to_string(&*file).unwrap_or_default();
+        let listed = match muster_disk::read_text_optional(&file) {
+            Ok(listed) => listed.unwrap_or_default(),
+            Err(error) => {
+                tracing::warn!(%error, "a notebook's link is refused, as it may have been used");
+                return None;
+            }
+        };
+
         let mut used: Vec<&str> = listed.lines().filter(|old| is_current(old, now)).collect();
         if used.contains(&claim) {
             return None;

@@ -48,6 +48,8 @@ pub(crate) enum ImportError {
     Empty,
     #[error("it has more than {} files; name the model's own file or folder", receive::MAX_FILES)]
     TooManyFiles,
+    #[error("the manifests of its checkpoint exceed {MAX_MANIFEST_BYTES} bytes; save fewer files")]
+    LargeManifests,
     #[error(
         "{} is a link, whose target could change; name the target, or let the job write a copy",
         .0.display()
@@ -246,7 +248,7 @@ impl<'a> Importer<'a> {
         }
 
         if found.values().map(|file| file.content.size()).sum::<u64>() > MAX_MANIFEST_BYTES {
-            return Err(ImportError::TooManyFiles);
+            return Err(ImportError::LargeManifests);
         }
 
         let mut files = Vec::new();

@@ -287,8 +287,8 @@ impl AllReduces {
         let cards = GpuOffer::new(&self.machine.borrow(), Topology::default(), true).cards;
         let selected = gpus.keys().filter_map(|gpu| cards.get(gpu));
         confinement.cards = match crate::machine::gpu_isolation_setting(&self.variables) {
-            Some(false) => (0..=u8::MAX.into()).collect(),
-            Some(true) | None => selected.map(|card| card.minor).collect(),
+            Ok(Some(false)) => (0..=u8::MAX.into()).collect(),
+            _ => selected.map(|card| card.minor).collect(),
         };
         Ok(confinement)
     }

@@ -73,7 +73,7 @@ impl KeptFolders {
         let folders = self.folders.clone();
         let marking = spawn_blocking(move || {
             let store = folders.store()?;
-            kept.extend(store.kept().intersection(&retained));
+            kept.extend(store.kept()?.intersection(&retained));
             store.keep(&kept)?;
             Ok(store)
         });

@@ -191,7 +191,12 @@ impl StepFolders {
             for entry in fs::read_dir(directory.path())? {
                 let entry = entry?;
                 let name = entry.file_name().to_string_lossy().into_owned();
-                sizes.insert(name, muster_shim::bytes_in(&entry.path()));
+                match muster_shim::bytes_in(&entry.path()) {
+                    Ok(size) => {
+                        sizes.insert(name, size);
+                    }
+                    Err(error) => warn!(%error, "the size of an artifact is unknown"),
+                }
             }
             Ok(sizes)
         })

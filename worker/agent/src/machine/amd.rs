@@ -102,7 +102,16 @@ fn read_cards(sysfs: &Path, access: impl Fn(u32) -> Access) -> Vec<AmdGpu> {
 
     let mut gpus = Vec::new();
     for node in nodes {
-        let properties = read_text(&node, "properties").unwrap_or_default();
+        let file = node.join("properties");
+        let properties = match fs::read_to_string(&file) {
+            Ok(properties) => properties,
+            // The driver answers this for a card that a device cgroup hides.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => continue,
+            Err(error) => {
+                tracing::warn!(file = %file.display(), %error, "an AMD device is not offered");
+                continue;
+            }
+        };
         let property = |name: &str| -> u64 {
             let mut pairs = properties.lines().filter_map(|line| line.split_once(' '));
             let value = pairs.find(|(key, _)| *key == name);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_agent_core::launch::value_of;
-use muster_model::{GpuVendor, ResourceName, Resources, Topology};
+use muster_model::{GpuVendor, InvalidSwitch, ResourceName, Resources, Topology, parse_switch};
 use muster_shim::record::{AmdDevices, Card};
 
 use super::amd::{self, AmdGpu};
@@ -70,12 +70,11 @@ impl GpuOffer {
 }
 
 /// Returns whether the agent's variables turn the isolation of GPUs on or off.
-pub(crate) fn gpu_isolation_setting(variables: &[(String, String)]) -> Option<bool> {
-    match value_of(variables, "MUSTER_ISOLATE_GPUS")? {
-        "1" | "true" => Some(true),
-        "0" | "false" => Some(false),
-        _ => None,
-    }
+pub(crate) fn gpu_isolation_setting(
+    variables: &[(String, String)],
+) -> Result<Option<bool>, InvalidSwitch> {
+    const NAME: &str = "MUSTER_ISOLATE_GPUS";
+    parse_switch(NAME, value_of(variables, NAME))
 }
 
 /// Groups GPUs by the resource that offers them.

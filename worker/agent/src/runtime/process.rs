@@ -191,7 +191,9 @@ impl Runtime for ProcessRuntime {
         let account = self.account(&query.job).unwrap_or_else(Account::anonymous);
         let is_confined = self.shared.config.isolates_users && account.uid != 0;
         let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
-        Ok(WorkingFolder { rights, ..folder::working_folder(data, &query.job, submitted) })
+        let folder =
+            folder::working_folder(data, &query.job, submitted).map_err(LogError::Folder)?;
+        Ok(WorkingFolder { rights, ..folder })
     }
 
     fn received_files(&self, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {

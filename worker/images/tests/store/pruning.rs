@@ -61,6 +61,13 @@ async fn the_least_recently_used_goes_first_and_never_what_is_used() {
     assert_eq!(pruned.images.len(), 1);
     assert!((1_000_000..1_100_000).contains(&pruned.bytes), "{pruned:?}");
     assert!(files[0].join("base").exists() && files[1].join("a").exists());
+
+    for record in fs::read_dir(folder.path().join("images")).expect("a store") {
+        fs::write(record.expect("a record").path(), "{").expect("a file");
+    }
+    store.prune(Duration::ZERO).expect("a store");
+    assert!(files[1].join("a").exists(), "an image in use keeps its layers without its record");
+
     drop(lock);
     store.prune(Duration::ZERO).expect("a store");
     assert_eq!((names(&store).len(), layers(folder.path())), (0, 0));

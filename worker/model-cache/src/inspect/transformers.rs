@@ -74,7 +74,9 @@ pub(super) fn is_marker(file: &Path) -> bool {
 }
 
 pub(super) fn libraries(marker: &Path) -> io::Result<Libraries> {
-    let config = read_json(&marker.with_file_name(CONFIG)).unwrap_or_default();
+    // An adapter or a pipeline of modules may have no configuration of its own.
+    let file = marker.with_file_name(CONFIG);
+    let config = muster_disk::optional(&file, read_json(&file))?.unwrap_or_default();
     let architecture = config["architectures"][0].as_str().unwrap_or_default();
     let mut found = Libraries::default();
     let model = &mut found.transformers;
@@ -217,5 +219,16 @@ mod tests {
             let error = address(name).unwrap_err().to_string();
             assert!(error.contains("set base_model_name_or_path"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_damaged_configuration_is_not_a_missing_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let marker = folder.path().join(MODULES);
+        std::fs::write(&marker, "[]").unwrap();
+        std::fs::write(folder.path().join(CONFIG), "{").unwrap();
+
+        let error = libraries(&marker).err().unwrap().to_string();
+        assert!(error.contains("config.json is not JSON"), "{error}");
     }
 }

@@ -25,7 +25,12 @@ impl Provider<'_> {
         };
         let remote = Remote {
             uri: uri.clone(),
-            settings: Settings::collect(spec, &model.location, self.node.variables),
+            settings: Settings::collect(
+                spec,
+                &model.location,
+                self.node.variables,
+                &mut self.provided.notices,
+            ),
             is_for_transformers,
             resolved: self.required_pin().and_then(|pin| pin.version.clone()),
         };

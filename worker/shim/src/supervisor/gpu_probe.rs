@@ -8,11 +8,13 @@ use std::thread;
 
 use muster_agent_core::launch::value_of;
 use muster_model::ExitStatus;
+use muster_model::parse_switch;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::Signal;
 
 use super::{Phase, Supervisor};
 use crate::children::{ChildKind, ExitedChild};
+use crate::engine_gpus::PEER_GPUS_VARIABLE;
 use crate::failure::Failure;
 use crate::gpu_probe::{self, Answer, SWITCH_VARIABLE};
 use crate::program::{self, Command, ProcessContext, Program};
@@ -45,8 +47,25 @@ impl PassRecord {
 }
 
 impl Supervisor {
+    /// Warns about switches for GPUs whose values mean neither on nor off.
+    fn check_gpu_switches(&mut self) {
+        for index in 0..self.launch.containers.len() {
+            if self.launch.containers[index].gpus.is_empty() {
+                continue;
+            }
+            let process = ProcessContext { opened: None, local_rank: 0 };
+            let Ok(program) = self.resolve(index, process) else { continue };
+            for name in [SWITCH_VARIABLE, PEER_GPUS_VARIABLE] {
+                if let Err(error) = parse_switch(name, value_of(&program.environment, name)) {
+                    self.control.notice(error.to_string());
+                }
+            }
+        }
+    }
+
     /// Starts the probe if the replica needs one, and returns whether it runs.
     pub(super) fn start_gpu_probe(&mut self) -> bool {
+        self.check_gpu_switches();
         if !self.launch.probes_gpus || self.pass_record().is_some_and(|passed| passed.exists()) {
             return false;
         }
@@ -66,7 +85,8 @@ impl Supervisor {
         let index = self.main_index();
         let process = ProcessContext { opened: None, local_rank: 0 };
         let main = self.resolve(index, process).ok()?;
-        if matches!(value_of(&main.environment, SWITCH_VARIABLE), Some("0" | "false")) {
+        let setting = value_of(&main.environment, SWITCH_VARIABLE);
+        if parse_switch(SWITCH_VARIABLE, setting) == Ok(Some(false)) {
             return None;
         }
 

@@ -81,8 +81,7 @@ impl Agent {
         let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
         let topology = machine::topology(&machine.gpus, &sysfs);
         let variables = replica_variables(&config, &address, &topology);
-        let isolates_gpus =
-            machine::gpu_isolation_setting(&variables).unwrap_or(config.isolates_users);
+        let isolates_gpus = isolates_gpus(&variables, config.isolates_users);
 
         let mut runtime_config = runtime_config(&config, &address, &machine, &variables);
         runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
@@ -540,4 +539,14 @@ fn instance_id() -> Vec<u8> {
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanos = started.map_or(0, |since| since.as_nanos());
     [&std::process::id().to_le_bytes()[..], &nanos.to_le_bytes()].concat()
+}
+
+fn isolates_gpus(variables: &[(String, String)], default: bool) -> bool {
+    match machine::gpu_isolation_setting(variables) {
+        Ok(setting) => setting.unwrap_or(default),
+        Err(error) => {
+            warn!("{error}");
+            default
+        }
+    }
 }

@@ -18,8 +18,8 @@ pub(super) struct LogFile {
 }
 
 /// Returns the generations of a replica that have a log, in ascending order.
-pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+pub(super) fn generations(folder: &Path, short_name: &str) -> io::Result<Vec<Generation>> {
+    let entries = muster_disk::entries(folder)?.into_iter();
     let generation = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let rest = name.to_str()?.strip_prefix(short_name)?;
@@ -28,7 +28,7 @@ pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
     };
     let mut generations: Vec<Generation> = entries.filter_map(generation).collect();
     generations.sort();
-    generations
+    Ok(generations)
 }
 
 /// Returns the last generation covered by the log of a replica that survived restarts of its gang.
@@ -48,7 +48,7 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str, newest: Ge
     if newest.0 as usize <= MAX_KEPT_GENERATIONS {
         return;
     }
-    let generations = generations(folder, short_name);
+    let Ok(generations) = generations(folder, short_name) else { return };
     let surplus = generations.len().saturating_sub(MAX_KEPT_GENERATIONS);
     for generation in generations.iter().skip(1).take(surplus) {
         let log = path(folder, short_name, *generation);
@@ -149,10 +149,17 @@ mod tests {
             }
         }
         remove_old_generations(folder.path(), "worker-1", Generation(25));
-        let remaining: Vec<u32> =
-            generations(folder.path(), "worker-1").iter().map(|generation| generation.0).collect();
+        let remaining: Vec<u32> = generations(folder.path(), "worker-1")
+            .unwrap()
+            .iter()
+            .map(|generation| generation.0)
+            .collect();
         assert_eq!(remaining, [1, 17, 18, 19, 20, 21, 22, 23, 24, 25]);
-        assert_eq!(generations(folder.path(), "worker-10").len(), 25, "another replica's stay");
+        assert_eq!(
+            generations(folder.path(), "worker-10").unwrap().len(),
+            25,
+            "another replica's stay"
+        );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2 * (10 + 25));
     }
 }

@@ -67,6 +67,9 @@ pub enum LogError {
         /// The replica's short name.
         name: String,
     },
+    /// It is unknown in which folder the job runs.
+    #[error(transparent)]
+    Folder(std::io::Error),
     /// A file cannot be read.
     #[error("the log {path} cannot be read: {source}")]
     Read { path: std::path::PathBuf, source: std::io::Error },

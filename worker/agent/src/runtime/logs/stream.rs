@@ -215,7 +215,8 @@ fn select_generation(
     }
 
     let name = || query.short_name.clone();
-    let mut available = files::generations(folder, &query.short_name);
+    let mut available = files::generations(folder, &query.short_name)
+        .map_err(|source| LogError::Read { path: folder.to_owned(), source })?;
     if let Some(known) = newest_known
         && !available.contains(&known)
     {

@@ -105,7 +105,7 @@ impl Config {
             cgroups: CgroupOptions::default(),
             stop_timeout: STOP_TIMEOUT,
             isolates_users: false,
-            leaves_gpus_open: gpu_isolation_setting(environment) == Some(false),
+            leaves_gpus_open: gpu_isolation_setting(environment) == Ok(Some(false)),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_disk::{optional, read_text_optional};
 use muster_model::{Generation, LaunchSpec, Uid};
 use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
@@ -41,7 +42,7 @@ pub(super) async fn materialize(
 
     // A suspended job may resume with a different folder.
     let previous =
-        if copy.exists() { fs::read_to_string(folder.join(NAME_FILE)).ok() } else { None };
+        origin_of(&copy, &folder).map_err(|error| Failure::transient(error.to_string()))?;
     if previous.as_ref() != Some(&name) {
         if previous.is_none() && spec.fence.generation > Generation(1) && !is_merged {
             let text = format!(
@@ -110,6 +111,15 @@ pub(super) async fn materialize(
     Ok(spec)
 }
 
+/// Returns the name of the folder from which a copy was made. `None` means that the copy is
+/// incomplete, and may be deleted.
+fn origin_of(copy: &Path, records: &Path) -> io::Result<Option<String>> {
+    if optional(copy, fs::metadata(copy))?.is_none() {
+        return Ok(None);
+    }
+    read_text_optional(&records.join(NAME_FILE))
+}
+
 fn give(copies: &Path, account: &Account) -> io::Result<()> {
     if fs::metadata(copies)?.uid() == account.uid {
         return Ok(());
@@ -125,11 +135,29 @@ fn copy(copies: &Path, submit_dir: Option<&str>) -> PathBuf {
 }
 
 /// Returns the job's copy if there is one, or else the directory that the job was submitted from.
-pub(super) fn working_folder(data: &DataDirectory, job: &Uid, submitted: &Path) -> WorkingFolder {
-    let sent = fs::read_to_string(data.folder_of(job).join(NAME_FILE)).ok();
+pub(super) fn working_folder(
+    data: &DataDirectory,
+    job: &Uid,
+    submitted: &Path,
+) -> io::Result<WorkingFolder> {
+    let sent = read_text_optional(&data.folder_of(job).join(NAME_FILE))?;
     let path = match sent {
         Some(_) => copy(&data.copies_of(job), submitted.to_str()),
         None => submitted.to_owned(),
     };
-    WorkingFolder { path, sent, rights: None }
+    Ok(WorkingFolder { path, sent, rights: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_with_an_unreadable_record_is_not_taken_for_an_incomplete_one() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(origin_of(folder.path(), folder.path()).unwrap(), None);
+
+        fs::write(folder.path().join(NAME_FILE), [0xff]).unwrap();
+        assert!(origin_of(folder.path(), folder.path()).is_err());
+    }
 }

@@ -210,6 +210,13 @@ impl Merge<'_> {
 
         self.open_to_peers(starts).await?;
         let own = self.copy.blocking(FolderCopy::inventory).await?;
+        let warning = own
+            .warning
+            .clone()
+            .or_else(|| found.iter().find_map(|(_, other)| other.warning.clone()));
+        if let Some(text) = warning {
+            self.notify(text).await;
+        }
         self.prefer_new_folder(&own.sent, &mut found).await?;
         let mut copies = vec![&own.versions];
         copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));

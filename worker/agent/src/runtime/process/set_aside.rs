@@ -99,7 +99,8 @@ pub(super) async fn protect_files(
     })?;
     let (Some(order), Some(submitted)) = (order, &spec.submit_dir) else { return Ok(spec) };
 
-    let working = folder::working_folder(&shared.data, &spec.job_uid, Path::new(submitted));
+    let working = folder::working_folder(&shared.data, &spec.job_uid, Path::new(submitted))
+        .map_err(|error| Failure::transient(error.to_string()))?;
     let is_copy = spec.role.pod.options().folder().is_some();
     if is_copy && working.sent.is_none() {
         // The job has not run on this node.

@@ -58,6 +58,9 @@ pub(super) struct Inventory {
     /// The name of the folder that was sent.
     pub(super) sent: String,
     pub(super) versions: Versions,
+    /// Says which files are left out of `versions` because they are unreadable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) warning: Option<String>,
 }
 
 /// A copy. All methods but [`FolderCopy::blocking`] block.
@@ -158,8 +161,10 @@ impl FolderCopy {
             last_start: starts.last_fence(),
             node: &self.shared.config.node.name,
         };
-        let versions = self.as_job(|_| scan.run())?;
-        Ok(Inventory { last: starts.last, sent: folder, versions })
+        let (versions, unreadable) = self.as_job(|_| scan.run())?;
+        let warning = unreadable.iter().min().map(|first| format!("files that the job cannot read on node {} are not copied to its other nodes ({} in \
+                 all, such as {}); change their modes if the ranks need them", scan.node, unreadable.len(), first.display()));
+        Ok(Inventory { last: starts.last, sent: folder, versions, warning })
     }
 
     /// Returns the SHA-256 of each file.

@@ -43,7 +43,9 @@ pub(super) struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    pub(super) fn run(&self) -> io::Result<Versions> {
+    /// Also returns the paths that are left out because the job itself cannot read them.
+    pub(super) fn run(&self) -> io::Result<(Versions, Vec<PathBuf>)> {
+        let mut unreadable = Vec::new();
         let mut versions = Versions::default();
         let mut found = BTreeSet::new();
         let mut skipped = BTreeSet::new();
@@ -54,11 +56,17 @@ impl Scan<'_> {
                 let path = directory.join(entry.file_name());
                 let metadata = entry.metadata()?;
                 if metadata.is_dir() && path != self.name && is_skipped(&entry.path()) {
+                    if is_closed(&entry.path()) {
+                        unreadable.push(path.clone());
+                    }
                     skipped.insert(path);
                     continue;
                 }
                 if metadata.is_dir() {
                     directories.push(path.clone());
+                }
+                if metadata.is_file() && metadata.mode() & OWNER_MAY_READ == 0 {
+                    unreadable.push(path.clone());
                 }
                 if let Some(version) = self.version_of(&path, &metadata)? {
                     versions.0.insert(path.clone(), version);
@@ -75,7 +83,7 @@ impl Scan<'_> {
                 versions.0.insert(path, version);
             }
         }
-        Ok(versions)
+        Ok((versions, unreadable))
     }
 
     /// Returns `None` for what was sent, and for unreadable files, sockets, pipes and devices.
@@ -145,7 +153,11 @@ fn is_skipped(directory: &Path) -> bool {
         || SKIPPED_NAMES.iter().any(|skipped| name == *skipped)
         || name.to_str().and_then(CheckpointId::of_folder).is_some()
         || SKIPPED_MARKERS.iter().any(|marker| directory.join(marker).exists())
-        || fs::read_dir(directory).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+        || is_closed(directory)
+}
+
+fn is_closed(directory: &Path) -> bool {
+    fs::read_dir(directory).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Leaves out what would go into a directory that belongs to this node alone.

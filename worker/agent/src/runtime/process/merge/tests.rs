@@ -1,5 +1,5 @@
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -49,6 +49,10 @@ impl Node {
     }
 
     fn scan(&self) -> Versions {
+        self.scan_with_unreadable().0
+    }
+
+    fn scan_with_unreadable(&self) -> (Versions, Vec<PathBuf>) {
         let scan = Scan {
             root: self.root.path(),
             name: Path::new(NAME),
@@ -287,4 +291,13 @@ fn the_nodes_of_the_latest_start_that_do_not_answer_are_named() {
     assert!(has_previous_gang(&complete, fence(Generation(4))));
     assert!(!has_previous_gang(&complete, fence(Generation(5))));
     assert!(!has_previous_gang(&[has_run("a"), is_new("b")].into(), fence(Generation(4))));
+}
+
+#[test]
+fn a_scan_names_the_files_that_it_cannot_read() {
+    let node = Node::new("a");
+    node.write("open", "");
+    node.write("closed", "");
+    fs::set_permissions(node.path("closed"), fs::Permissions::from_mode(0o200)).unwrap();
+    assert_eq!(node.scan_with_unreadable().1, [Path::new(NAME).join("closed")]);
 }
