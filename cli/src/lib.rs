@@ -68,7 +68,14 @@ pub fn main() -> ExitCode {
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),
     };
-    result.unwrap_or_else(|failure| failure.report())
+
+    match result {
+        Ok(code) if code == ExitCode::SUCCESS && output::has_lost_output() => {
+            exit::EXIT_REFUSED.into()
+        }
+        Ok(code) => code,
+        Err(failure) => failure.report(),
+    }
 }
 
 /// Copies this program. The Helm chart adds it to the agents' image from one that has no `cp`.

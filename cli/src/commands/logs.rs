@@ -3,6 +3,8 @@
 pub(crate) mod args;
 mod service;
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -15,7 +17,7 @@ use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::log_stream::{Printed, previous_generation, print};
-use crate::output::{LogFormatter, print_message};
+use crate::output::{LogFormatter, print_message, write_stdout};
 use crate::resolve::{Family, Intent, Replica, replica_of, resolve};
 use crate::runs::history::RunHistory;
 use crate::runs::{self, LastRun};
@@ -91,7 +93,15 @@ fn print_saved_log(args: &Logs, run_label: &str, file: &Path) -> Result<ExitCode
         let message = format!("the job of {run_label} is gone; its whole output is in {file}");
         return Err(Failure::usage(message));
     }
-    // A closed pipe is not an error.
-    let _ = std::io::copy(&mut std::fs::File::open(file)?, &mut std::io::stdout().lock());
+
+    let failed = |error| muster_disk::unreadable(file, error);
+    let mut log = File::open(file).map_err(failed)?;
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let length = log.read(&mut buffer).map_err(failed)?;
+        if length == 0 || !write_stdout(&buffer[..length]) {
+            break;
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -107,6 +107,7 @@ use self::web::Web;
 use crate::args::{Global, NamedObject, Output};
 use crate::exit::Failure;
 use crate::help;
+use crate::output;
 use crate::runtime::client;
 
 /// Runs distributed training from the manifest that you already have.
@@ -127,7 +128,17 @@ impl Cli {
         let matches = parse_frequent_command(&arguments)
             .map_or_else(|| help::complete(Self::command()).try_get_matches_from(&arguments), Ok);
         let matches = matches.unwrap_or_else(|error| {
-            argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error).exit()
+            let error = argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error);
+            if error.use_stderr() {
+                error.exit();
+            }
+            // It is the help or the version.
+            output::check_written(error.print());
+            std::process::exit(if output::has_lost_output() {
+                crate::exit::EXIT_REFUSED.into()
+            } else {
+                0
+            })
         });
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
@@ -393,8 +404,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
             let mut command = Cli::command();
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut command, "muster", &mut script);
-            // A closed pipe is not an error.
-            let _ = std::io::Write::write_all(&mut std::io::stdout(), &script);
+            output::write_stdout(&script);
             Ok(ExitCode::SUCCESS)
         }
         Command::Run(args) => client(run::run(&global, &args)),

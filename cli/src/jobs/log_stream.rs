@@ -1,13 +1,12 @@
 //! Prints the logs of a job, and reconnects if the stream breaks.
 
-use std::io::Write;
 use std::time::Duration;
 
 use muster_client::{Client, Error, GangStage, JobPhases, api};
 
 use super::printed::PrintedLines;
 use crate::exit::Failure;
-use crate::output::{LogFormatter, print_message};
+use crate::output::{LogFormatter, print_message, write_stdout};
 use crate::target::{Target, get_request};
 
 /// How much of a log was printed.
@@ -102,13 +101,7 @@ impl LogReader {
             let Some(mut chunk) = chunk else { return Ok(End::Logs) };
             self.printed.skip_printed(&mut chunk);
             self.has_output |= !chunk.lines.is_empty();
-            let mut out = std::io::stdout().lock();
-            if out
-                .write_all(&self.formatter.format_chunk(&chunk))
-                .and_then(|()| out.flush())
-                .is_err()
-            {
-                // A closed pipe, as in `muster logs ddp | head`.
+            if !write_stdout(&self.formatter.format_chunk(&chunk)) {
                 return Ok(End::Reader);
             }
         }

@@ -20,7 +20,10 @@ pub(crate) use muster_model::csv_line;
 pub(crate) use objects::{print_list, print_one, print_value};
 pub(crate) use pod_list::PodListPrinter;
 pub(crate) use progress::{SPINNER_DELAY, Spinner, StatusBar};
-pub(crate) use streams::{line, print_message, printable, stderr_is_terminal};
+pub(crate) use streams::{
+    check_written, has_lost_output, line, print_message, printable, stderr_is_terminal,
+    write_stdout,
+};
 pub(crate) use tables::{TableOptions, TextTable, print_rows, print_table, table_lines, table_of};
 
 /// Returns a number with its noun, such as `1 file` or `2 files`.

@@ -1,6 +1,5 @@
 //! Progress output: an animated line on a terminal, and plain lines otherwise.
 
-use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -111,9 +110,7 @@ impl StatusBar {
     /// Writes to stdout above the status line.
     pub(crate) fn print(&self, bytes: &[u8]) {
         let write = || {
-            let mut out = std::io::stdout().lock();
-            // A closed pipe is not an error.
-            let _ = out.write_all(bytes).and_then(|()| out.flush());
+            super::write_stdout(bytes);
         };
         match &self.bar {
             Some(bar) => bar.suspend(write),

@@ -15,7 +15,7 @@ use super::record::Record;
 use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::output::LogFormatter;
+use crate::output::{LogFormatter, print_message};
 use crate::target::get_request;
 
 /// How many runs of each name are kept.
@@ -49,10 +49,13 @@ impl RunHistory {
         let mut runs = Vec::new();
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
             for file in files(&folder, "json")? {
-                // Skip records that cannot be parsed, such as those of another version.
-                if let Ok(run) = serde_json::from_slice(&fs::read(&file)?) {
-                    let log = Some(file.with_extension("log")).filter(|log| log.exists());
-                    runs.push(StoredRun { run, log });
+                match muster_disk::parse_optional(&file, |bytes| serde_json::from_slice(bytes)) {
+                    Ok(Some(run)) => {
+                        let log = Some(file.with_extension("log")).filter(|log| log.exists());
+                        runs.push(StoredRun { run, log });
+                    }
+                    Ok(None) => {}
+                    Err(error) => print_message(format!("warning: a run is left out: {error}")),
                 }
             }
         }
@@ -191,8 +194,5 @@ fn files(folder: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
 }
 
 fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
-    }
+    Ok(muster_disk::entries(folder)?.iter().map(fs::DirEntry::path).collect())
 }

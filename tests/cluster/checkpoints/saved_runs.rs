@@ -257,3 +257,47 @@ fn a_run_without_checkpoints_is_replaced_after_ctrl_c_but_not_after_a_later_susp
     instance.muster(&["suspend", "wait"]).ok();
     contains(&project.run("", "sh wait.sh 0").ok().stderr, "this run is wait-2");
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_damaged_description_hides_no_other_checkpoint_of_its_run() {
+    let project = Project::new();
+    project.train("", "a 2").ok();
+    project.train("", "a 6").ok();
+    let folder = project.folder_of("train");
+    project.delete("train");
+    let damaged = folder.join("step-00000006-g1/.muster/description.json");
+    fs::write(&damaged, "").unwrap();
+
+    let resumed = project.train("--resume", "a 6").ok();
+    assert_eq!(progress(&resumed)[0], "a starts after 4 from [a]");
+    contains(&resumed.stderr, &format!("cannot read {}", damaged.display()));
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn printing_to_a_full_disk_fails_and_printing_to_a_closed_pipe_does_not() {
+    let project = Project::new();
+    project.train("", "a 2").ok();
+    project.train("", "a 2").ok();
+
+    for line in [
+        "logs --previous train",
+        "logs train",
+        "get",
+        "get train -o json",
+        "completions bash",
+        "--help",
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        let run = |stdout: Stdio| project.instance.command(&words).stdout(stdout).output().unwrap();
+
+        let full = run(fs::File::create("/dev/full").unwrap().into());
+        assert_eq!(full.status.code(), Some(3), "{line}: {full:?}");
+        contains(&String::from_utf8_lossy(&full.stderr), "cannot write to standard output");
+
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        assert!(run(writer.into()).status.success(), "{line}");
+    }
+}

@@ -15,6 +15,7 @@ use nix::unistd::{Uid, User, geteuid};
 use serde::Deserialize;
 
 use super::files::File;
+use crate::output::print_message;
 
 const DESCRIPTION: &str = ".muster/description.json";
 /// The length of the part of a job's UID that is in the name of its folder.
@@ -70,6 +71,8 @@ pub(crate) struct SavedCheckpoint {
     /// In seconds since the epoch.
     pub(crate) written: f64,
     owner: u32,
+    /// Why its own description cannot be read. It still belongs to its run, but cannot be used.
+    pub(crate) damage: Option<String>,
 }
 
 impl SavedCheckpoint {
@@ -80,17 +83,20 @@ impl SavedCheckpoint {
         let metadata = fs::metadata(path).map_err(unreadable(path))?;
 
         let file = path.join(DESCRIPTION);
-        let description: Option<Description> = match fs::read(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            bytes => {
-                let parsed = serde_json::from_slice(&bytes.map_err(unreadable(&file))?);
-                Some(parsed.map_err(io::Error::other).map_err(unreadable(&file))?)
-            }
-        };
+        let read = muster_disk::parse_optional(&file, |bytes| serde_json::from_slice(bytes));
+        let damage = read.as_ref().err().map(ToString::to_string);
+        let description: Option<Description> = read.ok().flatten();
 
         // The times of files change when they are copied.
         let written = description.as_ref().map_or(metadata.mtime() as f64, |known| known.written);
-        Ok(Some(Self { path: path.to_owned(), id, description, written, owner: metadata.uid() }))
+        Ok(Some(Self {
+            path: path.to_owned(),
+            id,
+            description,
+            written,
+            owner: metadata.uid(),
+            damage,
+        }))
     }
 
     /// Whether a folder has the manifest of a first shard, whatever its name.
@@ -105,6 +111,12 @@ impl SavedCheckpoint {
             checkpoints.extend(Self::open(&path)?);
         }
         checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.id));
+
+        // All checkpoints in a folder are of the same job and training.
+        let description = checkpoints.iter().find_map(|checkpoint| checkpoint.description.clone());
+        for damaged in checkpoints.iter_mut().filter(|checkpoint| checkpoint.damage.is_some()) {
+            damaged.description.clone_from(&description);
+        }
         Ok(checkpoints)
     }
 
@@ -153,13 +165,19 @@ impl SavedCheckpoint {
     /// contents.
     pub(crate) fn files(&self) -> Result<Vec<PathBuf>, Unusable> {
         let incomplete = |reason| Unusable::Incomplete { path: self.path.clone(), reason };
+        if let Some(damage) = &self.damage {
+            return Err(incomplete(damage.clone()));
+        }
+
         let manifest_of = |shard: u32| PathBuf::from(format!(".muster/{shard}.json"));
         let mut paths = Vec::new();
         let shards = if let Some(description) = &self.description {
             paths.push(DESCRIPTION.into());
             description.shards
         } else {
-            let names = fs::read_dir(self.path.join(".muster")).into_iter().flatten().flatten();
+            let names = muster_disk::entries(&self.path.join(".muster"))
+                .map_err(|error| incomplete(error.to_string()))?
+                .into_iter();
             let number = |entry: fs::DirEntry| -> Option<u32> {
                 entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok()
             };
@@ -198,6 +216,23 @@ pub(crate) fn subfolders(folder: &Path) -> Result<Vec<PathBuf>, Unusable> {
     }
     folders.sort();
     Ok(folders)
+}
+
+/// Returns what a search has found in a folder that may be gone. An unreadable folder may be
+/// anybody's, so it is named, but does not end the search.
+pub(crate) fn found_or_warn<T>(found: Result<Vec<T>, Unusable>) -> Vec<T> {
+    match found {
+        Ok(found) => found,
+        Err(Unusable::Unreadable { source, .. })
+            if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+        {
+            Vec::new()
+        }
+        Err(error) => {
+            print_message(format!("warning: {error}; checkpoints there are not considered"));
+            Vec::new()
+        }
+    }
 }
 
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> Unusable {

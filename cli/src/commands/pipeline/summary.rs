@@ -43,7 +43,7 @@ struct Summary {
 impl Summary {
     fn new(object: &Value, progress: &api::PipelineRunProgress) -> Result<Self, Failure> {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-        let spec = RunSpec::deserialize(&object["spec"]).unwrap_or_default();
+        let spec = RunSpec::deserialize(&object["spec"]).map_err(crate::json::invalid)?;
         let status = RunStatus::of(object)?;
         let created = text("creationTimestamp");
         let given = spec.expanded_parameters(&text("uid"), timestamp(&created).unwrap_or_default());

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::args::Global;
-use crate::commands::checkpoints::saved::subfolders;
+use crate::commands::checkpoints::saved::{found_or_warn, subfolders};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::jobs::training;
@@ -103,7 +103,7 @@ pub(super) fn folders(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<PathBuf>, Failure> {
     let mut folders = Vec::new();
-    for folder in subfolders(&namespace_folder(global, &global.namespace)?).unwrap_or_default() {
+    for folder in found_or_warn(subfolders(&namespace_folder(global, &global.namespace)?)) {
         if is_wanted(&folder.file_name().unwrap_or_default().to_string_lossy()) {
             let noted = Notes::read(&folder)?.folders.into_iter();
             folders.extend(noted.filter(|one| one.directory == directory).map(|one| one.path));
@@ -149,7 +149,7 @@ pub(super) async fn update(
     // The copies of files from the nodes, in the last folder that was saved.
     let saved = RunHistory::of(global, &job.namespace, &job.name)?.files_folder();
     let mut copies = Vec::new();
-    if let Some(last) = subfolders(&saved).unwrap_or_default().pop() {
+    if let Some(last) = found_or_warn(subfolders(&saved)).pop() {
         find_copies(&last, &folders, MAX_DEPTH, &mut copies);
     }
 
@@ -167,7 +167,7 @@ pub(super) async fn update(
 
 /// Finds the folders that have the name of one of the `originals`.
 fn find_copies(root: &Path, originals: &[PathBuf], depth: usize, found: &mut Vec<PathBuf>) {
-    for folder in subfolders(root).unwrap_or_default() {
+    for folder in found_or_warn(subfolders(root)) {
         if originals.iter().any(|original| original.file_name() == folder.file_name()) {
             found.push(folder);
         } else if depth > 0 {

@@ -16,7 +16,7 @@ use super::existing::fetch_existing;
 use super::{notes, rerun};
 use crate::args::Global;
 use crate::cluster::{folder, nodes};
-use crate::commands::checkpoints::saved::{SavedCheckpoint, Unusable, subfolders};
+use crate::commands::checkpoints::saved::{SavedCheckpoint, Unusable, found_or_warn, subfolders};
 use crate::exit::Failure;
 use crate::jobs::{reopen, training};
 use crate::json::decode;
@@ -48,7 +48,11 @@ impl SavedRun {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Self>, Failure> {
         let mut folders = notes::folders(global, directory, &is_wanted)?;
-        folders.extend(subfolders(&Path::new(directory).join(DEFAULT_FOLDER)).unwrap_or_default());
+        for folder in found_or_warn(subfolders(&Path::new(directory).join(DEFAULT_FOLDER))) {
+            if !folders.contains(&folder) {
+                folders.push(folder);
+            }
+        }
 
         let mut runs = Self::in_folders(&folders);
         runs.retain(|run| {
@@ -60,11 +64,11 @@ impl SavedRun {
         Ok(runs)
     }
 
-    /// Groups the folders of trainings by their jobs. Folders that cannot be read may be anybody's.
+    /// Groups the folders of trainings by their jobs.
     fn in_folders(folders: &[PathBuf]) -> Vec<Self> {
         let mut runs: Vec<Self> = Vec::new();
         for folder in folders {
-            let checkpoints = SavedCheckpoint::all_in(folder).unwrap_or_default();
+            let checkpoints = checkpoints_in(folder);
             let Some(latest) = checkpoints.first() else { continue };
             let is_same_job =
                 |run: &&mut Self| latest.job().is_some() && run.latest().job() == latest.job();
@@ -119,9 +123,9 @@ impl SavedRun {
         // The same script needs the checkpoints of its other trainings, too.
         let mut run = Self { trainings: vec![checkpoints] };
         if run.configuration(wanted).has_same_arguments(wanted) {
-            let siblings = path.parent().and_then(|parent| subfolders(parent).ok());
+            let siblings = path.parent().map(|parent| found_or_warn(subfolders(parent)));
             for sibling in siblings.unwrap_or_default() {
-                let others = SavedCheckpoint::all_in(&sibling).unwrap_or_default();
+                let others = checkpoints_in(&sibling);
                 let is_other_training = |other: &SavedCheckpoint| {
                     other.job() == run.latest().job()
                         && run
@@ -243,6 +247,17 @@ impl SavedRun {
         }
         Ok(job)
     }
+}
+
+/// Returns the checkpoints in a folder that a search has come across, the newest first.
+fn checkpoints_in(folder: &Path) -> Vec<SavedCheckpoint> {
+    let checkpoints = found_or_warn(SavedCheckpoint::all_in(folder));
+    if let Some(SavedCheckpoint { damage: Some(damage), description: None, .. }) =
+        checkpoints.first()
+    {
+        print_message(format!("warning: {damage}; it is unknown what that run has trained"));
+    }
+    checkpoints
 }
 
 /// Returns the refusal of a folder in which no committed checkpoint was found.
