@@ -146,6 +146,7 @@ nav:
           - reference/cluster/node-checks.md
           - reference/cluster/storage.md
           - reference/cluster/limits.md
+          - reference/cluster/user-namespaces.md
           - reference/cluster/retention.md
           - reference/cluster/backups.md
           - reference/cluster/clocks.md

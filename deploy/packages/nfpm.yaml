@@ -13,6 +13,8 @@ contents:
   - {src: deploy/systemd/shared-account.conf, dst: /usr/lib/muster/}
   - {src: deploy/systemd/muster.service, dst: /usr/lib/systemd/user/}
   - {src: deploy/systemd/users.conf, dst: /usr/lib/sysusers.d/muster.conf}
+  # Not in /etc/apparmor.d: it relaxes a restriction for all users, which is the admin's decision.
+  - {src: deploy/apparmor/muster, dst: /usr/share/muster/apparmor/muster}
   - {src: LICENSE, dst: /usr/share/doc/muster/copyright}
   - {dst: /etc/muster, type: dir}
 scripts:

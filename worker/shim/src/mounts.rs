@@ -6,9 +6,9 @@
 //! descriptor, so nothing leaks however the replica ends. The host's mounts never change: they
 //! propagate into the namespaces, but not back.
 //!
-//! This needs root, or unprivileged user namespaces. Without either, a volume works only if the
-//! host has an equivalent at its path (a `hostPath` at its own path, memory at `/dev/shm`), and any
-//! other fails with a message.
+//! This needs root, or unprivileged user namespaces. Without either, a volume works if the host has
+//! an equivalent at its path (a `hostPath` at its own path, memory at `/dev/shm`), or if it can be
+//! relocated. Any other fails with a message.
 
 mod claims;
 mod gang_memory;
@@ -38,7 +38,7 @@ use crate::failure::Failure;
 use crate::files::Folders;
 use crate::hosts;
 use crate::keeper;
-use crate::machine::rights::how_to_allow_mounts;
+use crate::machine::rights::{check_user_namespaces, how_to_allow_mounts};
 use crate::monitor::Bind;
 use crate::record::{
     ContainerPlan, FILES_DIR, GpuIsolation, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR,
@@ -47,6 +47,7 @@ use crate::spawn::PidNamespace;
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
 use relocation::Relocation;
+pub(super) use relocation::relocate;
 pub use scratch::has_own_tmp;
 pub(super) use scratch::{Scratch, names_shared_memory};
 use table::MountTable;
@@ -206,7 +207,7 @@ impl Namespaces {
             Err(error) => {
                 // All replicas now have the machine's shared memory.
                 namespaces.notices.retain(|notice| Some(notice) != sharing_notice.as_ref());
-                namespaces.do_without(&requests, &volumes, error)?;
+                namespaces.do_without(launch, &requests, &volumes, error)?;
                 let reason = format!("the agent may not create mount namespaces ({error})");
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
                 namespaces.files_error = common.files.as_ref().map(|_| reason);
@@ -220,12 +221,13 @@ impl Namespaces {
     /// Checks that the replica can run without namespaces, and adds notices about the differences.
     fn do_without(
         &mut self,
+        launch: &Launch,
         requests: &[NamespaceRequest<'_>],
         volumes: &Volumes,
         error: nix::Error,
     ) -> Result<(), Failure> {
         let reason = format!("the agent may not create mount namespaces ({error})");
-        for NamespaceRequest { container, mounts, image, .. } in requests {
+        for NamespaceRequest { index, container, mounts, image, .. } in requests {
             if image.is_some() {
                 return Err(Failure::permanent(format!(
                     "container {} needs its image, and {reason}; name a container engine with \
@@ -237,32 +239,22 @@ impl Namespaces {
 
             for mount in mounts {
                 let VolumeMount { volume, path, .. } = mount;
-                match (volumes.need(mount)?, Relocation::of(container, mount, volumes)) {
-                    (Need::None, _) => {}
-                    (Need::Preferred, _) => self.notices.push(format!(
+                match volumes.need(mount)? {
+                    Need::None => {}
+                    Need::Preferred => self.notices.push(format!(
                         "volume {volume} at {path} is the machine's own {path} (this agent may not \
                          create mount namespaces: {error})"
                     )),
-                    (Need::Required, Some(relocation)) => {
-                        let location = relocation.location.display();
-                        self.notices.push(format!(
-                            "volume {volume} is at {location} instead of {path}, because {reason}"
-                        ));
+                    Need::Required => {
+                        // This creates a missing subPath, and refuses one that leaves the volume.
+                        volumes.open(mount)?;
+                        let relocation =
+                            Relocation::plan(&launch.spec, *index, container, mount, volumes)
+                                .map_err(|obstacle| {
+                                    obstacle.refusal(container, mount, volumes, &reason)
+                                })?;
+                        self.notices.push(relocation.notice(mount, volumes, &reason));
                         self.relocations.push(relocation);
-                    }
-                    (Need::Required, None) => {
-                        let own_path = match volumes.location(mount) {
-                            Some(location) if !volumes.is_own(mount) => {
-                                format!("mount it at its own path {}", location.display())
-                            }
-                            _ => "use a hostPath volume at its own path".to_owned(),
-                        };
-                        return Err(Failure::permanent(format!(
-                            "volume {volume} cannot be mounted at {path} in container {}: \
-                             {reason}; {own_path}, or {}",
-                            container.name,
-                            how_to_allow_mounts()
-                        )));
                     }
                 }
             }
@@ -416,6 +408,7 @@ fn strongest_need(mounts: &[&VolumeMount], volumes: &Volumes) -> Result<Need, Fa
 fn enter_user_namespace_as_self() -> nix::Result<()> {
     let user = rustix::process::geteuid().as_raw();
     let group = rustix::process::getegid().as_raw();
+    check_user_namespaces()?;
     enter_user_namespace()?;
     let map = |file: &str, text: String| {
         fs::write(format!("/proc/self/{file}"), text).map_err(|_| nix::Error::EPERM)

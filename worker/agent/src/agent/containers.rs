@@ -9,9 +9,9 @@ use muster_model::annotations::{
     CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
 };
 use muster_shim::Failure;
-use muster_shim::machine::rights::{how_to_allow_mounts, is_root_of_container};
+use muster_shim::machine::rights::{check_mounts, how_to_allow_mounts, is_root_of_container};
 
-use super::image_puller::{ImagePuller, RATE_LIMIT_BACKOFF, can_mount};
+use super::image_puller::{ImagePuller, RATE_LIMIT_BACKOFF};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
 
 /// The label, and its value, of nodes that cannot run containers from their images.
@@ -56,7 +56,7 @@ impl Containers {
     /// process may mount them.
     #[must_use]
     pub fn with_images(self, images: ImagePuller) -> Self {
-        Self { puller: can_mount().then_some(images), ..self }
+        Self { puller: check_mounts().is_ok().then_some(images), ..self }
     }
 
     /// Whether containers can run from their images here.

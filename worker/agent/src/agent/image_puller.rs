@@ -18,8 +18,6 @@ use muster_privileges::{Confinement, untrusted};
 use muster_service::Backoff;
 use muster_shim::Failure;
 use muster_trust::Credentials;
-use nix::errno::Errno;
-use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -38,32 +36,6 @@ pub(super) const RATE_LIMIT_BACKOFF: Backoff =
 pub fn images_folder(environments: &Path) -> PathBuf {
     environments.with_file_name("images")
 }
-
-/// Whether this process may mount images, either as root with `CAP_SYS_ADMIN` or in a user
-/// namespace.
-pub(super) fn can_mount() -> bool {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    if !rustix::process::geteuid().is_root() {
-        let has_value = |path: &str, value: &str| read(path).trim() == value;
-        return !is_unshare_filtered()
-            && !has_value("/proc/sys/user/max_user_namespaces", "0")
-            && !has_value("/proc/sys/kernel/unprivileged_userns_clone", "0")
-            && !has_value("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1");
-    }
-    let status = read("/proc/self/status");
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let effective = effective.and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
-    effective.is_some_and(|capabilities| capabilities & CAP_SYS_ADMIN != 0)
-}
-
-/// Whether a seccomp filter refuses user namespaces, as the default ones of containers do. The
-/// kernel itself would answer `EINVAL`, because `unshare` does not take `CLONE_PARENT`.
-fn is_unshare_filtered() -> bool {
-    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_PARENT) == Err(Errno::EPERM)
-}
-
-/// The capability to mount, as a bit of `CapEff` (capabilities(7)).
-const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 /// Pulls images into this machine's image store.
 #[derive(Debug, Clone)]

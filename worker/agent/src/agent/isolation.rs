@@ -6,11 +6,11 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use muster_privileges::ownership;
+use muster_shim::machine::rights::is_root_of_container;
 use muster_shim::machine::socket;
 use muster_shim::record::CONTROL_SOCKET;
 use rustix::fs::Mode;
 
-use super::image_puller::can_mount;
 use crate::runtime::ACCOUNTS_DIR;
 
 /// Why an agent cannot isolate users.
@@ -39,7 +39,8 @@ pub fn is_possible() -> bool {
     // The root of a user namespace lacks the ids that are reserved for namespaces.
     let ids = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     let has_all_ids = ids.is_empty() || ids.split_whitespace().eq(["0", "0", "4294967295"]);
-    rustix::process::geteuid().is_root() && can_mount() && has_all_ids
+    // This is no probe, because one that fails for a moment must not turn isolation off.
+    rustix::process::geteuid().is_root() && !is_root_of_container() && has_all_ids
 }
 
 /// Whether an agent has used the directory `agent`, but never with isolation.

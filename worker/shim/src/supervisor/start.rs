@@ -169,10 +169,7 @@ impl Supervisor {
                 .chain(image::security_context_notice(launch)),
         );
 
-        // The innermost mount comes last, and takes precedence.
-        for relocation in namespaces.relocations.iter().rev() {
-            relocation.apply(&mut self.launch.spec.role.pod);
-        }
+        mounts::relocate(&mut self.launch.spec.role.pod, &namespaces.relocations);
 
         if let Some(driver) = &driver {
             self.install_driver(driver, &namespaces).map_err(|error| {

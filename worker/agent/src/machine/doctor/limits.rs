@@ -1,8 +1,8 @@
-//! Checks the limits that jobs inherit, shared memory and control groups.
+//! Checks the limits that jobs inherit, shared memory, control groups and mounts.
 
 use muster_disk::human_size;
 use muster_shim::machine::cgroup::{Cgroups, Options};
-use muster_shim::machine::rights::is_root_of_container;
+use muster_shim::machine::rights::{check_mounts, is_root_of_container};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Check, Finding};
@@ -11,6 +11,7 @@ const MEMLOCK: Check = Check("memlock");
 const OPEN_FILES: Check = Check("open-files");
 const SHARED_MEMORY: Check = Check("shared-memory");
 const CGROUPS: Check = Check("cgroups");
+const MOUNTS: Check = Check("mounts");
 
 /// NCCL registers buffers for every connection, so usual defaults of a few megabytes do not
 /// suffice.
@@ -19,13 +20,14 @@ const MIN_LOCKED_BYTES: u64 = 1 << 30;
 const MIN_OPEN_FILES: u64 = 16_384;
 const MIN_SHARED_MEMORY_BYTES: u64 = 1 << 30;
 
-pub(super) fn check(has_rdma: bool) -> [Finding; 4] {
+pub(super) fn check(has_rdma: bool) -> [Finding; 5] {
     [
         // The shim raises the soft limits to the hard ones.
         check_memlock(getrlimit(Resource::Memlock).maximum, has_rdma),
         check_open_files(getrlimit(Resource::Nofile).maximum),
         check_shared_memory(),
         check_cgroups(),
+        check_namespaces(),
     ]
 }
 
@@ -90,6 +92,21 @@ fn check_cgroups() -> Finding {
             "Run the agent as root, or under systemd with Delegate=yes.",
         ),
     }
+}
+
+fn check_namespaces() -> Finding {
+    let Err(error) = check_mounts() else { return MOUNTS.ok("volumes and images can be mounted") };
+    let fix = if is_root_of_container() {
+        "Start this container with CAP_SYS_ADMIN, if its provider allows that."
+    } else {
+        "Allow user namespaces with the sysctl user.max_user_namespaces, or on Ubuntu with the \
+         AppArmor profile in docs/reference/cluster/user-namespaces.md."
+    };
+    let message = format!(
+        "this user may not mount ({error}), so images need a container engine, and some volumes \
+         are refused"
+    );
+    MOUNTS.warning(message, fix)
 }
 
 #[cfg(test)]
