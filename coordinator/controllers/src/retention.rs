@@ -6,8 +6,11 @@ use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_kinds::timestamp;
+use muster_model::data::DataKind;
 use muster_model::{JobId, Millis, ObjectKey, Timestamp, Uid};
-use muster_state::{Body, Expire, Feature, Object, Owned, State, TimerKey, TimerKind};
+use muster_state::{
+    Body, DataKey, Expire, Feature, Object, Owned, Place, State, TimerKey, TimerKind,
+};
 use serde::Deserialize;
 
 /// How many of the jobs that have ended stay outside the archive.
@@ -33,8 +36,8 @@ pub(crate) fn may_have_work(state: &State) -> bool {
             || tables.objects.get(&Retention::key()).is_some())
 }
 
-/// Remembers which expired jobs have run in copies of their folders. They may stay for long, and
-/// reading an archived one is expensive.
+/// Remembers which expired jobs have run in copies of their folders, or have other outputs on their
+/// nodes. They may stay for long, and reading an archived one is expensive.
 #[derive(Debug, Default)]
 pub struct JobsWithCopies(BTreeSet<JobId>);
 
@@ -63,8 +66,15 @@ impl JobsWithCopies {
         }
         // An archived job stays unpacked for as long as the copy of the state exists.
         let state = state.clone();
-        let mut roles = state.job(id).into_iter().flat_map(|job| &job.gang.roles);
-        let has_copies = roles.any(|role| role.pod.options().folder().is_some());
+        let Some(job) = state.job(id) else { return false };
+        let outputs = DataKey {
+            kind: DataKind::Outputs,
+            namespace: job.key.namespace.to_string(),
+            name: job.uid.0.clone(),
+            place: Place::Shared,
+        };
+        let has_copies = job.gang.roles.iter().any(|role| role.pod.options().folder().is_some())
+            || state.copies_of(&outputs).next().is_some();
         if has_copies {
             self.0.insert(id);
         }

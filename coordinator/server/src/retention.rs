@@ -126,6 +126,10 @@ fn all_nodes(state: &State, id: JobId) -> Option<BTreeSet<NodeId>> {
 async fn outputs_on(state: &State, agents: &Arc<AgentCalls>, id: JobId, node: NodeId) -> Outputs {
     let (Some(job), Some(gang)) = (state.job(id), state.gang(id)) else { return Outputs::Unknown };
 
+    // A job that ran in a shared folder has only what it left in its private `/tmp`.
+    let has_copies = job.gang.roles.iter().any(|role| role.pod.options().folder().is_some());
+    let path = if has_copies { "." } else { "/tmp" };
+
     // An agent answers only for its own replicas, whose records may have been deleted.
     for (rank, ..) in job.gang.ranks() {
         let record = state.replica(ReplicaId { job: id, rank });
@@ -134,7 +138,7 @@ async fn outputs_on(state: &State, agents: &Arc<AgentCalls>, id: JobId, node: No
         }
 
         let files = wire::FilesWanted {
-            path: ".".into(),
+            path: path.into(),
             name: "outputs".into(),
             written: true,
             directory: job.submit_dir.clone().unwrap_or_default(),

@@ -48,8 +48,8 @@ pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
 use relocation::Relocation;
 pub(super) use relocation::relocate;
-pub use scratch::has_own_tmp;
 pub(super) use scratch::{Scratch, names_shared_memory};
+pub use scratch::{has_own_tmp, own_tmp};
 use table::MountTable;
 use volumes::Volumes;
 

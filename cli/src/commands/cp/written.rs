@@ -1,12 +1,15 @@
-//! `muster run --fetch`: copies the files that ranks wrote into their copies of the folder.
+//! `muster run --fetch`: copies the files that ranks wrote into their copies of the folder, or
+//! left in their private `/tmp`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use muster_agent::agent::{TMP_FOLDER, TMP_PATH};
 use muster_client::{Client, Error as ClientError, GangStage, JobPhases, api};
-use muster_model::annotations::JobOptions;
+use muster_model::annotations::{JobOptions, ORIGIN};
+use muster_model::data::DataKind;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -37,14 +40,17 @@ pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
 /// `muster run --fetch`: copies the files that the ranks of a job wrote, overwriting those of an
 /// earlier run.
 pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<(), Failure> {
-    let Some(written) = WrittenFiles::of(client, job).await? else {
-        print_message(format!(
-            "nothing to fetch: {} ran in a folder that the nodes share",
-            job.name
-        ));
-        return Ok(());
+    let written = match WrittenFiles::of(client, job).await? {
+        Some(written) if written.may_exist().await => written,
+        _ => {
+            print_message(format!(
+                "nothing to fetch: {} ran in a folder that the nodes share",
+                job.name
+            ));
+            return Ok(());
+        }
     };
-    let Fetched { files, has_rank_folders } = written.fetch(to, u64::MAX).await?;
+    let Fetched { files, has_rank_folders, has_tmp } = written.fetch(to, u64::MAX).await?;
     let collision_note = if has_rank_folders {
         "; files with the same name are in folders named after their ranks"
     } else {
@@ -56,13 +62,24 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
         counted(files, "file"),
         to.display()
     ));
+    if has_tmp {
+        print_message(format!(
+            "{} had a private /tmp; the files that it left there are in {}",
+            job.name,
+            to.join(TMP_FOLDER).display()
+        ));
+    }
     Ok(())
 }
 
-/// The files that the ranks of a job have written into their nodes' copies of its folder.
+/// The files that the ranks of a job have written into their nodes' copies of its folder, or
+/// have left in their private `/tmp`.
 pub(crate) struct WrittenFiles<'a> {
     client: &'a Client,
     job: &'a api::Ref,
+    uid: String,
+    /// Whether the job's folder was sent. Otherwise the nodes share it.
+    pub(crate) has_copies: bool,
     /// The replicas to read from. Replicas on one node share a copy, so only the first of them is
     /// listed.
     replicas: Vec<String>,
@@ -80,6 +97,7 @@ pub(crate) struct Fetched {
     pub(crate) files: usize,
     /// Whether several nodes had a file of the same name.
     has_rank_folders: bool,
+    has_tmp: bool,
 }
 
 /// The result of [`WrittenFiles::list`].
@@ -87,19 +105,27 @@ pub(crate) struct Fetched {
 pub(crate) struct Listing {
     /// The written entries at the top of the folder, each with the first replica that has it.
     pub(crate) entries: BTreeMap<String, String>,
+    /// The entries at the top of `/tmp`, for each replica that left any.
+    pub(crate) in_tmp: BTreeMap<String, BTreeSet<String>>,
     /// Whether there may be further entries.
     pub(crate) is_partial: bool,
 }
 
 impl<'a> WrittenFiles<'a> {
-    /// Returns `None` if the job's folder was not sent, because the nodes share it.
+    /// Returns `None` if the nodes keep no files of such a job.
     pub(crate) async fn of(client: &'a Client, job: &'a api::Ref) -> Result<Option<Self>, Failure> {
         let api::Ref { kind, namespace, name, .. } = job.clone();
         let get = get_request(&kind, &namespace, &name);
 
         let object = client.get(get).await?;
         let manifest: Value = decode(&object.json)?;
-        if JobOptions::of(&manifest).folder.is_none() {
+        let options = JobOptions::of(&manifest);
+        let has_copies = options.folder.is_some();
+        // The trials of `muster run --search` are marked only in their template.
+        let template = &manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"];
+        let is_program =
+            options.run.is_some() || template["metadata"]["annotations"][ORIGIN].is_string();
+        if !has_copies && !is_program {
             return Ok(None);
         }
 
@@ -137,7 +163,47 @@ impl<'a> WrittenFiles<'a> {
             Some(GangStage::Running | GangStage::Draining | GangStage::Stopping)
         );
         let may_have_moved = summary.attempt > 1 && !summary.has_constant_nodes;
-        Ok(Some(Self { client, job, replicas, has_started, is_active, may_have_moved }))
+        let uid = manifest["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+        Ok(Some(Self {
+            client,
+            job,
+            uid,
+            has_copies,
+            replicas,
+            has_started,
+            is_active,
+            may_have_moved,
+        }))
+    }
+
+    /// Returns false for a job that ran in a shared folder and left nothing in `/tmp`.
+    pub(crate) async fn may_exist(&self) -> bool {
+        if self.has_copies {
+            return true;
+        }
+        match self.list(TMP_PATH).await {
+            Ok(listing) if !listing.in_tmp.is_empty() => true,
+            Ok(_) if !self.may_have_moved => false,
+            _ => self.are_recorded().await,
+        }
+    }
+
+    /// Asks the coordinator's inventory, which also covers earlier and unreachable nodes.
+    async fn are_recorded(&self) -> bool {
+        let namespace = self.job.namespace.clone();
+        let request = api::ListDataRequest { namespace, nodes: Vec::new(), refresh: true };
+        let reply = match self.client.data(request).await {
+            Ok(reply) => reply,
+            // A cluster that is too old for an inventory keeps nothing from `/tmp` either.
+            Err(error) => return !matches!(error, ClientError::Refused { .. }),
+        };
+        let mut names = reply.items.iter().filter_map(|item| item.data.as_ref());
+        names.any(|data| data.kind == DataKind::Outputs.as_str() && data.name == self.uid)
+    }
+
+    /// Whether the job may have more than one replica.
+    pub(crate) fn has_several_replicas(&self) -> bool {
+        self.replicas.len() > 1 || self.job.kind == "Job"
     }
 
     /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes
@@ -152,27 +218,32 @@ impl<'a> WrittenFiles<'a> {
         fs::create_dir(&staging.0)?;
         let mut taken = BTreeSet::new();
         let mut has_rank_folders = false;
+        let path = if self.has_copies { "." } else { TMP_PATH };
         for replica in &self.replicas {
             let folder = staging.0.clone();
-            let copying = self.read(replica, move |archive| unpack(archive, &folder, max_bytes));
+            let copying =
+                self.read(replica, path, move |archive| unpack(archive, &folder, max_bytes));
             max_bytes -= Spinner::show_during(&message, copying).await?.bytes;
             let from = staging.0.join(replica);
             has_rank_folders |= move_into_place(&from, Path::new(""), &to, replica, &mut taken)?;
         }
-        Ok(Fetched { files: taken.len(), has_rank_folders })
+        let has_tmp = taken.iter().any(|path| path.starts_with(TMP_FOLDER));
+        Ok(Fetched { files: taken.len(), has_rank_folders, has_tmp })
     }
 
-    /// Lists the files without transferring large ones.
-    pub(crate) async fn list(&self) -> Result<Listing, Failure> {
+    /// Lists the files without transferring large ones. `path` is `.` or [`TMP_PATH`].
+    pub(crate) async fn list(&self, path: &str) -> Result<Listing, Failure> {
         let mut listing = Listing::default();
         for replica in &self.replicas {
             let name = replica.clone();
-            let found = self.read(replica, move |archive| list(archive, &name)).await?;
+            let found = self.read(replica, path, move |archive| list(archive, &name)).await?;
+            listing.in_tmp.extend(found.in_tmp);
             for (entry, replica) in found.entries {
                 listing.entries.entry(entry).or_insert(replica);
             }
-            if found.is_partial {
-                listing.is_partial = true;
+            listing.is_partial |= found.is_partial;
+            // Large files in `/tmp` must not hide what another node has in its folder.
+            if found.is_partial && (path == TMP_PATH || !listing.entries.is_empty()) {
                 break;
             }
         }
@@ -183,10 +254,11 @@ impl<'a> WrittenFiles<'a> {
     async fn read<T: Default + Send + 'static>(
         &self,
         replica: &str,
+        path: &str,
         consume: impl FnOnce(Archive) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let files = api::FilesWanted {
-            path: ".".into(),
+            path: path.into(),
             name: replica.to_owned(),
             written: true,
             ..api::FilesWanted::default()
@@ -303,11 +375,17 @@ fn list(mut archive: Archive, replica: &str) -> io::Result<Listing> {
     let mut listing = Listing::default();
     for entry in archive.entries()? {
         let entry = entry?;
-        // The first component is the replica's name.
-        if !entry.header().entry_type().is_dir()
-            && let Some(top) = entry.path()?.iter().nth(1)
-        {
-            listing.entries.insert(top.to_string_lossy().into_owned(), replica.to_owned());
+        if !entry.header().entry_type().is_dir() {
+            // The first component is the replica's name.
+            match entry.path()?.to_string_lossy().split('/').collect::<Vec<_>>()[..] {
+                [_, TMP_FOLDER, owner, top, ..] => {
+                    listing.in_tmp.entry(owner.to_owned()).or_default().insert(top.to_owned());
+                }
+                [_, top, ..] => {
+                    listing.entries.insert(top.to_owned(), replica.to_owned());
+                }
+                _ => {}
+            }
         }
         if entry.raw_file_position().saturating_add(entry.size()) > MAX_LISTING_BYTES {
             listing.is_partial = true;

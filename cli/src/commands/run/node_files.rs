@@ -1,13 +1,14 @@
-//! Protects the files that a run wrote on its nodes, where it ran in a copy of the user's folder.
-//! Deleting the job deletes that copy, and nothing else has those files.
+//! Protects the files that a run wrote on its nodes, in a copy of the user's folder or in a private
+//! `/tmp`. Deleting the job deletes them, and nothing else has those files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent::agent::PARENT_FOLDER;
+use muster_agent::agent::{PARENT_FOLDER, TMP_PATH};
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
 use muster_model::ErrorCode;
@@ -45,6 +46,9 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
+    if !written.may_exist().await {
+        return Ok(());
+    }
     if written.may_have_moved {
         let name = &job.name;
         let option = namespace_option(job);
@@ -91,18 +95,82 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
 /// was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let Ok(Some(written)) = WrittenFiles::of(client, job).await else { return };
+    if written.has_copies {
+        report_folder(&written, job, is_deleted).await;
+    }
+    if tokio::time::timeout(LISTING_TIMEOUT, report_tmp(&written, job, is_deleted)).await.is_err() {
+        warn_of_unlisted_tmp(job);
+    }
+}
+
+async fn report_tmp(written: &WrittenFiles<'_>, job: &api::Ref, is_deleted: bool) {
+    let Ok(listing) = written.list(TMP_PATH).await else {
+        if !written.has_copies && written.may_exist().await {
+            warn_of_unlisted_tmp(job);
+        }
+        return;
+    };
+    if listing.in_tmp.is_empty() {
+        return;
+    }
+
+    let name = &job.name;
+    let entries: BTreeSet<&String> = listing.in_tmp.values().flatten().collect();
+    let files =
+        format!("the files that it left there ({})", some_names(entries, listing.is_partial));
+    if is_deleted {
+        return print_message(format!(
+            "warning: {name} had a private /tmp, and --rm deletes {files}; add `--fetch DIR` to \
+             keep them next time"
+        ));
+    }
+
+    let option = namespace_option(job);
+    let is_truncated = listing.in_tmp.len() > MAX_NAMES_SHOWN
+        || (listing.is_partial && written.has_several_replicas());
+    let mut commands = Vec::new();
+    for replica in listing.in_tmp.keys().take(MAX_NAMES_SHOWN) {
+        let is_alone = listing.in_tmp.len() == 1 && !is_truncated;
+        let to = if is_alone { ".".to_owned() } else { format!("tmp-{replica}") };
+        commands.push(format!("muster cp {option}{name}/{replica}:{TMP_PATH} {to}"));
+    }
+    let others =
+        if is_truncated { ", and likewise for other replicas that wrote there" } else { "" };
+    print_message(format!(
+        "{name} had a private /tmp, and {files} are kept with the job; copy them with `{}`{others}",
+        commands.join("; ")
+    ));
+}
+
+fn warn_of_unlisted_tmp(job: &api::Ref) {
     let name = &job.name;
     let option = namespace_option(job);
-    let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list()).await {
+    print_message(format!(
+        "warning: not all nodes of {name} have said whether it left files in a private /tmp; \
+         `muster cp {option}{name}:{TMP_PATH} .` copies those of its first replica"
+    ));
+}
+
+/// Lists the first few names for a message.
+fn some_names<'a>(names: impl IntoIterator<Item = &'a String>, is_partial: bool) -> String {
+    let mut names = names.into_iter().map(String::as_str);
+    let mut shown: Vec<&str> = names.by_ref().take(MAX_NAMES_SHOWN).collect();
+    if is_partial || names.next().is_some() {
+        shown.push("...");
+    }
+    shown.join(", ")
+}
+
+async fn report_folder(written: &WrittenFiles<'_>, job: &api::Ref, is_deleted: bool) {
+    let name = &job.name;
+    let option = namespace_option(job);
+    let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list(".")).await {
         Ok(Ok(listing)) => {
             if listing.entries.is_empty() {
                 return;
             }
-            let shown: Vec<&str> =
-                listing.entries.keys().take(MAX_NAMES_SHOWN).map(String::as_str).collect();
-            let is_truncated = listing.is_partial || listing.entries.len() > shown.len();
-            let more = if is_truncated { ", ..." } else { "" };
-            let files = format!("the files that {name} wrote ({}{more})", shown.join(", "));
+            let names = some_names(listing.entries.keys(), listing.is_partial);
+            let files = format!("the files that {name} wrote ({names})");
             // `muster cp` reaches only paths inside the folder.
             let inside = listing.entries.iter().find(|(entry, _)| *entry != PARENT_FOLDER);
             (files, inside.map(|(entry, replica)| format!("{name}/{replica}:{entry}")))

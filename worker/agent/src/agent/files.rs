@@ -18,11 +18,16 @@ use tokio::sync::mpsc;
 use super::logs;
 use super::sent_folders::SentFolders;
 use super::step_folders::StepFolders;
-use crate::runtime::{Runtime, WorkingFolder};
+use crate::runtime::{LogQuery, Runtime, WorkingFolder};
 
 const MESSAGE_BYTES: usize = 256 << 10;
 /// The name in the archive for what a job wrote next to its copy of the folder, as with `../out`.
 pub const PARENT_FOLDER: &str = "parent-folder";
+/// The name in the archive for what replicas left in their private `/tmp`. It comes last, and has a
+/// folder for each replica.
+pub const TMP_FOLDER: &str = "private-tmp";
+/// The path that asks for those files alone.
+pub const TMP_PATH: &str = "/tmp";
 
 /// Sends files of the folder in which a replica runs, or ran.
 pub(super) async fn send(
@@ -32,8 +37,9 @@ pub(super) async fn send(
     steps: StepFolders,
     outputs: mpsc::Sender<Output>,
 ) -> io::Result<()> {
-    let wanted = call.files.unwrap_or_default();
+    let mut wanted = call.files.unwrap_or_default();
     let query = logs::query(call.job_uid, &call.replica, call.generation);
+    let kept_tmp = runtime.kept_tmp(&query.job)?;
     let folder = match call.claims_of {
         Some(namespace) => {
             let namespace = Namespace::new(namespace).map_err(io::Error::other)?;
@@ -45,7 +51,13 @@ pub(super) async fn send(
             None => {
                 let directory = Path::new(&wanted.directory);
                 let own = runtime.working_folder(&query, directory).map_err(io::Error::other)?;
-                if directory == Path::new("/") && !wanted.written {
+                if let Ok(inside) = Path::new(&wanted.path).strip_prefix(TMP_PATH)
+                    && !wanted.written
+                {
+                    let path = tmp_of_replica(&*runtime, &query)?;
+                    wanted.path = inside.display().to_string();
+                    WorkingFolder { path, sent: None, ..own }
+                } else if directory == Path::new("/") && !wanted.written {
                     // The path is absolute, also if the job runs in a copy of its folder.
                     WorkingFolder { path: directory.to_owned(), sent: None, ..own }
                 } else {
@@ -62,10 +74,31 @@ pub(super) async fn send(
         } else {
             BTreeSet::new()
         };
-        let write = || write_archive(&folder, sent.as_ref(), &received, &wanted, &outputs);
+        let write = || {
+            write_archive(&folder, sent.as_ref(), &received, kept_tmp.as_deref(), &wanted, &outputs)
+        };
         muster_privileges::access_files(folder.rights.as_ref(), write)?
     });
     archiving.await?
+}
+
+/// Returns the folder with what one replica left in its private `/tmp`.
+fn tmp_of_replica(runtime: &dyn Runtime, query: &LogQuery) -> io::Result<PathBuf> {
+    let name = &query.short_name;
+    // The kept files would be those of an earlier generation.
+    if runtime.is_running(query) {
+        return Err(io::Error::other(format!(
+            "{name} is still running; until it ends, read its /tmp with `muster exec JOB -- tar \
+             -cf - PATH`"
+        )));
+    }
+    match runtime.kept_tmp(&query.job)?.map(|kept| kept.join(name)) {
+        Some(folder) if folder.try_exists()? => Ok(folder),
+        _ => Err(io::Error::other(format!(
+            "no files of {name} were kept from /tmp; Muster keeps what a program of `muster run` \
+             leaves in a private /tmp, apart from caches"
+        ))),
+    }
 }
 
 /// Archives the wanted files of a folder. `sent` lists the files that were sent to the node with
@@ -74,8 +107,30 @@ fn write_archive(
     folder: &WorkingFolder,
     sent: Option<&List>,
     received: &BTreeSet<PathBuf>,
+    kept_tmp: Option<&Path>,
     wanted: &wire::FilesWanted,
     outputs: &mpsc::Sender<Output>,
+) -> io::Result<()> {
+    let mut archive =
+        Builder::new(MessageWriter { bytes: Vec::with_capacity(MESSAGE_BYTES), outputs });
+    archive.follow_symlinks(false);
+    if !wanted.written || wanted.path != TMP_PATH {
+        append_folder(&mut archive, folder, sent, received, wanted)?;
+    }
+    if let Some(kept_tmp) = kept_tmp
+        && wanted.written
+    {
+        append(&mut archive, kept_tmp, &Path::new(&wanted.name).join(TMP_FOLDER), &|_| true)?;
+    }
+    archive.into_inner()?.flush()
+}
+
+fn append_folder(
+    archive: &mut Builder<MessageWriter<'_>>,
+    folder: &WorkingFolder,
+    sent: Option<&List>,
+    received: &BTreeSet<PathBuf>,
+    wanted: &wire::FilesWanted,
 ) -> io::Result<()> {
     let path = Path::new(&wanted.path);
     if path
@@ -94,10 +149,7 @@ fn write_archive(
     let source = fs::canonicalize(&source)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", source.display())))?;
     let sent = if wanted.written { sent } else { None };
-    let mut archive =
-        Builder::new(MessageWriter { bytes: Vec::with_capacity(MESSAGE_BYTES), outputs });
-    archive.follow_symlinks(false);
-    append(&mut archive, &source, Path::new(&wanted.name), &|file| {
+    append(archive, &source, Path::new(&wanted.name), &|file| {
         let inside = file.strip_prefix(&source).unwrap_or(file);
         !received.contains(file) && sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
@@ -105,9 +157,9 @@ fn write_archive(
     // The list of sent files may have been evicted, so it does not tell whether this is a copy.
     if wanted.written && folder.sent.is_some() {
         let name = Path::new(&wanted.name).join(PARENT_FOLDER);
-        append_siblings(&mut archive, &folder.path, &name, &|file| !received.contains(file))?;
+        append_siblings(archive, &folder.path, &name, &|file| !received.contains(file))?;
     }
-    archive.into_inner()?.flush()
+    Ok(())
 }
 
 /// Adds everything next to a job's copy of its folder. The copy's parent belongs to the job alone,
@@ -280,7 +332,7 @@ mod tests {
         let wanted = wire::FilesWanted { name: "out".into(), written: true, ..Default::default() };
         let (outputs, mut received) = mpsc::channel(4);
 
-        write_archive(&folder, None, &BTreeSet::new(), &wanted, &outputs).unwrap();
+        write_archive(&folder, None, &BTreeSet::new(), None, &wanted, &outputs).unwrap();
 
         let Ok(Output::Data(bytes)) = received.try_recv() else { panic!("no data was sent") };
         let mut archive = tar::Archive::new(&bytes[..]);

@@ -142,6 +142,20 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(BTreeSet::new())
     }
 
+    /// Returns the directory with what a job's replicas left in their private `/tmp`, if they left
+    /// anything. It has a folder for each of them, and is read like the working folder.
+    ///
+    /// # Errors
+    /// When it cannot be inspected.
+    fn kept_tmp(&self, _job: &Uid) -> io::Result<Option<PathBuf>> {
+        Ok(None)
+    }
+
+    /// Whether a replica is on this node, and has not ended.
+    fn is_running(&self, _query: &LogQuery) -> bool {
+        false
+    }
+
     /// Returns the copies of jobs' folders, as a source for the other agents of a restarting gang.
     fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {
         None

@@ -14,6 +14,7 @@ mod gpu_access;
 mod index_hint;
 mod inputs;
 mod isolation;
+mod kept_tmp;
 mod merge;
 mod models;
 mod orphans;
@@ -198,6 +199,19 @@ impl Runtime for ProcessRuntime {
 
     fn received_files(&self, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
         merge::received_files(&self.shared, job)
+    }
+
+    fn kept_tmp(&self, job: &Uid) -> io::Result<Option<PathBuf>> {
+        let path = self.shared.data.kept_tmp_of(job);
+        Ok((directory::is_safe_component(&job.0) && path.try_exists()?).then_some(path))
+    }
+
+    fn is_running(&self, query: &LogQuery) -> bool {
+        let log = query
+            .generation
+            .map(|generation| self.shared.data.log(&query.job, &query.short_name, generation));
+        let replicas = self.shared.replicas();
+        replicas.values().any(|handle| Some(&handle.log) == log.as_ref() && !*handle.ended.borrow())
     }
 
     fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {

@@ -16,6 +16,9 @@ use crate::failure::Failure;
 use crate::monitor;
 use crate::record::ImagePlan;
 
+/// The folder of an overlay with the files that the container has written.
+pub(super) const UPPER_DIR: &str = "upper";
+
 /// Host directories that every container sees, in addition to `/proc`.
 const SYSTEM_DIRS: [&str; 2] = ["/dev", "/sys"];
 /// The host's network configuration.
@@ -128,7 +131,7 @@ pub(crate) fn overlay(
     let failed = |context: &str, error: &dyn std::fmt::Display| {
         Failure::transient(format!("{context}: {error}"))
     };
-    let upper = backing.join("upper");
+    let upper = backing.join(UPPER_DIR);
     let work = backing.join("work");
     let empty = backing.join("empty");
     for folder in [root, &upper, &work, &empty] {

@@ -17,7 +17,7 @@ use nix::mount::{MsFlags, mount};
 
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
-use crate::record::{Launch, MOUNTS_DIR};
+use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
 use crate::termination_log;
 
 const TMP_DIR: &str = "/tmp";
@@ -135,6 +135,18 @@ impl Scratch {
 /// Whether the replica in `directory` has got a `/tmp` of its own.
 pub fn has_own_tmp(directory: &Path) -> bool {
     directory.join(MOUNTS_DIR).join(SCRATCH_DIR).join(OWN_TMP_DIR).exists()
+}
+
+/// Returns where the files are that the main container writes to a private `/tmp`, relative to the
+/// replica's directory.
+pub fn own_tmp(launch: &Launch) -> PathBuf {
+    let pod = &launch.spec.role.pod;
+    let main = pod.init_containers.len() + pod.main;
+    if launch.containers[main].image.is_none() {
+        return [MOUNTS_DIR, SCRATCH_DIR, OWN_TMP_DIR].iter().collect();
+    }
+    let overlays = if launch.isolation.is_some() { OVERLAYS_DIR } else { MOUNTS_DIR };
+    [overlays, &main.to_string(), super::image::UPPER_DIR, "tmp"].iter().collect()
 }
 
 /// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.

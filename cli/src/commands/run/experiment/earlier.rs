@@ -3,7 +3,6 @@
 use muster_client::{Client, api};
 use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
-use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
 use super::status::{has_ended, job_of};
@@ -60,14 +59,11 @@ impl Earlier {
     pub(crate) async fn replace(&self, client: &Client, global: &Global) -> Result<(), Failure> {
         let api::Ref { namespace, name, .. } = &self.reference;
         let results = Results::fetch(client, &self.object).await?;
-        if JobOptions::of(&self.object).sent_folder().is_some() {
-            let best = self.status.best_trial();
-            let retains = self.object["spec"]["trialTemplate"]["retain"] == true;
-            for trial in results.trials.iter().filter(|trial| retains || best == Some(&*trial.name))
-            {
-                if let Some(job) = job_of(client, &self.reference, &trial.name).await {
-                    node_files::save(client, global, &job).await?;
-                }
+        let best = self.status.best_trial();
+        let retains = self.object["spec"]["trialTemplate"]["retain"] == true;
+        for trial in results.trials.iter().filter(|trial| retains || best == Some(&*trial.name)) {
+            if let Some(job) = job_of(client, &self.reference, &trial.name).await {
+                node_files::save(client, global, &job).await?;
             }
         }
 

@@ -160,7 +160,7 @@ impl Layout {
     /// Whether the folder of a job may have files that were not sent with it.
     pub(super) fn has_outputs(&self, folder: &Path) -> bool {
         let compare = || {
-            if !is_empty(&folder.join("trial")) {
+            if !is_empty(&folder.join("trial")) || !is_empty(&folder.join("tmp")) {
                 return Ok(true);
             }
             let name = match fs::read_to_string(folder.join("name")) {

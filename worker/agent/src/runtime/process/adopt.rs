@@ -121,7 +121,8 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
                 let outputs = record.outputs.map(Update::Outputs);
                 let others = outputs.into_iter().chain(record.curves.map(Update::Curves));
                 let updates = [Update::Metrics(record.metrics)].into_iter().chain(others).collect();
-                adopted.push(AdoptedReplica { updates, ..adopt_exited(shared, launch, state) });
+                adopted
+                    .push(AdoptedReplica { updates, ..adopt_exited(shared, launch, state).await });
             }
             DirectoryState::Listening(launch, stream) => {
                 let link = ShimLink::new(stream).ok();
@@ -228,8 +229,14 @@ fn is_not_listening(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)
 }
 
-fn adopt_exited(shared: &Arc<Shared>, launch: Box<Launch>, state: Observation) -> AdoptedReplica {
+async fn adopt_exited(
+    shared: &Arc<Shared>,
+    launch: Box<Launch>,
+    state: Observation,
+) -> AdoptedReplica {
     let spec = launch.spec.clone();
+    // No event may follow an exit, so a failure is only in the log.
+    super::kept_tmp::keep(&shared.data, &launch).await;
     replica::spawn(shared, Origin::Ended(launch));
     AdoptedReplica { spec, state: Some(state), updates: Vec::new() }
 }
@@ -238,7 +245,7 @@ async fn adopt_lost(shared: &Arc<Shared>, path: &Path, launch: Box<Launch>) -> A
     // Whether the replica had been ordered to stop is no longer known.
     let swept = sweep::sweep(path, &launch, false).await;
     warn!(replica = %launch.spec.name, fence = %launch.spec.fence, "a replica has lost its shim");
-    adopt_exited(shared, launch, Observation::Exited(swept.exit))
+    adopt_exited(shared, launch, Observation::Exited(swept.exit)).await
 }
 
 /// Adopts a replica in the state that its shim reports. Returns the launch record as the error if
@@ -253,7 +260,7 @@ async fn query_shim(
     while let Some(mut open) = link.take() {
         match timeout_at(deadline, open.next()).await {
             Ok(Some(Report::Stage(Stage::Exited(exit)))) => {
-                return Ok(adopt_exited(shared, launch, Observation::Exited(exit)));
+                return Ok(adopt_exited(shared, launch, Observation::Exited(exit)).await);
             }
             Ok(Some(Report::Stage(stage))) => return Ok(adopt_live(shared, launch, open, stage)),
             // The stage is sent first. Other reports are repeated on a later connection.

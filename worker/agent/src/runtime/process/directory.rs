@@ -10,6 +10,8 @@
 //! folders/<job uid>/copy/<name>/  the folder that was sent for a job; stays as long as its logs
 //! folders/<job uid>/*.json        the job's starts on this node, and the files of its last merge
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
+//! folders/<job uid>/tmp/<role>-<index>/
+//!                                 what a replica left in its `/tmp`; stays as long as its logs
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models
 //! module/                         the Python module, to whose files replicas have hard links
@@ -100,6 +102,10 @@ impl DataDirectory {
 
     pub(super) fn trial_folder_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("trial")
+    }
+
+    pub(super) fn kept_tmp_of(&self, job: &Uid) -> PathBuf {
+        self.folder_of(job).join("tmp")
     }
 
     pub(super) fn module(&self) -> PathBuf {

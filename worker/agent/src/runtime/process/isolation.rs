@@ -34,8 +34,8 @@ const PERSONAL_VARIABLES: [&str; 9] = [
 
 /// Returns the rights with which the agent opens the files that a job names.
 pub(super) fn file_rights(data: &DataDirectory, job: &Uid, account: Account) -> Confinement {
-    let copies = Some(data.copies_of(job)).filter(|copies| copies.exists());
-    Confinement::new(account, copies.into_iter().collect())
+    let folders = [data.copies_of(job), data.kept_tmp_of(job)];
+    Confinement::new(account, folders.into_iter().filter(|folder| folder.exists()).collect())
 }
 
 /// Records the account of a job, for as long as it has logs. `None` stands for root.

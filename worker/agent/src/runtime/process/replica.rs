@@ -23,6 +23,7 @@ use super::directory::{self, connect};
 use super::folder;
 use super::gpu_access;
 use super::index_hint;
+use super::kept_tmp;
 use super::merge;
 use super::models;
 use super::prepare::{self, Environments, Purpose, StartedShim};
@@ -338,6 +339,11 @@ impl Replica {
         {
             let status = ExitStatus::Evicted { reason };
             return Exit { status, after_stop: false, message: None };
+        }
+
+        // Before the exit is reported, so that a client finds the files once the job has ended.
+        if let Some(text) = kept_tmp::keep(&shared.data, &shim.launch).await {
+            shared.emit(key, EventKind::Notice { text }).await;
         }
 
         if let Some(reason) = shim.model_change.take() {

@@ -1,0 +1,241 @@
+//! Keeps what a program of `muster run` leaves in its private `/tmp`, with the job's other files.
+//!
+//! The job's account controls the source, so it is read through descriptors and no link is
+//! followed. The agent creates every directory of the target itself, and adds files as hard links,
+//! which copy nothing and cannot bring a directory of the account along.
+
+use std::fs::{self, DirEntry, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_model::JobOrigin;
+use muster_shim::record::Launch;
+use rustix::fs::{Mode, OFlags, open};
+use tracing::warn;
+
+use super::directory::{self, DataDirectory};
+use super::set_aside::{SKIPPED_MARKERS, SKIPPED_NAMES};
+
+/// How the names begin that libraries and tools give their own entries in `/tmp`.
+const CACHE_PREFIXES: [&str; 25] = [
+    ".cache",
+    ".tensorboard-info",
+    ".triton",
+    "__autograph_generated_",
+    "cuda-dbg",
+    "data-gym-cache",
+    "hf_datasets-",
+    "hsperfdata_",
+    "joblib_memmapping_folder_",
+    "matplotlib-",
+    "muster-ray-",
+    "node-compile-cache",
+    "ompi.",
+    "openmpi-sessions-",
+    "pip-build-",
+    "pip-install-",
+    "pip-unpack-",
+    "pymp-",
+    "tfhub_modules",
+    "tmpxft_",
+    "torch-shm-dir-",
+    "torch_extensions",
+    "torchelastic_",
+    "torchinductor_",
+    "triton_cache",
+];
+/// PyTorch generates this module in a temporary folder, which stays if the program is killed.
+const GENERATED_MODULE: &str = "_remote_module_non_scriptable.py";
+/// Each level needs two descriptors and a stack frame.
+const MAX_DEPTH: usize = 100;
+
+/// Moves the files out of the directory of a replica that has ended. Returns a notice if some are
+/// lost.
+pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Option<String> {
+    let spec = &launch.spec;
+    // A job without logs has been deleted, and nothing would remove its files again.
+    if spec.role.pod.options().origin() != JobOrigin::CommandLine
+        || !data.logs_of(&spec.job_uid).exists()
+    {
+        return None;
+    }
+
+    let replica = data.replica(&directory::name(spec));
+    let source = muster_shim::own_tmp(launch);
+    let mut target = Target::new(data.kept_tmp_of(&spec.job_uid), &spec.short_name);
+    let moving = tokio::task::spawn_blocking(move || target.take(&replica, &source));
+    let error = moving.await.map_err(io::Error::other).flatten().err()?;
+
+    warn!(replica = %spec.name, %error, "files in the /tmp of a replica are not kept");
+    Some(format!("not all files in the private /tmp of {} are kept: {error}", spec.short_name))
+}
+
+/// The kept files of one replica, over all its generations.
+struct Target {
+    /// The directory for all replicas of the job.
+    root: PathBuf,
+    replica: PathBuf,
+    /// The directory that received the last file, relative to the replica's.
+    current: Option<PathBuf>,
+}
+
+impl Target {
+    fn new(root: PathBuf, replica: &str) -> Self {
+        Self { replica: root.join(replica), root, current: None }
+    }
+
+    /// Takes the files below `source`, which is relative to `parent`.
+    fn take(&mut self, parent: &Path, source: &Path) -> io::Result<()> {
+        let step = |directory: OwnedFd, name| open_directory(&path_of(&directory).join(name));
+        match source.iter().try_fold(open_directory(parent)?, step) {
+            // The replica had the machine's `/tmp`.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            opened => self.take_directory(&opened?, Path::new("")),
+        }
+    }
+
+    /// Continues after an error, and returns the first.
+    fn take_directory(&mut self, directory: &OwnedFd, inside: &Path) -> io::Result<()> {
+        if inside.iter().count() > MAX_DEPTH {
+            return Err(io::Error::other(format!("folders are over {MAX_DEPTH} levels deep")));
+        }
+        let mut result = Ok(());
+        for entry in fs::read_dir(path_of(directory))? {
+            let taken = self.take_entry(&entry?, inside);
+            result = result.and(taken);
+        }
+        result
+    }
+
+    fn take_entry(&mut self, entry: &DirEntry, inside: &Path) -> io::Result<()> {
+        let name = entry.file_name();
+        let path = inside.join(&name);
+        if is_cache(&path) {
+            return Ok(());
+        }
+
+        let metadata = entry.metadata()?;
+        if metadata.is_dir() {
+            let directory = open_directory(&entry.path())?;
+            let has_entry = |name: &&str| path_of(&directory).join(name).symlink_metadata().is_ok();
+            if SKIPPED_MARKERS.iter().any(has_entry) {
+                return Ok(());
+            }
+            return self.take_directory(&directory, &path);
+        }
+
+        // Empty files at the top are locks, or the mount points of the machine's files.
+        let is_placeholder = metadata.len() == 0 && inside == Path::new("");
+        if is_placeholder || !(metadata.is_file() || metadata.is_symlink()) {
+            return Ok(());
+        }
+
+        self.prepare(inside)?;
+        let kept = self.replica.join(path);
+        remove(&kept)?;
+        fs::hard_link(entry.path(), kept)?;
+        // Whatever stays is removed with the replica's directory.
+        let _ = fs::remove_file(entry.path());
+        Ok(())
+    }
+
+    /// Creates the directory for a file. A job that leaves none gets no directory at all.
+    fn prepare(&mut self, inside: &Path) -> io::Result<()> {
+        match &self.current {
+            Some(current) if current == inside => return Ok(()),
+            Some(_) => {}
+            None => {
+                directory::create_private(&self.root)?;
+                create_readable(&self.root)?;
+                create_readable(&self.replica)?;
+            }
+        }
+
+        let mut path = self.replica.clone();
+        for name in inside {
+            path.push(name);
+            create_readable(&path)?;
+        }
+        self.current = Some(inside.to_owned());
+        Ok(())
+    }
+}
+
+/// `path` is relative to `/tmp`.
+fn is_cache(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    CACHE_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+        || SKIPPED_NAMES.iter().any(|name| path.ends_with(name))
+        || path.ends_with(GENERATED_MODULE)
+}
+
+/// Creates a directory that the job's account can read, in place of any file or link.
+fn create_readable(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        remove(path)?;
+        fs::create_dir(path)?;
+    }
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn open_directory(path: &Path) -> io::Result<OwnedFd> {
+    Ok(open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+fn path_of(directory: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", directory.as_raw_fd()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// Runs a script in a new `/tmp`, and keeps what it leaves.
+    fn run_generation(root: &Path, script: &str) -> io::Result<()> {
+        let replica = tempfile::tempdir().unwrap();
+        let mut shell = Command::new("sh");
+        shell.arg("-ec").arg(format!("mkdir tmp; cd tmp; {script}")).current_dir(&replica);
+        assert!(shell.status().unwrap().success());
+        Target::new(root.to_owned(), "worker-0").take(replica.path(), Path::new("tmp"))
+    }
+
+    #[test]
+    fn caches_alone_leave_nothing() {
+        let job = tempfile::tempdir().unwrap();
+        let root = job.path().join("tmp");
+        let script = "mkdir torchinductor_ada own empty; echo >torchinductor_ada/a; touch uv.lock
+            echo >own/CACHEDIR.TAG; mkfifo pipe";
+        run_generation(&root, script).unwrap();
+        assert!(!root.exists());
+    }
+
+    #[test]
+    fn generations_are_merged_and_no_link_is_followed() {
+        let job = tempfile::tempdir().unwrap();
+        let root = job.path().join("tmp");
+        let other = job.path().join("other");
+        fs::create_dir(&other).unwrap();
+        fs::write(other.join("a"), "other").unwrap();
+        let link = format!("ln -s '{}'", other.display());
+
+        run_generation(&root, &format!("echo 1 >first; echo 1 >both; {link} out")).unwrap();
+        run_generation(&root, "echo 2 >both; mkdir out; echo 2 >out/a").unwrap();
+        run_generation(&root, &format!("cd ..; rmdir tmp; {link} tmp")).unwrap_err();
+
+        let read = |path| fs::read_to_string(root.join("worker-0").join(path)).unwrap();
+        assert_eq!(["first", "both", "out/a"].map(read), ["1\n", "2\n", "2\n"]);
+        assert_eq!(fs::read_to_string(other.join("a")).unwrap(), "other");
+    }
+}
