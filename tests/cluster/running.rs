@@ -1,5 +1,7 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
+pub(crate) mod private_tmp;
+
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -29,7 +31,7 @@ impl Project {
     /// Runs `muster run` in the folder.
     fn run(&self, words: &[&str]) -> Outcome {
         let mut command = self.instance.command(&[&["run"], words].concat());
-        command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
+        command.current_dir(&self.folder);
         Outcome::of(command.output().expect("muster runs"))
     }
 }
@@ -275,4 +277,34 @@ fn fsdp_the_trainer_of_transformers_and_deepspeed_train_one_model_together() {
         let stdout = project.run(&words).ok().stdout;
         assert_eq!(stdout.matches("slope 3.0 on 2 ranks").count(), 2, "{library}: {stdout}");
     }
+}
+
+#[test]
+fn condas_base_is_passed_over_only_for_a_torch_that_it_lacks() {
+    let project = Project::new("direct.py", "import os, torch.nn as nn");
+    project.write("indirect.py", "from direct import nn");
+    project.write("late.py", "def main():\n import torch\nif __name__ == '__main__':\n main()");
+    project.write("plain.py", "# import torch\nimport late, plain");
+    project.write("optional.py", "try:\n import torch\nexcept ImportError:\n pass");
+    let base = project.instance.data().join("conda");
+    let mut create = std::process::Command::new("python3");
+    assert!(create.args(["-m", "venv", "--without-pip"]).arg(&base).status().unwrap().success());
+
+    let is_used = |name: &str, program: &str| {
+        let mut command = project.instance.command(&["run", "--dry-run", "--"]);
+        command.args(program.split(' ')).current_dir(&project.folder);
+        command.env("CONDA_PREFIX", &base).env("CONDA_DEFAULT_ENV", name);
+        Outcome::of(command.output().unwrap()).ok().stdout.contains(base.to_str().unwrap())
+    };
+    for program in ["python -u direct.py", "indirect.py", "python -m late", "torchrun plain.py"] {
+        assert!(!is_used("base", program), "{program}");
+    }
+    for program in ["python plain.py direct.py", "optional.py", "python -c pass", "hostname"] {
+        assert!(is_used("base", program), "{program}");
+    }
+    assert!(is_used("chosen", "direct.py"));
+
+    let library = std::fs::read_dir(base.join("lib")).unwrap().next().unwrap().unwrap();
+    std::fs::write(library.path().join("site-packages/torch.py"), "").unwrap();
+    assert!(is_used("base", "direct.py"));
 }

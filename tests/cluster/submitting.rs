@@ -19,8 +19,8 @@ fn shell(instance: &Instance, folder: &Path, prefix: &[&str], script: &str) -> O
     let mut command = Command::new("env");
     command.args(prefix).args(["sh", "-ec", &format!("muster() {{ \"$0\" \"$@\"; }}\n{script}")]);
     command.arg(muster_binary()).current_dir(folder);
+    muster_tests::remove_user_settings(&mut command);
     command.envs(client.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX");
     Outcome::of(command.output().expect("sh runs"))
 }
 

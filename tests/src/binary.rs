@@ -8,6 +8,13 @@ use serde_json::Value;
 
 use crate::cache::download_cache;
 
+/// How the variables begin with which a developer's shell would change the results of tests.
+/// Proxies, certificates and the settings of package indexes stay, because downloads need them.
+const USER_SETTINGS: &str = "MUSTER_ KUBECONFIG VIRTUAL_ENV CONDA_PREFIX CONDA_DEFAULT_ENV \
+    UV_PROJECT PYTHONPATH PYTHONWARNINGS PYTHONOPTIMIZE CUDA_VISIBLE_DEVICES HIP_VISIBLE_DEVICES \
+    ROCR_VISIBLE_DEVICES NCCL_ GLOO_ OMP_NUM_THREADS MKL_NUM_THREADS OTEL_ NB_PREFIX JPY_ NO_COLOR \
+    FORCE_COLOR CLICOLOR";
+
 /// Returns the path of the `muster` binary under test: `MUSTER_TEST_BINARY`, or this checkout's,
 /// which is built on first use, in release mode if the caller is.
 pub fn muster_binary() -> &'static PathBuf {
@@ -146,17 +153,24 @@ pub fn muster() -> Command {
 /// Like [`muster`], but runs the given binary.
 pub(crate) fn command_of(binary: &Path) -> Command {
     let mut command = Command::new(binary);
-    for name in
-        ["MUSTER_SERVER", "MUSTER_TOKEN_FILE", "MUSTER_DATA_DIR", "MUSTER_NAMESPACE", "MUSTER_LOG"]
-    {
-        command.env_remove(name);
-    }
+    remove_user_settings(&mut command);
     // Tests must not access any network service except the package index.
     command.env("UV_PYTHON_DOWNLOADS", "never").envs([download_cache()]);
     // The default budget depends on the file system, and on a small one each test would evict the
     // environments of the others.
     command.env("MUSTER_DISK_BUDGET", "1TB");
     // Ignore any container engine that is installed on this machine.
-    command.env("MUSTER_RUNTIME", "process").env_remove("MUSTER_ENGINE").stdin(Stdio::null());
+    command.env("MUSTER_RUNTIME", "process").stdin(Stdio::null());
     command
+}
+
+/// Keeps a command, and any `muster` that it starts, from inheriting the developer's settings.
+pub fn remove_user_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        let is_setting = USER_SETTINGS.split(' ').any(|prefix| text.starts_with(prefix));
+        if is_setting && !text.starts_with("MUSTER_TEST_") {
+            command.env_remove(&name);
+        }
+    }
 }

@@ -215,6 +215,11 @@ impl Instance {
         command.env("MUSTER_DATA_DIR", &self.data).env("MUSTER_ENVIRONMENTS", environments());
         // Otherwise the machine's load would decide whether a test's restart is warm.
         command.env("MUSTER_STANDBY_AFTER", "never");
+        // Tests expect only simulated GPUs. Benchmarks, which are optimized, may use any.
+        let has_stand_ins = self.environment.iter().any(|(name, _)| name == "LD_LIBRARY_PATH");
+        if cfg!(debug_assertions) && !has_stand_ins && Path::new("/dev/nvidiactl").exists() {
+            command.env("CUDA_VISIBLE_DEVICES", "");
+        }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
 
         let grpc = format!("127.0.0.1:{}", self.grpc);

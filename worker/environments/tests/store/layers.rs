@@ -29,6 +29,9 @@ fn run_with(
         .args(arguments)
         .env_clear()
         .env("PATH", path)
+        // uv leaves the bytecode to a later compilation, which only an agent starts. Until then,
+        // Python itself would add that of pip's modules to the environment.
+        .env("PYTHONDONTWRITEBYTECODE", "1")
         .envs(variables)
         .envs(index())
         .output()

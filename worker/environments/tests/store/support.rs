@@ -148,7 +148,7 @@ pub(crate) fn files_below(folder: &Path) -> (usize, u64) {
 /// Runs the environment's Python.
 pub(crate) fn python(environment: &Path, script: &str) -> String {
     let output = Command::new(environment.join("bin/python"))
-        .args(["-c", script])
+        .args(["-B", "-c", script])
         .output()
         .expect("the environment has a Python");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
