@@ -29,6 +29,7 @@ mod people;
 mod pipeline_editor;
 mod predictors;
 mod preemption;
+mod private_tmp;
 mod ray;
 mod readme;
 mod recovery;

@@ -1,5 +1,7 @@
 //! Jobs that use ConfigMaps, Secrets and PersistentVolumeClaims.
 
+mod without_namespaces;
+
 use muster_tests::{Instance, Job, skip};
 use serde_json::json;
 

@@ -9,6 +9,7 @@ use muster_model::annotations::{ENVIRONMENT, IMAGE, PACKAGES, VIRTUAL_ENVIRONMEN
 
 use crate::local_packages::LocalPackages;
 use crate::manifest::Environment;
+use crate::program::Program;
 use crate::{options, uv};
 
 /// The image from which Muster builds its default environment with PyTorch.
@@ -29,6 +30,8 @@ def has(name):
     except m.PackageNotFoundError: return False
 print(sys.prefix)
 print(*(name for name in sys.argv[1:] if not has(name)))";
+
+const LACKS_TORCH_SCRIPT: &str = include_str!("../../../python/scripts/lacks_torch.py");
 
 /// An environment, and a description of it for the user.
 pub(crate) struct ResolvedEnvironment {
@@ -72,7 +75,9 @@ pub(crate) fn find(
     }
 
     let active = virtual_environment();
-    if !active.is_empty() {
+    // Conda activates `base` in every shell, so the user may never have chosen it.
+    let is_passed_over = is_conda_base(&active) && lacks_imported_torch(&active, flags, directory);
+    if !active.is_empty() && !is_passed_over {
         let mut resolved = host(Path::new(&active), "the active virtual environment");
         if !flags.ray && !may_have_torch(Path::new(&active), directory) {
             resolved.description.push_str(
@@ -83,15 +88,37 @@ pub(crate) fn find(
         return resolved;
     }
 
-    if let Some(project) = uv::Project::containing(directory) {
-        let resolved = host(&project.environment(), "the uv project");
-        return ResolvedEnvironment { project: Some(project), ..resolved };
+    let mut resolved = match (uv::Project::containing(directory), python) {
+        (Some(project), _) => {
+            let resolved = host(&project.environment(), "the uv project");
+            ResolvedEnvironment { project: Some(project), ..resolved }
+        }
+        (None, Some(python)) => from_requirements(flags, python, directory, is_shared, problems),
+        (None, None) => as_installed(None),
+    };
+    if is_passed_over {
+        resolved.description.push_str(" (the program imports torch, which conda's base lacks)");
+    }
+    resolved
+}
+
+fn is_conda_base(environment: &str) -> bool {
+    let has_value = |name, wanted: &str| std::env::var(name).is_ok_and(|value| value == wanted);
+    has_value("CONDA_PREFIX", environment) && has_value("CONDA_DEFAULT_ENV", "base")
+}
+
+/// Whether the program is known to import a torch that an environment does not have.
+fn lacks_imported_torch(environment: &str, flags: &options::Program, directory: &Path) -> bool {
+    let command = Program::new(&flags.command, flags.module.as_deref()).command;
+    if command.is_empty() {
+        return false;
     }
 
-    match python {
-        Some(python) => from_requirements(flags, python, directory, is_shared, problems),
-        None => as_installed(None),
-    }
+    // The `base` of micromamba has no Python, so the program would use the shell's.
+    let own = Path::new(environment).join("bin/python");
+    let mut python = Command::new(if own.exists() { own } else { "python3".into() });
+    python.args(["-c", LACKS_TORCH_SCRIPT]).args(command).current_dir(directory);
+    python.output().is_ok_and(|output| output.stdout.ends_with(b"True\n"))
 }
 
 impl ResolvedEnvironment {

@@ -1,0 +1,60 @@
+//! What a program of `muster run` leaves in its private `/tmp`.
+
+use std::fs;
+
+use muster_tests::{Instance, Outcome, skip};
+
+/// Returns the commands with which the end of a run says to copy the files.
+pub(crate) fn advised_commands(outcome: &Outcome) -> Vec<Vec<&str>> {
+    let line = outcome.stderr.lines().find(|line| line.contains("had a private /tmp"));
+    let commands = line.and_then(|line| line.split('`').nth(1));
+    let commands = commands.unwrap_or_else(|| panic!("no command is advised: {outcome:#?}"));
+    commands.split("; ").map(|command| command.split(' ').skip(1).collect()).collect()
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /tmp");
+    }
+    let instance = Instance::up();
+    let project = tempfile::tempdir().unwrap();
+    let muster = |words: &[&str]| {
+        Outcome::of(instance.command(words).current_dir(&project).output().unwrap())
+    };
+    let run = |options: &[&str], script: &str| {
+        fs::write(project.path().join("train.sh"), script).unwrap();
+        muster(&[&["run", "--no-install"], options, &["--", "sh", "-e", "train.sh"]].concat())
+    };
+    let read = |path: &str| fs::read_to_string(project.path().join(path)).unwrap();
+    let cache = "mkdir /tmp/torchinductor_root; echo >/tmp/torchinductor_root/kernel";
+
+    let script = "echo >>starts; n=$(wc -l <starts); mkdir /tmp/out; cd /tmp/out
+        echo $n >model; echo $n >start-$n; exit 1";
+    let failed = run(&["--max-restarts", "1"], &format!("{cache}; {script}"));
+    assert_eq!(failed.code, 1, "{failed:#?}");
+    muster(&advised_commands(&failed)[0]).ok();
+    assert_eq!(["tmp/out/model", "tmp/out/start-1"].map(read), ["2\n", "1\n"]);
+    assert_eq!(fs::read_dir(project.path().join("tmp")).unwrap().count(), 1);
+    assert_ne!(muster(&["cp", "train:/tmp/..", "outside"]).code, 0);
+
+    run(&["--name", "cached"], cache).ok();
+    muster(&["disk", "--cluster"]).ok();
+    muster(&["retention", "1s"]).ok();
+    muster_tests::until("the later job expires", || instance.job("cached").is_none().then_some(()));
+    assert!(instance.job("train").is_some());
+    muster(&["retention", "forever"]).ok();
+
+    let again = run(&[], cache).ok();
+    assert!(!again.stderr.contains("private /tmp"), "{again:#?}");
+    let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
+    assert_eq!(read(&format!("{}/private-tmp/worker-0/out/model", saved.unwrap().1)), "2\n");
+
+    run(&["--rm", "--fetch", "results"], "echo 3 >/tmp/model").ok();
+    assert_eq!(read("results/private-tmp/worker-0/model"), "3\n");
+    muster_tests::until("the files are deleted with their jobs", || {
+        let mut folders = fs::read_dir(instance.data().join("agent/folders")).unwrap();
+        folders.next().is_none().then_some(())
+    });
+}
