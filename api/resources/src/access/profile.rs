@@ -126,6 +126,7 @@ fn check_owner(owner: &JsonCursor<'_>, findings: &mut Findings) {
             if let Err(rule) = PersonName::new(user) {
                 findings.note(name.path(), format!("nobody can log in with this name: {rule}"));
             }
+            crate::access::role_binding::check_address(user, &name, findings);
         }
         Some(_) if given == "Group" => crate::access::role_binding::check_group(&name, findings),
         Some(_) => {}

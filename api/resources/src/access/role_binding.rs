@@ -108,8 +108,11 @@ pub(crate) fn check(binding: &JsonCursor<'_>, roles: &[&str], findings: &mut Fin
         if subject.field("name").nonempty().is_none() {
             findings.required(subject.field("name").path(), "name the subject");
         }
-        if subject.field("kind").text() == Some("Group") {
-            check_group(&subject.field("name"), findings);
+        let name = subject.field("name");
+        match (subject.field("kind").text(), name.text()) {
+            (Some("Group"), _) => check_group(&name, findings),
+            (Some("User"), Some(user)) => check_address(user, &name, findings),
+            _ => {}
         }
         let is_account = subject.field("kind").text() == Some("ServiceAccount");
         // In a RoleBinding, the account's namespace defaults to the binding's.
@@ -120,6 +123,17 @@ pub(crate) fn check(binding: &JsonCursor<'_>, roles: &[&str], findings: &mut Fin
                 "name the namespace of the service account",
             );
         }
+    }
+}
+
+/// Warns about an e-mail address with capitals in `field`, because names are matched exactly.
+pub(crate) fn check_address(user: &str, field: &JsonCursor<'_>, findings: &mut Findings) {
+    let stored = user.to_ascii_lowercase();
+    if user.contains('@') && stored != user {
+        let advice = format!(
+            "{user} matches no user, because addresses are stored in lower case; write {stored}"
+        );
+        findings.note(field.path(), advice);
     }
 }
 

@@ -57,6 +57,11 @@ impl Definition for UnixAccount {
     }
 
     fn check(&self, mapping: &JsonCursor<'_>, findings: &mut Findings) {
+        let name = mapping.field("metadata").field("name");
+        if let Some(user) = name.text() {
+            super::role_binding::check_address(user, &name, findings);
+        }
+
         let spec = mapping.field("spec");
         let account = spec.field("account");
         let uid = spec.field("uid");

@@ -178,3 +178,35 @@ fn a_quota_says_what_it_limits_and_shows_what_is_used() {
     let cell = resource.columns()[1].cell(&shown, 0);
     assert_eq!(cell, "cpu: 500m/2, pods: 1/3, count/pytorchjobs.kubeflow.org: 1/1");
 }
+
+#[test]
+fn an_address_with_capitals_gets_a_warning_wherever_a_user_is_named() {
+    for (user, expected) in [("Ada@example.org", 1), ("ada@example.org", 0), ("Ada", 0)] {
+        let subject = json!({"kind": "User", "name": user});
+        let class = json!({"name": "high", "annotations": {"muster.dev/allowed-users": user}});
+        for object in [
+            with(binding(), &[("subjects", json!([subject]))]),
+            json!({
+                "apiVersion": "kubeflow.org/v1", "kind": "Profile",
+                "metadata": {"name": "vision"}, "spec": {"owner": subject},
+            }),
+            json!({
+                "apiVersion": "muster.dev/v1", "kind": "UnixAccount",
+                "metadata": {"name": user}, "spec": {"account": "ada", "uid": 2000},
+            }),
+            json!({
+                "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
+                "metadata": class, "value": 1,
+            }),
+            json!({
+                "apiVersion": "kueue.x-k8s.io/v1beta2", "kind": "WorkloadPriorityClass",
+                "metadata": class, "value": 1,
+            }),
+        ] {
+            let admission = admit(&object).unwrap();
+            let warnings = admission.warnings().iter().map(ToString::to_string);
+            let count = warnings.filter(|text| text.contains("write ada@example.org")).count();
+            assert_eq!(count, expected, "{object}");
+        }
+    }
+}

@@ -73,6 +73,7 @@ impl Definition for PriorityClass {
                 "names that begin with system- are reserved for system use",
             );
         }
+        check_users(class, findings);
         let policy = class.field("preemptionPolicy");
         if policy.nonempty().is_some_and(|name| !["PreemptLowerPriority", "Never"].contains(&name))
         {
@@ -101,6 +102,13 @@ impl Definition for PriorityClass {
                 findings.forbidden(new.field(field).path(), "may not be changed in an update");
             }
         }
+    }
+}
+
+pub(super) fn check_users(class: &JsonCursor<'_>, findings: &mut Findings) {
+    let list = class.field("metadata").field("annotations").field(ALLOWED_USERS);
+    for user in &read(class).users {
+        crate::access::role_binding::check_address(user, &list, findings);
     }
 }
 

@@ -39,6 +39,7 @@ impl Definition for WorkloadPriorityClass {
     }
 
     fn check(&self, class: &JsonCursor<'_>, findings: &mut Findings) {
+        super::priority_class::check_users(class, findings);
         let value = class.field("value");
         if !value.is_set() {
             findings.required(value.path(), "set the priority of jobs in this class");
