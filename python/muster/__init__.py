@@ -30,7 +30,7 @@ from . import _process_groups, _values
 from ._connection import Error, Interrupted
 from ._copier import resolve_upload
 from ._new_checkpoint import DEFAULT_PIN, NewCheckpoint, validate_pin_name
-from ._session import Session
+from ._session import _MAX_KEEP, Session
 from ._shards import Checkpoint
 
 __all__ = [
@@ -47,7 +47,6 @@ __all__ = [
     "unpin",
 ]
 
-_MAX_KEEP = 100
 _MAX_NAME_CHARS = 200
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _session: Session | None = None

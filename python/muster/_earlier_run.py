@@ -88,6 +88,8 @@ def _choose(sources: list[_Source], description: Message) -> _Source | None:
         matches = [source for source, other in pairs if other["number"] == own["number"]]
         if not matches and len(identical) == 1 and own["number"] < identical[0][1]["number"]:
             matches = [identical[0][0]]
+        if not identical and len(sources) > 1:
+            _refuse_if_ambiguous(own, [training for _, training in described])
     if matches:
         return matches[0]
 
@@ -101,6 +103,24 @@ def _choose(sources: list[_Source], description: Message) -> _Source | None:
         and _job_command(earlier) == _job_command(description)
     )
     return None if is_later_stage else sources[0]
+
+
+def _refuse_if_ambiguous(own: Message, trainings: list[Message]) -> None:
+    """Checks a training that is identical to none of the earlier ones."""
+    alike = [other for other in trainings if other["commandDigest"] == own["commandDigest"]]
+    if alike:
+        # Only their variables tell these apart, so the position could select the wrong one.
+        candidates = alike if len({other["variablesDigest"] for other in alike}) > 1 else []
+    else:
+        candidates = [other for other in trainings if other["command"] == own["command"]]
+
+    if any(other["number"] == own["number"] for other in candidates):
+        raise Error(
+            f"cannot tell whether `{own['command']}` is a new training or continues one that ran "
+            "with other variables or in another directory; to continue, run it as before, or "
+            "alone with --resume and the folder of that training. Otherwise, pass a `name` to "
+            "muster.init() in each training"
+        )
 
 
 def _job_command(description: Message) -> object:

@@ -45,14 +45,26 @@ def identify(name: str | None, folder: Path) -> Message:
     copy = os.environ.get("MUSTER_FOLDER_COPY")
     # The copy has another path on each node.
     words = [word.replace(copy, ".") if copy else word for word in arguments]
+    command = [start, portable_path(Path(_START_DIRECTORY, script)), *words]
     return {
         "name": name,
         "program": program,
         "command": shlex.join(redact([program, *arguments]))[:_MAX_COMMAND_CHARS],
-        "command_digest": digest([start, portable_path(Path(_START_DIRECTORY, script)), *words]),
-        "variables_digest": digest(sorted(_variables_of_script())),
+        "command_digest": digest(map(_without_replica_directory, command)),
+        "variables_digest": digest(map(_without_replica_directory, sorted(_variables_of_script()))),
         "folder": portable_path(folder),
     }
+
+
+def _without_replica_directory(text: str) -> str:
+    """Replaces the directory that the agent creates for each start of a replica.
+
+    It is found by its name, because a process that survives keeps that of an earlier generation.
+    """
+    uid = os.environ.get("MUSTER_JOB_UID")
+    if not uid or uid not in text:
+        return text
+    return re.sub(rf"/[^\s:=,]*/{re.escape(uid)}-\d+-a\d+g\d+", "<replica>", text)
 
 
 def is_in_new_directory(path: Path) -> bool:

@@ -34,6 +34,8 @@ class Selection:
         """The commands of some other trainings of the job that have checkpoints."""
         self.error_unless_trained: str | None = None
         """Fails the process at its exit. A step or a checkpoint clears it."""
+        self.is_reader = False
+        """Whether the process only reads the checkpoints of another program's training."""
         self._pid = os.getpid()
         self._ranks, self._requested = ranks, folder
         self._recorded: str | None = None
@@ -52,8 +54,19 @@ class Selection:
             "needs_folder": is_in_new_directory(self._requested),
             "identity": self.identity,
         }
-        self._connection.send({"select": call})
+        self._connection.send({"select": {**call, "may_read": True}})
         reply = self._connection.receive()
+        if reply["reply"] == "offered":
+            # Few programs get here, so the others do not wait for this import.
+            from ._readers import is_reader
+
+            if is_reader():
+                self.is_reader = self._has_checkpoints = True
+                self.number, self._recorded = reply["number"], reply["folder"]
+                return
+            self._connection.send({"select": call})
+            reply = self._connection.receive()
+
         if reply["reply"] == "refused":
             raise Error(reply["why"])
         # Any other reply is from a job without checkpoints, or from a shim older than 0.4.

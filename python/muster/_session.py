@@ -26,6 +26,7 @@ from ._saver import Saver
 from ._selection import Selection
 from ._shards import Checkpoint, sync, verify
 
+_MAX_KEEP = 100
 _PROTOCOL_VERSION = 1
 _MOUNT_TIMEOUT_SECONDS = 60
 # Only set on Kubernetes, where a sidecar takes the place of the shim.
@@ -59,6 +60,9 @@ class Session:
         survive_early_signal()
         self._selection = selection = Selection(path, ranks, name, self._folders.root)
         selection.request(settings["timeout"])
+        if selection.is_reader:
+            # The limits of a reader must not delete what the training has kept.
+            settings = {**settings, "keep": _MAX_KEEP, "max_bytes": None}
         job = selection.folder_name
         self._folders = Folders(selection.root(has_upload=bool(settings["upload"])))
         self._connection = connection = Connection(path)
@@ -139,11 +143,18 @@ class Session:
         # The description is no part of what was verified.
         with suppress(OSError, ValueError):
             earlier = read_description(resume.folder)
+            if not earlier:
+                return
+
+            training = earlier["training"]
             command = selection.identity["command"]
-            if earlier and earlier["training"]["command"] != command:
+            verb = "reads" if selection.is_reader else "continues from"
+            if training["command"] != command:
+                self._warn(f"`{command}` {verb} step {resume.step} of `{training['command']}`")
+            elif training["variablesDigest"] != selection.identity["variables_digest"]:
                 self._warn(
-                    f"`{command}` continues from step {resume.step} of "
-                    f"`{earlier['training']['command']}`"
+                    f"`{command}` {verb} step {resume.step}, although a script or wrapper has set "
+                    "other variables than before"
                 )
 
     def _announce_new_training(self, selection: Selection) -> None:
@@ -165,8 +176,15 @@ class Session:
             )
 
     def _record_training(self) -> None:
-        if self._selection:
-            self._selection.error_unless_trained = None
+        if not self._selection:
+            return
+        if self._selection.is_reader:
+            raise Error(
+                f"`{self._selection.identity['command']}` got the checkpoint of another program "
+                "to read, but trains; pass a `name` to muster.init(): the same in both programs to "
+                "continue that training, or else a name of its own"
+            )
+        self._selection.error_unless_trained = None
 
     def save(self, step: int) -> Iterator[NewCheckpoint]:
         self._record_training()

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from muster import _identity
 from muster._identity import identify, local_path, portable_path, redact
 
 
@@ -40,3 +41,12 @@ def test_a_folder_in_one_nodes_copy_is_found_in_the_copy_of_another(monkeypatch)
     monkeypatch.setenv("MUSTER_FOLDER_COPY", "/two/job/project")
     found = [str(local_path(path)) for path in portable]
     assert found == ["/two/job/project/out", "/two/job/out", "/shared/out"]
+
+
+def test_the_digests_that_version_0_4_stored_still_match(monkeypatch):
+    monkeypatch.setenv("MUSTER_JOB_UID", "8358face-9a9b-4acb-903e-5f2d31911f8a")
+    monkeypatch.setattr(_identity, "_START_DIRECTORY", "/data")
+    monkeypatch.setattr(sys, "argv", ["/data/stage.py", "first"])
+    identity = identify(None, Path("/data/stages"))
+    assert identity["command_digest"] == "752b0ad11b2121cc"
+    assert identity["variables_digest"] == "e3b0c44298fc1c14"

@@ -26,6 +26,14 @@ pub struct TrainingIdentity {
     pub folder: String,
 }
 
+impl TrainingIdentity {
+    /// Whether a script or a wrapper has set any variable.
+    pub fn has_variables(&self) -> bool {
+        const DIGEST_OF_NOTHING: &str = "e3b0c44298fc1c14";
+        self.variables_digest != DIGEST_OF_NOTHING
+    }
+}
+
 /// The training that a replica's processes run, or want to begin.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -55,4 +63,7 @@ pub struct CurrentTraining {
     pub is_presumed: bool,
     /// The commands of some of the job's other trainings that have checkpoints.
     pub others: Vec<String>,
+    /// Why no further training may begin in this generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }

@@ -163,7 +163,7 @@ print('evaluates step', resume and resume.step)
 #[ignore = "verify: starts daemons"]
 fn an_evaluation_that_gets_no_checkpoint_fails_until_both_programs_have_a_name() {
     let project = Project::new();
-    project.write("eval.py", EVALUATION);
+    project.write("eval.py", &format!("{EVALUATION}if 'TRAIN' in os.environ: muster.step(1)"));
     project.write("run.sh", "set -e; python3 train.py a 6; python3 eval.py");
     let failed = project.run("", "sh run.sh");
     assert_eq!(failed.code, 1, "{failed:#?}");
@@ -214,4 +214,92 @@ fn the_only_training_of_a_script_that_has_succeeded_continues_with_more_steps() 
     project.run("", "sh run.sh 2").ok();
     let resumed = project.run("--resume", "sh run.sh 4").ok();
     assert_eq!(progress(&resumed)[0], "a starts after 2 from [a]", "{resumed:#?}");
+}
+
+#[test]
+fn an_evaluation_reads_the_training_before_it_and_another_training_does_not() {
+    let project = Project::new();
+    project.write("eval.py", EVALUATION);
+    project.write("kill-b", "5");
+    let script = "set -e; cp train.py tune.py\n\
+                  python3 train.py a 6; python3 eval.py; python3 tune.py b 6; python3 eval.py";
+    project.write("run.sh", script);
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
+    assert_eq!(outcome.stdout.matches("evaluates step 6").count(), 3, "{outcome:#?}");
+    contains(&outcome.stdout, "`eval.py` reads step 6 of `tune.py b 6`");
+    assert!(project.folder_of("run").join("step-00000004-g1").is_dir());
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_reader_that_trains_fails_and_leaves_the_training_finished() {
+    let project = Project::new();
+    project.write("eval.py", &format!("{EVALUATION}exec('muster.step(7)')"));
+    project.write("run.sh", "set -e; python3 train.py a 6; python3 eval.py");
+    let failed = project.run("--nodes 2 --max-restarts 0", "sh run.sh");
+    assert_eq!(failed.code, 1, "{failed:#?}");
+    contains(&failed.stdout, "`eval.py` got the checkpoint of another program to read, but trains");
+
+    project.write("run.sh", "python3 train.py b 2");
+    let resumed = project.run("--resume", "sh run.sh").ok();
+    assert_eq!(progress(&resumed)[0], "b starts after 0 from []", "{resumed:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn trainings_that_start_in_the_replicas_own_directory_resume() {
+    let project = Project::new();
+    let script = format!(
+        "cd \"$(dirname \"$MUSTER_SOCKET\")/../work\"; cp {0}/train.py .; echo 5 > kill-b\n\
+         for s in a b; do HERE=$PWD SUFFIX=$s python3 train.py '' 6 {0}/checkpoints; done",
+        project.folder.display()
+    );
+    project.write("run.sh", &script);
+    let outcome = project.run("--max-restarts 1", "sh -e run.sh").ok();
+    assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn variables_that_a_wrapper_sets_for_all_trainings_may_change() {
+    let project = Project::new();
+    project.write("kill-b", "5");
+    project.write("wrapper.sh", "STARTED=$MUSTER_GENERATION exec python3 train.py \"$@\"");
+    project.write("run.sh", "set -e; sh wrapper.sh a 6; sh wrapper.sh b 6");
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
+
+    // Now that both have finished, these could be the next two trainings of a sweep.
+    let refused = project.run("--resume --max-restarts 0", "sh run.sh");
+    assert_eq!(refused.code, 1, "{refused:#?}");
+    contains(&refused.stdout, "cannot tell whether `train.py a 6` is a new training");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_training_that_may_be_an_earlier_one_is_refused_and_loses_nothing() {
+    let project = Project::new();
+    let sweep = "for s in a b; do SUFFIX=$s python3 train.py '' 6; done";
+    let run = |options: &str, script: &str| {
+        project.write("run.sh", script);
+        project.run(&format!("{options} --max-restarts 0"), "sh -e run.sh")
+    };
+    let assert_refused = |script: &str| {
+        let refused = run("--resume", script);
+        assert_eq!((refused.code, progress(&refused)), (1, vec![]), "{refused:#?}");
+        contains(&refused.stdout, "pass a `name` to muster.init() in each training");
+    };
+    project.write("fail-b", "5");
+    assert_eq!(run("", sweep).code, 1);
+    project.remove("fail-b");
+
+    let second_with_another_variable = "TIME=2 SUFFIX=b python3 train.py '' 6";
+    assert_refused(second_with_another_variable);
+    assert_refused("SUFFIX=a python3 train.py '' 8");
+    let resumed = run("--resume", sweep).ok();
+    assert_eq!(progress(&resumed), ONE_KILL_IN_THE_SECOND[3..], "{resumed:#?}");
+
+    project.delete("run");
+    assert_refused(second_with_another_variable);
 }

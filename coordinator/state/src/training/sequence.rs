@@ -1,12 +1,15 @@
-//! Decides which of a job's trainings its processes belong to.
+//! Records which of a job's trainings its processes belong to.
 //!
 //! The record describes one training at a time. When the gang begins another one, the settings and
 //! checkpoints of the first are set aside until a later generation runs it again.
 
-use muster_model::sequence::{CurrentTraining, TrainingClaim, TrainingIdentity};
+mod recognition;
+
+use muster_model::sequence::{CurrentTraining, TrainingClaim};
 use muster_model::{Checkpoint, Generation, Rank, Severity, TrainingReport, TrainingSettings};
 use serde::{Deserialize, Serialize};
 
+use self::recognition::Recognition;
 use super::ranks::Ranks;
 use super::{Edit, Training, timeline};
 
@@ -98,6 +101,7 @@ impl Training {
             folder: Some(current.claim.identity.folder.clone()),
             is_presumed: self.is_presumed(),
             others: listed.map(|other| other.command().to_owned()).collect(),
+            refusal: self.refusal.clone(),
         }
     }
 
@@ -181,7 +185,11 @@ impl Edit<'_, '_> {
 
     fn begin(&mut self, claim: &TrainingClaim) {
         if let Some(sequence) = &self.training.sequence {
-            let number = self.recognize(claim);
+            let number = match self.recognize(claim) {
+                Recognition::Known(number) => Some(number),
+                Recognition::New => None,
+                Recognition::Ambiguous { candidate } => return self.refuse(claim, &candidate),
+            };
             if number != Some(sequence.current.number) || claim.round > 0 {
                 self.switch_to(number, claim);
             }
@@ -189,70 +197,22 @@ impl Edit<'_, '_> {
         self.continue_current(claim);
     }
 
-    /// Returns the number of the known training that a claim continues.
-    fn recognize(&self, claim: &TrainingClaim) -> Option<u32> {
-        let wanted = &claim.identity;
-        let entries = self.training.entries();
-        let all = || entries.iter().map(|(entry, _)| *entry);
-        let unnamed = || {
-            all().filter(|entry| {
-                entry.generation != self.generation() && entry.claim.identity.name.is_none()
-            })
-        };
-
-        let has_command =
-            |entry: &&Entry| entry.claim.identity.command_digest == wanted.command_digest;
-        let has_variables =
-            |entry: &&Entry| entry.claim.identity.variables_digest == wanted.variables_digest;
-        let identical = unnamed().filter(has_command).find(has_variables);
-        let found = if wanted.name.is_some() {
-            all().find(|entry| entry.claim.identity.name == wanted.name).or(identical)
-        } else {
-            // In the place of a finished training, a sweep that skips it runs another one.
-            let is_in_place =
-                |entry: &&Entry| entry.claim.round == claim.round && !entry.claim.has_finished;
-            identical.or_else(|| unnamed().filter(has_command).find(is_in_place))
-        };
-        if let Some(entry) = found {
-            return Some(entry.number);
+    /// Makes `muster.init` fail for the rest of the generation, and leaves all trainings as they
+    /// are.
+    fn refuse(&mut self, claim: &TrainingClaim, candidate: &str) {
+        if self.training.refusal.is_some() {
+            return;
         }
-
-        // With several candidates, a changed command could mean any of them, or none.
-        let mut saved = entries.iter().filter(|(_, has_checkpoints)| *has_checkpoints);
-        let only = match (saved.next(), saved.next()) {
-            (Some((only, _)), None) => *only,
-            (None, _) if claim.round == 0 && !self.training.has_several() => return Some(1),
-            _ => return None,
-        };
-        let is_candidate = unnamed().any(|entry| entry.number == only.number);
-        (is_candidate && only.claim.round == claim.round && self.is_edit_of(only, wanted))
-            .then_some(only.number)
-    }
-
-    /// Whether another command is a new version of a training. If the training has finished and its
-    /// job has not, the command may instead be the next one of a script that skips finished stages.
-    fn is_edit_of(&self, earlier: &Entry, wanted: &TrainingIdentity) -> bool {
-        !earlier.claim.has_finished
-            || self.is_command_of_job(&wanted.program)
-            || (earlier.claim.identity.program == wanted.program
-                && timeline::has_succeeded(self.draft, self.job, earlier.generation))
-    }
-
-    /// Whether the job's command names this program as a file or a module, and not within a script.
-    fn is_command_of_job(&self, program: &str) -> bool {
-        let container = self.draft.expect_job(self.job).gang.roles[0].pod.main_container();
-        let mut previous = "";
-        for word in container.command.iter().chain(&container.args) {
-            let is_file = !word.contains(' ') && word.rsplit('/').next() == Some(program);
-            let is_module = previous == "-m"
-                && (program == "__main__.py"
-                    || word.rsplit('.').next() == program.strip_suffix(".py"));
-            if is_file || is_module {
-                return true;
-            }
-            previous = word;
-        }
-        false
+        let why = format!(
+            "cannot tell whether `{}` is a new training or continues `{candidate}`, which ran with \
+             other arguments, variables or in another directory; to continue, run it as before. \
+             Otherwise, pass a `name` to muster.init() in each training: a new name starts from \
+             the beginning, and then finds its checkpoints whatever changes",
+            claim.identity.command
+        );
+        let message = format!("Muster {why}.");
+        self.draft.event(self.job, Severity::Warning, "TrainingAmbiguous".into(), message);
+        self.training.refusal = Some(why);
     }
 
     /// Records that this generation runs the current training.

@@ -24,6 +24,9 @@ pub struct Select {
     /// Whether it needs the folder of rank 0, because its own may differ.
     #[serde(default)]
     pub needs_folder: bool,
+    /// Whether it wants a [`Reply::Offered`], if there are checkpoints that it could read.
+    #[serde(default)]
+    pub may_read: bool,
     pub identity: TrainingIdentity,
 }
 
@@ -91,6 +94,9 @@ pub enum Reply {
         others: Vec<String>,
         job: Option<JobCommand>,
     },
+    /// Another program has just run this training in your folder. If you only read its checkpoints,
+    /// send your hello. Otherwise, select again without `may_read`.
+    Offered { number: u32, folder: Option<String> },
     /// You cannot begin a training. Unlike [`Reply::Error`], which an older shim sends for any
     /// [`Select`], this must not be ignored.
     Refused { why: String },

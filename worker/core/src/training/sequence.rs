@@ -66,7 +66,7 @@ impl Trainers {
     /// Registers a process that asks for its training. [`Self::selection_replies`] has the answer.
     ///
     /// # Errors
-    /// Returns the reply for a process that is rejected.
+    /// Returns the reply for a process that is not registered.
     pub fn select(&mut self, mut select: Select, now: Millis) -> Result<(), Reply> {
         if self.order.is_none() {
             return Err(Reply::Unavailable);
@@ -76,7 +76,7 @@ impl Trainers {
             return Err(Reply::Refused { why });
         }
 
-        let sequence = &mut self.sequence;
+        let sequence = &self.sequence;
         let earlier = sequence.members.get(&select.local_rank);
         if earlier.is_some_and(Member::is_connected)
             || sequence.waiting.contains_key(&select.local_rank)
@@ -96,13 +96,39 @@ impl Trainers {
             *text = sanitize_text(text);
         }
 
+        if let Some(offer) = self.offer_to_reader(&select) {
+            return Err(offer);
+        }
+
         let is_for_next_round = match earlier {
             Some(member) => !member.is_continued_by(&select),
             None => !sequence.members.is_empty() && select.local_size != sequence.local_size,
         };
         let until = add(now, select.timeout);
-        sequence.waiting.insert(select.local_rank, Waiting { select, until, is_for_next_round });
+        self.sequence
+            .waiting
+            .insert(select.local_rank, Waiting { select, until, is_for_next_round });
         Ok(())
+    }
+
+    /// Offers the checkpoints of the training that has just ended to another program with the same
+    /// folder. A reader does not become a member, so the training keeps its identity.
+    fn offer_to_reader(&self, select: &Select) -> Option<Reply> {
+        let wanted = &select.identity;
+        let previous = &self.sequence.members.values().next()?.identity;
+        let is_reader = select.may_read
+            && wanted.name.is_none()
+            && wanted.program != previous.program
+            && wanted.folder == previous.folder;
+        if !is_reader || self.sequence.is_changing || self.order.as_ref()?.kept.is_empty() {
+            return None;
+        }
+
+        let current = self.current_training();
+        Some(Reply::Offered {
+            number: current.map_or(1, |current| current.number),
+            folder: current.and_then(|current| current.folder.clone()),
+        })
     }
 
     /// Records that a process is about to exit without an error.
@@ -241,6 +267,10 @@ impl Trainers {
             return selected(CurrentTraining { number: 1, ..CurrentTraining::default() });
         };
 
+        if let Some(why) = current.refusal {
+            return Some(Reply::Refused { why });
+        }
+
         if !is_for_next_round && self.is_round_decided() {
             return selected(current);
         }
@@ -275,13 +305,15 @@ impl Trainers {
         }
 
         // The folder in the first claim has to be that of the first process.
-        let is_first_known = self.sequence.members.contains_key(&0);
         if self.current_training().is_some() && !self.sequence.is_changing {
-            if is_first_known {
-                self.report.claim = self.claim();
-                self.report.next = None;
-            } else {
-                self.report.claim = None;
+            match self.sequence.members.get(&0) {
+                // A reader must not make a finished training look interrupted.
+                Some(first) if first.state == MemberState::Finished => {}
+                Some(_) => {
+                    self.report.claim = self.claim();
+                    self.report.next = None;
+                }
+                None => self.report.claim = None,
             }
         }
     }

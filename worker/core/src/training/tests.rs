@@ -204,6 +204,7 @@ fn select(trainers: &mut Trainers, local_rank: u32, command: &str) -> Vec<Reply>
         timeout: Millis(1000),
         restarts: 0,
         needs_folder: false,
+        may_read: false,
         identity: TrainingIdentity { command_digest: command.into(), ..Default::default() },
     };
     if let Err(reply) = trainers.select(select, NOW) {

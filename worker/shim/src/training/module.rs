@@ -27,7 +27,7 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 28] = sources![
+const MODULE_SOURCES: [(&str, &str); 29] = sources![
     "muster":
     "__init__.py",
     "_background.py",
@@ -46,6 +46,7 @@ const MODULE_SOURCES: [(&str, &str); 28] = sources![
     "_new_checkpoint.py",
     "_process_groups.py",
     "_ranks.py",
+    "_readers.py",
     "_record.py",
     "_saver.py",
     "_selection.py",
