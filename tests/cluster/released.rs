@@ -1,6 +1,8 @@
 //! Compatibility with earlier versions: their data opens completely, and their clusters can be
 //! upgraded one member at a time.
 
+mod data_of_0_4;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -43,6 +45,8 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
         // Built-in roles cover the resources that were added since.
         (Value::Array(old), Value::Array(new))
             if at.starts_with("clusterroles ") && old.iter().all(|item| new.contains(item)) => {}
+        // JSON does not distinguish 1 from 1.0.
+        (_, Value::Number(new)) if new.is_f64() && old.as_f64() == new.as_f64() => {}
         _ if old == new => {}
         _ => found.push(format!("{at}: {old} is now {new}")),
     }
@@ -51,14 +55,14 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
 /// Returns an instance with a copy of the data directory that `version` wrote.
 pub(crate) fn unpack_data_of(version: &str) -> Instance {
     let instance = Instance::new();
-    let unpack = Command::new("tar")
-        .arg("-xzf")
-        .arg(released_file(version, "data.tar.gz"))
-        .args(["--strip-components", "1", "-C"])
-        .arg(instance.data())
-        .status();
-    assert!(unpack.expect("tar runs").success());
+    unpack(&released_file(version, "data.tar.gz"), instance.data());
     instance
+}
+
+fn unpack(archive: &Path, directory: &Path) {
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive).args(["--strip-components", "1", "-C"]).arg(directory);
+    assert!(tar.status().expect("tar runs").success());
 }
 
 /// Starts the current binary on a copy of the data directory that `version` wrote.
@@ -89,7 +93,26 @@ fn changed_objects(instance: &Instance, version: &str) -> Vec<String> {
             }
         }
     }
+
+    // The node is another machine now, and the job that was running starts again.
+    let may_differ = [
+        "nodes \"vm\".",
+        "jobs \"running\".status",
+        "pytorchjobs \"running\".status",
+        "pods \"running-",
+    ];
+    found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
     found
+}
+
+/// Whether a difference is only the path of the data directory, or the port of the gateway.
+fn is_of_another_place(instance: &Instance, difference: &str) -> bool {
+    let mut moved =
+        difference.replace("/srv/muster-release/data", &instance.data().to_string_lossy());
+    for gateway in ["http://127.0.0.1:25022", "http://127.0.0.1:21302"] {
+        moved = moved.replace(gateway, &gateway_url(instance));
+    }
+    moved.split_once(" is now ").is_some_and(|(old, new)| old.ends_with(&format!(": {new}")))
 }
 
 #[test]
@@ -104,29 +127,20 @@ fn data_of_0_1_opens_whole_and_can_be_used() {
     assert!(instance.muster(&["logs", "held"]).ok().stdout.contains("rate 0.1"));
 }
 
-/// Runs a command in the namespace that holds the work of 0.2 and 0.3.
+/// Runs a command in the namespace that holds the work of 0.2 and later.
 #[track_caller]
 fn in_team(instance: &Instance, arguments: &[&str]) -> Outcome {
     instance.muster(&[&["-n", "team-a"], arguments].concat()).ok()
 }
 
-/// Opens the data of 0.2 or 0.3 on a node like the one that wrote it.
+/// Opens the data of 0.2 or later on a node like the one that wrote it.
 fn open_team_data_of(version: &str) -> Instance {
     open_data_of(version, &["--node-name", "vm", "--capacity", "cpu=8,nvidia.com/gpu=2"])
 }
 
-/// Compares the objects, tokens and checkpoints of 0.2 or 0.3 with what is shown now.
+/// Compares the objects, tokens and checkpoints of 0.2 or later with what is shown now.
 fn changed_team_data(instance: &Instance, version: &str) -> Vec<String> {
     let mut found = changed_objects(instance, version);
-    // The node is another machine now, and the job that was running starts again.
-    let may_differ = [
-        "nodes \"vm\".",
-        "jobs \"running\".status",
-        "pytorchjobs \"running\".status",
-        "pods \"running-",
-    ];
-    found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
-
     for (file, command) in [
         ("tokens.json", &["token", "list"][..]),
         ("checkpoints.json", &["checkpoints", "ls", "saved"]),
@@ -137,6 +151,10 @@ fn changed_team_data(instance: &Instance, version: &str) -> Vec<String> {
     for token in
         read_json(&released_file(version, "tokens.json"))["items"].as_array().expect("a list")
     {
+        // Since 0.4, a token names its user, and the comparison above covers that.
+        if token["user"].is_string() {
+            continue;
+        }
         let Some(name) = token["id"].as_str().and_then(|id| id.strip_prefix("user-")) else {
             continue;
         };
@@ -187,9 +205,7 @@ fn data_of_0_2_opens_whole_and_its_work_continues() {
 fn data_of_0_3_opens_whole_and_its_work_continues() {
     let instance = open_team_data_of("0.3");
     let mut found = changed_team_data(&instance, "0.3");
-    // The data directory is at another path now, and the gateway listens on another port.
-    found.retain(|difference| !difference.contains(".pipelineRoot: \"/srv/muster-release/"));
-    found.retain(|difference| !difference.contains(".url: \"http://127.0.0.1:25022/serving/"));
+    found.retain(|difference| !is_of_another_place(&instance, difference));
     assert_eq!(found, [""; 0], "{found:#?}");
 
     assert!(in_team(&instance, &["logs", "archived"]).stdout.contains("from the archive"));
@@ -199,12 +215,17 @@ fn data_of_0_3_opens_whole_and_its_work_continues() {
         assert!(usage.contains(sums), "{usage}");
     }
 
-    let pipeline = released_file("0.3", "pipeline.yaml");
-    let run = in_team(&instance, &["pipeline", "run", &pipeline.to_string_lossy(), "-o", "json"]);
+    continue_queues_and_pipelines(&instance, "0.3");
+}
+
+/// Runs the pipeline from its cache, and lets the experiment and the queued jobs finish.
+fn continue_queues_and_pipelines(instance: &Instance, version: &str) {
+    let pipeline = released_file(version, "pipeline.yaml");
+    let run = in_team(instance, &["pipeline", "run", &pipeline.to_string_lossy(), "-o", "json"]);
     assert_eq!(states(&run), ["CACHED", "CACHED"]);
     assert_eq!(run.json()["outputs"]["parameters"]["Output"], 6);
 
-    finish_experiment(&instance, "0.3");
+    finish_experiment(instance, version);
 
     let mut queue = instance.muster(&["get", "clusterqueue", "paused", "-o", "json"]).ok().json();
     queue["spec"]["stopPolicy"] = "None".into();
@@ -212,17 +233,17 @@ fn data_of_0_3_opens_whole_and_its_work_continues() {
     std::fs::write(&file, queue.to_string()).expect("the directory is writable");
     instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     for job in ["queued", "dependent"] {
-        in_team(&instance, &["wait", job, "--timeout", "120s"]);
+        in_team(instance, &["wait", job, "--timeout", "120s"]);
     }
 }
 
 #[test]
 #[ignore = "verify: needs root to mount the claim"]
-fn jobs_of_0_2_and_0_3_resume_from_their_checkpoints() {
+fn jobs_of_earlier_versions_resume_from_their_checkpoints() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "mounting the claim with the checkpoints needs root");
     }
-    for version in ["0.2", "0.3"] {
+    for version in ["0.2", "0.3", "0.4"] {
         let instance = open_team_data_of(version);
         in_team(&instance, &["resume", "saved"]);
         in_team(&instance, &["wait", "saved", "--for=condition=Succeeded", "--timeout", "120s"]);
@@ -237,28 +258,42 @@ fn jobs_of_0_2_and_0_3_resume_from_their_checkpoints() {
 
 #[test]
 #[ignore = "verify: needs root and curl"]
-fn the_service_and_the_notebook_of_0_3_start_again() {
+fn the_services_and_notebooks_of_0_3_and_0_4_start_again() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "mounting the notebook's home needs root");
     }
-    let instance = open_team_data_of("0.3");
-    for (tag, answer) in [("prev", "two"), ("latest", "three")] {
-        let service = format!("{}/serving/team-a/{tag}-echo-predictor", gateway_url(&instance));
-        let mut curl = Command::new("curl");
-        curl.args(["-fsS", "--noproxy", "*", "-d", "{}"]);
-        curl.arg(format!("{service}/v1/models/echo:predict"));
-        let reply = Outcome::of(curl.output().expect("curl runs")).ok().json();
-        assert_eq!(reply["predictions"][0], answer);
-    }
+    start_service_and_notebook(&open_team_data_of("0.3"), "0.3");
+
+    let instance = open_team_data_of("0.4");
+    start_service_and_notebook(&instance, "0.4");
+    assert_eq!(predict(&instance, "stored", "stored"), "first");
+    in_team(&instance, &["model", "alias", "words", "live", "2"]);
+    until("the service follows the alias", || {
+        (predict(&instance, "stored", "stored") == "second").then_some(())
+    });
+}
+
+fn predict(instance: &Instance, route: &str, model: &str) -> Value {
+    let service = format!("{}/serving/team-a/{route}", gateway_url(instance));
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "--noproxy", "*", "-d", "{}"]);
+    curl.arg(format!("{service}/v1/models/{model}:predict"));
+    Outcome::of(curl.output().expect("curl runs")).ok().json()["predictions"][0].take()
+}
+
+fn start_service_and_notebook(instance: &Instance, version: &str) {
+    assert_eq!(predict(instance, "prev-echo-predictor", "echo"), "two");
+    assert_eq!(predict(instance, "latest-echo-predictor", "echo"), "three");
     let metrics = instance.get_http("/metrics").expect("metrics are served");
-    let released = std::fs::read_to_string(released_file("0.3", "metrics.txt")).expect("it exists");
+    let released =
+        std::fs::read_to_string(released_file(version, "metrics.txt")).expect("it exists");
     for line in released.lines() {
         assert!(metrics.contains(line), "{line} is missing");
     }
 
-    in_team(&instance, &["notebook", "start", "lab", "--no-open"]);
+    in_team(instance, &["notebook", "start", "lab", "--no-open"]);
     until("the notebook has found its home", || {
-        in_team(&instance, &["logs", "pod/lab-0"]).stdout.find("hello, start 2")
+        in_team(instance, &["logs", "pod/lab-0"]).stdout.find("hello, start 2")
     });
 }
 
@@ -270,6 +305,11 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
 #[test]
 fn commands_flags_defaults_and_metrics_of_0_3_still_exist() {
     check_commands_and_metrics("0.3");
+}
+
+#[test]
+fn commands_flags_defaults_and_metrics_of_0_4_still_exist() {
+    check_commands_and_metrics("0.4");
 }
 
 fn check_commands_and_metrics(version: &str) {
@@ -324,9 +364,6 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let leader = members.leader();
     let order = (0..3).filter(|member| *member != leader).chain([leader]).collect::<Vec<_>>();
     for member in order {
-        let too_early = enable_encryption(&mut members);
-        assert!(too_early.code == 3 && too_early.stderr.contains("M2013"), "{too_early:?}");
-
         let before = steps();
         members.instances[member].stop(Role::Coordinator);
         write(&members);
@@ -349,20 +386,11 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
 
     let list = members.muster(&["get", "jobs", "-o", "json"]).ok().json();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(written + 1));
-    // Write a record that only the new version can read.
     let held = Job::shell("held", 0, "true");
     let held = held.with("/metadata/finalizers", serde_json::json!(["muster.dev/test"]));
     members.muster(&["apply", "-f", &held.write(&data).to_string_lossy()]).ok();
-    enable_encryption(&mut members).ok();
+    members.muster(&["encryption", "rotate"]).ok();
     members.wait_for_agreement(&[0, 1, 2]);
-}
-
-/// Runs `muster encryption enable` with the current binary, whichever the cluster has.
-fn enable_encryption(members: &mut Members) -> Outcome {
-    let binary = members.agent.binary.take();
-    let outcome = members.muster(&["encryption", "enable"]);
-    members.agent.binary = binary;
-    outcome
 }
 
 #[test]
