@@ -79,6 +79,7 @@ mod tour;
 mod training;
 mod troubles;
 mod trust;
+mod under_test;
 mod upstream;
 mod usage;
 mod volumes;

@@ -5,6 +5,7 @@ mod dist;
 mod features;
 mod layers;
 mod proto;
+mod released;
 mod scripts;
 mod sim;
 mod skips;
@@ -19,7 +20,8 @@ use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
   verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, manual, licenses, clippy, build, tests;
-           --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
+           --all runs long-tests in place of tests, then released-tests, soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in;
+           released-long-tests runs only when it is named
   lint     check layers, features, copies of clippy.toml, file sizes, names, style, paths of pages and leftover debug code
   manual   serve the manual on this machine, and rebuild it when a page changes
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist

@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::Findings;
 
 const UNCHECKED: &str = include_str!("../scripts/unchecked.txt");
+pub(crate) const PYTEST: &str = "pytest -q -p no:cacheprovider";
 const CARGO_DENY: &str = "cargo-deny=0.19.0";
 const NODE_PACKAGES: [&str; 2] = ["oxlint@1.99.0", "typescript@5.9.3"];
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --target es2022 --module es2022 \
@@ -77,25 +78,31 @@ fn check_licenses(root: &Path) -> Result<(), String> {
 fn check_python(root: &Path) -> Result<Findings, String> {
     let files = checked_files(root, &["*.py"])?;
     let sources: Vec<String> = files.iter().filter(|file| is_source(file)).cloned().collect();
-    let tools = install_python_tools(root, &PYTHON_TOOLS)?;
 
     let mut findings = Vec::new();
     for (line, paths) in [
         ("ruff format --no-cache --diff", files.as_slice()),
         ("ruff check --no-cache", files.as_slice()),
         ("mypy --cache-dir target/mypy", sources.as_slice()),
-        ("pytest -q -p no:cacheprovider", &[]),
+        (PYTEST, &[]),
     ] {
-        let mut command = Command::new(tools.join("bin/python"));
-        command.arg("-m").args(line.split(' ')).args(paths).current_dir(root);
-        // Threads gain nothing on the tests' small models, and spin on a busy machine.
-        command.env("OMP_NUM_THREADS", "1");
-        command.env("PYTHONPYCACHEPREFIX", tools.join("bytecode"));
-        if run(&mut command).is_err() {
+        if run(python_tool(root, line)?.args(paths)).is_err() {
             findings.push(format!("{line} has failed"));
         }
     }
     Ok(findings)
+}
+
+/// Returns the command for one of the Python tools. Its name and its arguments are separated by
+/// spaces.
+pub(crate) fn python_tool(root: &Path, line: &str) -> Result<Command, String> {
+    let tools = install_python_tools(root, &PYTHON_TOOLS)?;
+    let mut command = Command::new(tools.join("bin/python"));
+    command.arg("-m").args(line.split(' ')).current_dir(root);
+    // Threads gain nothing on the tests' small models, and spin on a busy machine.
+    command.env("OMP_NUM_THREADS", "1");
+    command.env("PYTHONPYCACHEPREFIX", tools.join("bytecode"));
+    Ok(command)
 }
 
 fn check_javascript(root: &Path) -> Result<Findings, String> {
@@ -181,7 +188,7 @@ fn install_python_tools(root: &Path, tools: &PythonTools) -> Result<PathBuf, Str
 }
 
 /// Fills `folder` anew, unless an installation of `versions` has finished there.
-fn install_once(
+pub(crate) fn install_once(
     folder: &Path,
     versions: &str,
     install: impl FnOnce() -> Result<(), String>,
@@ -200,7 +207,7 @@ fn install_once(
     fs::write(marker, versions).map_err(describe)
 }
 
-fn run(command: &mut Command) -> Result<(), String> {
+pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(_) => Err(format!("{command:?} has failed")),

@@ -11,7 +11,7 @@ mod times;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -81,6 +81,14 @@ impl fmt::Display for Results {
     }
 }
 
+/// Returns `MUSTER_TEST_BINARY`, or else builds the binaries and returns `muster`.
+pub(crate) fn program_under_test(root: &Path) -> Result<PathBuf, String> {
+    if let Some(named) = std::env::var_os("MUSTER_TEST_BINARY") {
+        return Ok(named.into());
+    }
+    list::build(root, "build --bins")?.muster.ok_or_else(|| "cargo has not built muster".into())
+}
+
 /// Builds and runs the selected tests, and returns a finding for each that failed.
 pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Findings, String> {
     let build = list::build(root, run.build)?;
@@ -132,7 +140,7 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
     print!("{}", times.slowest(&tests));
     times.write()?;
     if run.selection == Selection::UpTo(Tier::Verify) && !others.is_empty() {
-        println!("{} long tests were ignored; `--all` or `long-tests` runs them", others.len());
+        println!("{} long tests were ignored; the parts `*long-tests` run them", others.len());
     }
     Ok(findings)
 }

@@ -1,16 +1,14 @@
 //! Runs the parts of the verification in order, and reports how long each took.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use crate::skips::SKIPS_VARIABLE;
 use crate::suite::{self, Results, Run, Selection, Tier};
-use crate::{Findings, sim};
+use crate::{Findings, released, sim};
 
-/// The latest release, whose data, commands and members must keep working.
-const RELEASED_COMMIT: &str = "4942485";
 /// The number of waiting jobs, of 100 replicas each, under which leadership must stay stable. Runs
 /// without `--all` use fewer.
 const WAITING_JOBS: &str = "1150";
@@ -28,12 +26,16 @@ enum Runs {
     Default,
     /// Only runs with `--all`.
     All,
+    /// No others.
+    Named,
 }
 
 enum Action {
     /// Runs cargo with these arguments, which are separated by spaces.
     Cargo(&'static str),
     Tests(Selection),
+    /// Runs the tests of the last release, up to this tier.
+    ReleasedTests(Tier),
     Benches,
     Function(fn(&Path) -> Findings),
 }
@@ -59,7 +61,7 @@ const BENCHES: &str = "test --no-fail-fast --workspace --exclude=muster-sim --be
 const DOCUMENTATION: &str = "doc --workspace --no-deps --document-private-items \
     --config=build.rustdocflags=['--deny=warnings']";
 
-const PARTS: [Part; 18] = [
+const PARTS: [Part; 20] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
     part("generated-code", Runs::Every, Action::Function(crate::proto::check)),
@@ -71,6 +73,8 @@ const PARTS: [Part; 18] = [
     part("build", Runs::Every, Action::Cargo(BUILD)),
     part("tests", Runs::Default, Action::Tests(Selection::UpTo(Tier::Verify))),
     part("long-tests", Runs::All, Action::Tests(Selection::UpTo(Tier::Long))),
+    part("released-tests", Runs::All, Action::ReleasedTests(Tier::Verify)),
+    part("released-long-tests", Runs::Named, Action::ReleasedTests(Tier::Long)),
     part("soak", Runs::All, Action::Tests(Selection::Soak)),
     part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
     part(
@@ -103,6 +107,7 @@ pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -
             let outcome = match part.action {
                 Action::Cargo(line) => Ok(run(&mut cargo(root, line))),
                 Action::Tests(selection) => run_tests(root, selection, filters, results),
+                Action::ReleasedTests(tier) => released::run_tests(root, tier, filters, results),
                 Action::Benches => run_benches(root, filters, results),
                 Action::Function(check) => Ok(check(root)),
             };
@@ -115,7 +120,8 @@ pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -
     }
 
     print!("{}", results.skips.report());
-    let has_tests = parts.iter().any(|part| matches!(part.action, Action::Tests(_)));
+    let has_tests =
+        parts.iter().any(|part| matches!(part.action, Action::Tests(_) | Action::ReleasedTests(_)));
     if has_tests && results.is_empty() {
         return vec![format!("no test of the selected parts matches {}", filters.join(" "))];
     }
@@ -154,10 +160,11 @@ fn run_benches(root: &Path, filters: &[String], results: &mut Results) -> Result
 /// Returns the parts that the command line names.
 fn select(names: &[String]) -> Result<Vec<&'static Part>, Findings> {
     let parts: &'static [Part] = &PARTS;
-    let except = |runs: Runs| parts.iter().filter(|part| part.runs != runs).collect();
+    let of =
+        |runs: Runs| parts.iter().filter(|part| [Runs::Every, runs].contains(&part.runs)).collect();
     match names {
-        [] => return Ok(except(Runs::All)),
-        [all] if all == "--all" => return Ok(except(Runs::Default)),
+        [] => return Ok(of(Runs::Default)),
+        [all] if all == "--all" => return Ok(of(Runs::All)),
         _ => {}
     }
     let known: Vec<&str> = parts.iter().map(|part| part.name).collect();
@@ -178,7 +185,7 @@ fn long_settings(root: &Path) -> Result<Vec<(&'static str, OsString)>, String> {
         // Each test runs in the directory of its package.
         Some(path) => std::fs::canonicalize(&path)
             .map_err(|error| format!("MUSTER_RELEASED names {}: {error}", path.display()))?,
-        None => released_binary(root)?,
+        None => released::binary(root)?,
     };
     Ok(vec![
         ("MUSTER_RELEASED", released.into_os_string()),
@@ -221,29 +228,6 @@ fn run(cargo: &mut Command) -> Findings {
     vec![format!("cargo {} has failed", arguments.join(" "))]
 }
 
-/// Returns the binary of the released commit, building it in a separate worktree if needed.
-fn released_binary(root: &Path) -> Result<PathBuf, String> {
-    let tree = root.join("target/released").join(RELEASED_COMMIT);
-    let binary = tree.join("target/debug/muster");
-    if binary.is_file() {
-        return Ok(binary);
-    }
-    println!("xtask verify: building the released {RELEASED_COMMIT}");
-    // An interrupted build leaves the directory behind, and git would refuse to use it.
-    let _ = std::fs::remove_dir_all(&tree);
-    let mut checkout = Command::new("git");
-    checkout.args(["worktree", "add", "--force", "--detach"]).arg(&tree).arg(RELEASED_COMMIT);
-    let mut build = super::command("cargo");
-    build.args(["build", "--package", "muster", "--target-dir"]).arg(tree.join("target"));
-    for (command, folder) in [(&mut checkout, root), (&mut build, &tree)] {
-        let is_done = command.current_dir(folder).status().is_ok_and(|status| status.success());
-        if !is_done {
-            return Err(format!("the released {RELEASED_COMMIT} cannot be built: {command:?}"));
-        }
-    }
-    Ok(binary)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -272,6 +256,7 @@ mod tests {
         );
         let all = names(&["--all"]).unwrap();
         assert!(all.contains(&"long-tests") && !all.contains(&"tests"));
+        assert!(all.contains(&"released-tests") && !all.contains(&"released-long-tests"));
         assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
         assert_eq!(names(&["seed", "lint", "--al"]).unwrap_err().len(), 2);
     }

@@ -1,0 +1,144 @@
+//! The last release: its binary for the tests of upgrades, and its own tests, which check that the
+//! current program keeps what that release did.
+
+mod differences;
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use self::differences::Differences;
+use crate::Findings;
+use crate::scripts::{self, install_once, run};
+use crate::suite::{self, Results, Run, Selection, Tier};
+
+/// The latest release, whose data, commands and members must keep working.
+const RELEASED_COMMIT: &str = "a68d767d";
+/// Outside the checkout, so that a new checkout does not compile the dependencies again.
+const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";
+/// Names the repository whose program and packages the [`ORIGIN_CHECKS`] expect.
+const SOURCES_VARIABLE: &str = "MUSTER_TEST_SOURCES";
+/// Files of the current tests that assert what the release's tests have loaded.
+const ORIGIN_CHECKS: [&str; 2] = ["tests/cluster/under_test.rs", "python/tests/conftest.py"];
+
+/// Returns the binary of the release, building it if needed.
+pub(crate) fn binary(root: &Path) -> Result<PathBuf, String> {
+    let tree = root.join("target/released/program");
+    install_once(&tree, RELEASED_COMMIT, || {
+        println!("xtask verify: building the released {RELEASED_COMMIT}");
+        check_out(root, &tree)?;
+        let mut build = crate::command("cargo");
+        run(build.args(["build", "--package=muster", "--target-dir=target"]).current_dir(&tree))
+    })?;
+    Ok(tree.join("target/debug/muster"))
+}
+
+/// Runs the release's cluster tests up to a tier and, without filters, its Python tests.
+pub(crate) fn run_tests(
+    root: &Path,
+    tier: Tier,
+    filters: &[String],
+    results: &mut Results,
+) -> Result<Findings, String> {
+    let tree = prepare_tests(root)?;
+
+    let mut findings = Vec::new();
+    if filters.is_empty() {
+        let mut pytest = scripts::python_tool(root, scripts::PYTEST)?;
+        if run(pytest.current_dir(&tree).env(SOURCES_VARIABLE, root)).is_err() {
+            findings.push(format!("the Python tests of {RELEASED_COMMIT} have failed"));
+        }
+    }
+
+    let cache = std::env::var_os("MUSTER_TEST_CACHE");
+    let variables: Vec<(&str, OsString)> = vec![
+        ("MUSTER_TEST_BINARY", suite::program_under_test(root)?.into()),
+        ("MUSTER_TEST_CACHE", cache.unwrap_or_else(|| root.join("target/test-envs").into())),
+        (SOURCES_VARIABLE, root.into()),
+    ];
+    let run = Run { build: BUILD_TESTS, selection: Selection::UpTo(tier), filters, variables };
+    findings.extend(suite::run(&tree, run, results)?);
+
+    if !findings.is_empty() {
+        findings.push(format!(
+            "the program differs from the release {RELEASED_COMMIT}; restore the behaviour, or \
+             give the reason in {}",
+            differences::FILE
+        ));
+    }
+    Ok(findings)
+}
+
+/// Returns a checkout of the release that has the current Python packages, and whose tests expect
+/// the listed differences.
+fn prepare_tests(root: &Path) -> Result<PathBuf, String> {
+    let tree = root.join("target/released/tests");
+    let listed = read(&root.join(differences::FILE))?;
+    let differences = Differences::parse(&listed)?;
+
+    let mut inputs = format!("{RELEASED_COMMIT}\n{listed}");
+    for file in ORIGIN_CHECKS {
+        inputs += &read(&root.join(file))?;
+    }
+    let describe = |error| format!("{}: {error}", tree.display());
+    install_once(&tree, &inputs, || {
+        check_out(root, &tree)?;
+        differences.apply(&tree)?;
+        // The times of the tests are recorded there.
+        fs::create_dir(tree.join("target")).map_err(describe)?;
+        add_origin_checks(root, &tree).map_err(describe)
+    })?;
+
+    link_packages(&root.join("python"), &tree.join("python")).map_err(describe)?;
+    Ok(tree)
+}
+
+fn check_out(root: &Path, tree: &Path) -> Result<(), String> {
+    let mut clone = Command::new("git");
+    run(clone.args(["clone", "--quiet", "--shared", "--no-checkout"]).arg(root).arg(tree))?;
+
+    let mut checkout = Command::new("git");
+    checkout.args(["checkout", "--quiet", "--detach", RELEASED_COMMIT]).current_dir(tree);
+    run(&mut checkout)
+        .map_err(|error| format!("{error}; in a shallow clone, run `git fetch --unshallow` first"))
+}
+
+fn add_origin_checks(root: &Path, tree: &Path) -> io::Result<()> {
+    for file in ORIGIN_CHECKS {
+        fs::copy(root.join(file), tree.join(file))?;
+    }
+
+    let main = tree.join("tests/cluster/main.rs");
+    let modules = fs::read_to_string(&main)?;
+    let declaration = "mod under_test;\n";
+    if !modules.contains(declaration) {
+        fs::write(main, modules + declaration)?;
+    }
+    Ok(())
+}
+
+/// Replaces everything but the tests in the release's `python` with links to the current one.
+fn link_packages(current: &Path, released: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(released)? {
+        let entry = entry?;
+        if entry.file_name() != "tests" {
+            // This removes a link, and not its target.
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+
+    for entry in fs::read_dir(current)? {
+        let entry = entry?;
+        if entry.file_name() != "tests" {
+            symlink(entry.path(), released.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
+}
