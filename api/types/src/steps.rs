@@ -17,6 +17,9 @@ pub const RESTART_ATTEMPT: &str = "jobset.sigs.k8s.io/restart-attempt";
 /// is not the job's name.
 pub const SUBDOMAIN: &str = "jobset.sigs.k8s.io/subdomain";
 
+/// A value of the annotation `muster.dev/resume` with this prefix also repeats the job's downloads.
+pub const REFRESH_PREFIX: &str = "refresh:";
+
 /// The steps around the current one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Steps {

@@ -17,9 +17,12 @@ const FIRST_FINISHED_RANK: u32 = 1 << 30;
 /// Whether a job cannot run as release 0.3 runs initializers: it has other steps, or one of
 /// Muster's own downloads.
 pub(crate) fn needs_steps(spec: &GangSpec) -> bool {
-    let mut roles = spec.gangs().flat_map(|gang| &gang.roles);
-    let downloads = !spec.is_service() && roles.any(|role| role.pod.models().next().is_some());
+    let downloads = !spec.is_service() && spec.gangs().any(has_download);
     downloads || !spec.can_flatten_steps()
+}
+
+pub(crate) fn has_download(step: &GangSpec) -> bool {
+    step.roles.iter().any(|role| role.pod.models().next().is_some())
 }
 
 /// A step that has succeeded.

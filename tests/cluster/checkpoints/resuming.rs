@@ -229,3 +229,44 @@ fn a_directory_for_fetching_is_checked_before_the_run() {
     contains(&refused.stderr, "--fetch bug/results: cannot write to");
     assert_ne!(instance.muster(&["describe", "train"]).code, 0);
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_resumed_run_downloads_the_current_data_and_a_resumed_job_keeps_its_copy() {
+    const PROGRAM: &str = "
+import muster
+resume = muster.init('/workspace/checkpoints')
+if not resume:
+    with muster.checkpoint(1):
+        pass
+rows = open('/workspace/dataset/rows').read()
+print('resumes' if resume else 'starts', 'with', rows, flush=True)
+assert rows != 'wrong'
+";
+    let project = super::project::Project::new();
+    let instance = &project.instance;
+    let job = json!({
+        "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob",
+        "metadata": {"name": "tune"},
+        "spec": {
+            "runtimeRef": {"name": "torch-distributed"},
+            "initializer": {"dataset": {"storageUri": "file://rows"}},
+            "trainer": {"image": "busybox", "command": ["python3", "-c", PROGRAM]},
+        },
+    });
+    project.write("job.json", &job.to_string());
+    let manifest = project.folder.join("job.json");
+    let manifest = manifest.to_str().unwrap();
+    project.write("rows", "wrong");
+    contains(&instance.muster(&["run", manifest]).stdout, "starts with wrong");
+
+    project.write("rows", "corrected");
+    instance.muster(&["resume", "tune"]).ok();
+    instance.wait_for_phase("tune", "Failed");
+
+    for rows in ["corrected", "extended"] {
+        project.write("rows", rows);
+        let resumed = instance.muster(&["run", "--resume", manifest]).ok();
+        contains(&resumed.stdout, &format!("resumes with {rows}"));
+    }
+}

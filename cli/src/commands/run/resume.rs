@@ -115,7 +115,7 @@ pub(super) async fn manifests(
                 if earlier.has_sent_folder() && sent.is_none() {
                     sent = Some(folder::send(client, global, &manifest.directory).await?);
                 }
-                reopen::request(&mut document);
+                reopen::request_with_current_files(&mut document);
                 runs.push((earlier, Configuration::of(&document)));
             }
             bytes.extend(format!("{document}\n").into_bytes());

@@ -1,9 +1,12 @@
 //! Applies an updated manifest to a job. The API server has already checked that the changes are
 //! allowed.
 
+use muster_model::annotations::RESUME;
+use muster_model::steps::REFRESH_PREFIX;
 use muster_model::{
     GangPhase, GangSpec, JobId, JobPhase, RankSet, Reason, RunPolicy, SchedulingPolicy,
 };
+use serde_json::Value;
 
 use crate::accounts;
 use crate::command::UpdateJob;
@@ -16,7 +19,7 @@ use crate::notifications;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job};
 use crate::run_time::TimeExtension;
-use crate::steps::needs_steps;
+use crate::steps::{has_download, needs_steps};
 use crate::training;
 
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
@@ -38,6 +41,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         lifecycle::reopen(draft, id)?;
         lifecycle::reopen_steps(&mut job);
         old.suspend = true;
+    }
+    if old.suspend && step <= job.gang.main_step() && asks_for_refresh(update) {
+        step = step_with_downloads_repeated(draft, &job, step)?;
     }
 
     let is_final = draft.expect_status(id).phase.is_final();
@@ -107,6 +113,33 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
 
     Ok(id)
+}
+
+fn asks_for_refresh(update: &UpdateJob) -> bool {
+    update.reopens
+        && serde_json::from_str::<Value>(&update.manifest).is_ok_and(|manifest| {
+            let request = manifest["metadata"]["annotations"][RESUME].as_str();
+            request.is_some_and(|request| request.starts_with(REFRESH_PREFIX))
+        })
+}
+
+/// Returns the first download before `step`, or else `step`. An unchanged address does not show
+/// that the files behind it are unchanged.
+fn step_with_downloads_repeated(
+    draft: &Draft<'_>,
+    job: &Job,
+    step: usize,
+) -> Result<usize, Reason> {
+    let Some(first) = job.gang.gangs().take(step).position(has_download) else { return Ok(step) };
+    if draft.expect_gang(job.id).phase != GangPhase::Released {
+        return Err(still_stopping(job));
+    }
+    Ok(first)
+}
+
+fn still_stopping(job: &Job) -> Reason {
+    let reason = format!("replicas of {} are still being stopped; repeat the change", job.key);
+    Reason::StalePlan { reason }
 }
 
 /// Adapts what depends on a job's queue, time limits, size and parallelism after a change.
@@ -196,11 +229,8 @@ fn update_gang(
         if needs_steps(new) {
             draft.require(Feature::JobSteps)?;
         }
-        job.gang = replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| {
-            let reason =
-                format!("replicas of {} are still being stopped; repeat the change", job.key);
-            Reason::StalePlan { reason }
-        })?;
+        job.gang =
+            replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| still_stopping(job))?;
     }
     Ok(is_scaled)
 }
