@@ -14,7 +14,11 @@ const EXIT_CODES: [(u8, &str); 8] = [
     (0, "Success. For `run` and `wait`, the job has succeeded or the condition is met"),
     (exit::EXIT_JOB_FAILED, "The job or a check has failed"),
     (exit::EXIT_USAGE, "The command line is invalid"),
-    (exit::EXIT_REFUSED, "The request was refused: invalid input, a missing object or a conflict"),
+    (
+        exit::EXIT_REFUSED,
+        "The request was refused: invalid input, a missing object or a conflict. Or the output \
+         cannot be written",
+    ),
     (exit::EXIT_UNREACHABLE, "The coordinator cannot be reached or started, or it has no leader"),
     (exit::EXIT_TIMED_OUT, "A wait has timed out"),
     (exit::EXIT_EXCLUDED, "The cluster excludes this member, so a restart does not help"),

@@ -7,6 +7,7 @@
 mod access;
 pub mod audit;
 mod grpc_status;
+mod nesting;
 mod node_changes;
 mod objects;
 mod pending;

@@ -39,18 +39,28 @@ pub fn served_algorithms(state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-fn services(state: &State, list: &str, field: &str) -> BTreeMap<String, String> {
+/// Says why it is unknown whether a service provides an algorithm: the configuration mentions it
+/// and an endpoint, but does not parse. A built-in algorithm must not take its place.
+pub(crate) fn unreadable_service(state: &State, algorithm: &str) -> Option<String> {
+    let text =
+        config_text(state).filter(|text| text.contains(algorithm) && text.contains("endpoint"))?;
+    // The parser's message may quote the text, which the experiment's owner may not read.
+    parse_documents(text.as_bytes()).is_err().then(|| format!("{CONFIG_ENTRY} in the ConfigMap {CONFIG_NAMESPACE}/{CONFIG_NAME} is not valid YAML, so \
+             the service for {algorithm} is unknown; correct it"))
+}
+
+fn config_text(state: &State) -> Option<String> {
     let key = ObjectKey {
         resource: "configmaps".into(),
         namespace: CONFIG_NAMESPACE.into(),
         name: CONFIG_NAME.into(),
     };
-    let text = || {
-        let object = state.tables().objects.get(&key)?;
-        let object: Value = serde_json::from_str(&object.json).ok()?;
-        object["data"][CONFIG_ENTRY].as_str().map(str::to_owned)
-    };
-    let documents = text().and_then(|text| parse_documents(text.as_bytes()).ok());
+    let object: Value = state.tables().objects.get(&key)?.manifest(&key).ok()?;
+    object["data"][CONFIG_ENTRY].as_str().map(str::to_owned)
+}
+
+fn services(state: &State, list: &str, field: &str) -> BTreeMap<String, String> {
+    let documents = config_text(state).and_then(|text| parse_documents(text.as_bytes()).ok());
     let config = documents.and_then(|list| list.into_iter().next()).map(|first| first.value);
     let entries = config.as_ref().and_then(|config| config["runtime"][list].as_array());
     let service = |entry: &Value| {

@@ -37,7 +37,7 @@ pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     of_jobs.chain(of_experiments).chain(of_services).chain(of_models(state)).collect()
 }
 
-fn of_models(state: &State) -> impl Iterator<Item = Digest> {
+pub(crate) fn of_models(state: &State) -> impl Iterator<Item = Digest> {
     state.objects_of(MODELS).flat_map(|(_, model)| after_key(&model.json, "digest"))
 }
 

@@ -35,6 +35,7 @@ mod index;
 pub mod invariants;
 mod level;
 mod lifecycle;
+mod manifest;
 mod messages;
 mod metrics;
 mod model_pins;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fmt::Display;
 
 pub use muster_model::Failure;
 use muster_model::all_reduce::Measurement;
@@ -12,10 +11,8 @@ use muster_model::{
     EventReason, Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
     MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
     PreemptionCause, Progress, Rank, RankSet, ReplicaId, ReplicaPhase, RequestId, Resources,
-    RoleIndex, RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UnreadableManifest,
-    UserName,
+    RoleIndex, RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
 };
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::array::IndexRun;
@@ -495,29 +492,6 @@ impl Object {
     /// Whether the jobs that the object starts count as this user's.
     pub fn is_charged_to(&self, user: &UserName) -> bool {
         self.owner.as_ref().is_some_and(|owner| crate::charged_user(owner) == *user)
-    }
-
-    /// Parses the object's manifest. `name` identifies the object in the error.
-    ///
-    /// # Errors
-    /// The manifest is not a `T`.
-    pub fn manifest<T: DeserializeOwned>(
-        &self,
-        name: impl Display,
-    ) -> Result<T, UnreadableManifest> {
-        serde_json::from_str(&self.json).map_err(|error| UnreadableManifest::new(name, error))
-    }
-
-    /// Parses the object's `spec` field. If it may be missing, `T` must be an `Option`.
-    ///
-    /// # Errors
-    /// The field is not a `T`.
-    pub fn spec<T: DeserializeOwned>(&self, name: impl Display) -> Result<T, UnreadableManifest> {
-        #[derive(Deserialize)]
-        struct Manifest<T> {
-            spec: T,
-        }
-        self.manifest::<Manifest<T>>(name).map(|manifest| manifest.spec)
     }
 }
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use muster_model::parse_switch;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::{Certificate, ClientOptions, HeaderMap, HeaderValue, RetryConfig};
 
@@ -38,7 +37,10 @@ pub(crate) fn client(
             authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
 
-    if parse_switch("S3_VERIFY_SSL", setting("S3_VERIFY_SSL").as_deref()) == Ok(Some(false)) {
+    // These are the words of `parse_switch` in muster-model, on which this folder cannot depend.
+    if setting("S3_VERIFY_SSL")
+        .is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false" | "no" | "off"))
+    {
         options = options.with_allow_invalid_certificates(true);
     }
 

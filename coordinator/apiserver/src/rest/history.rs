@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::archive::Archive;
 use super::cached::CachedObject;
+use crate::nesting::{MAX_TEXT_DEPTH, depth};
 use crate::objects::VERSIONS_PER_INDEX;
 
 /// Maximum number of changes retained for resuming watches.
@@ -23,9 +24,6 @@ const MAX_RETAINED_CHANGES: usize = 50_000;
 const MAX_RETAINED_BYTES: usize = 128 << 20;
 /// Approximate size limit for a batch of changes. A stalled watcher keeps its batch in memory.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-
-/// The deepest nesting that `serde_json` parses.
-const MAX_TEXT_DEPTH: usize = 127;
 
 /// The resource, namespace (empty if cluster-scoped) and name of an object.
 pub(super) type Key = (Resource, String, String);
@@ -89,15 +87,6 @@ impl StoredEntry {
                 CachedEntry { version: *version, object: object.into(), replica: None }
             }
         }
-    }
-}
-
-/// Returns how many arrays and objects are nested in a value.
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
-        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
-        _ => 0,
     }
 }
 

@@ -19,6 +19,7 @@ use super::managers::{Managers, take_managers};
 use super::refusal::Refusal;
 use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
 use super::virtual_environment;
+use crate::nesting::{MAX_TEXT_DEPTH, depth};
 use crate::objects::{index_of_version, job_selector, unreadable_reason};
 use crate::pending::assigns_amd_gpus;
 use crate::random::new_uid;
@@ -395,6 +396,11 @@ fn planned(
         written.warning_fields.insert(warning.to_string(), warning.path.to_string());
     }
 
+    // Patches can nest values more deeply than any request, and than the stored text can be parsed.
+    if depth(manifest).max(depth(&accepted.managed) + 2) > MAX_TEXT_DEPTH {
+        return Err(nested_too_deeply());
+    }
+
     let command = accepted.command(old);
     match &command {
         Apply::PutObject(put) if put.json.len() > MAX_OBJECT_BYTES => {
@@ -501,6 +507,13 @@ fn strip_rendered_fields(new: &mut Value, rendered: &Value, stored: Option<&Valu
         }
         !is_only_rendered
     });
+}
+
+fn nested_too_deeply() -> Refusal {
+    let advice =
+        format!("values must not be nested more than {} levels deep", muster_kinds::MAX_DEPTH);
+    let errors = vec![FieldError::new(FieldPath::root(), Problem::Forbidden, advice)];
+    Rejection::Invalid { object: "the manifest".to_owned(), errors }.into()
 }
 
 #[cfg(test)]

@@ -521,3 +521,18 @@ fn only_a_change_of_its_work_takes_over_an_object() {
         assert_eq!(owner::changes_work(&run, &new), expected, "{patch}");
     }
 }
+
+#[test]
+fn patches_cannot_nest_an_object_too_deeply_to_be_read_back() {
+    let kind = "ServiceAccount";
+    let nested = (0..70).fold(json!(1), |inner, _| json!({"a": inner}));
+    let account = json!({"apiVersion": "v1", "kind": kind, "metadata": {}, "secrets": [nested]});
+    let mut member = Member::new();
+    member.write("kubectl", kind, Change::Create(account)).unwrap();
+
+    let path = format!("/secrets/0{}", "/a".repeat(70));
+    let patch = Patch::Json(json!([{"op": "replace", "path": path, "value": nested}]));
+    let refusal = member.write("kubectl", kind, Change::Patch(patch)).unwrap_err();
+    assert!(refusal.to_string().contains("must not be nested"), "{refusal}");
+    assert_eq!(member.get(kind)["secrets"][0], nested);
+}

@@ -21,7 +21,7 @@ use super::service::Suggested;
 use super::{Experiment, ExperimentStatus};
 use crate::admission::admit;
 use crate::controller::View;
-use crate::services::suggestion_services;
+use crate::services::{suggestion_services, unreadable_service};
 use crate::trials::{API_VERSION, TRIALS};
 
 /// The label that holds the name of a trial's experiment.
@@ -94,6 +94,14 @@ impl Experiment<'_> {
         status: &ExperimentStatus,
         count: usize,
     ) -> Result<NewTrials, StartError> {
+        for field in ["algorithm", "earlyStopping"] {
+            if let Some(algorithm) = self.object["spec"][field]["algorithmName"].as_str()
+                && let Some(cause) = unreadable_service(self.view.state, algorithm)
+            {
+                return Err(StartError::ServiceUnavailable(cause));
+            }
+        }
+
         let services = suggestion_services(self.view.state);
         let Suggested { suggestions, settings } =
             if services.contains_key(&self.spec.algorithm.algorithm_name) {

@@ -175,3 +175,34 @@ fn a_run_with_an_unreadable_spec_is_not_taken_for_a_deleted_one() {
     let error = run_progress(&member.state, &run).err().unwrap().to_string();
     assert!(error.starts_with(&format!("the manifest of {run} cannot be read")), "{error}");
 }
+
+#[test]
+fn an_experiment_waits_while_the_configuration_of_its_service_is_unreadable() {
+    let spec = admitted_spec();
+    let text =
+        format!("runtime: [{{algorithmName: {}, endpoint", spec["algorithm"]["algorithmName"]);
+    let config = key("configmaps", "kubeflow", "katib-config");
+    let put = PutObject {
+        key: config.clone(),
+        based_on: None,
+        uid: Uid("config".into()),
+        json: json!({"data": {"katib-config.yaml": text}}).to_string(),
+        held: false,
+        quota: None,
+        owner: None,
+    };
+    let mut member = Member::new(controllers());
+    member.upgrade();
+    member.command(Body::PutObject(put)).into_result().unwrap();
+
+    let experiment = key(EXPERIMENTS, "default", "a");
+    member.apply(&experiment, &spec);
+    member.settle();
+    assert_eq!(member.state.objects_of(TRIALS).count(), 0);
+    assert!(member.status(&experiment).unwrap().contains("is not valid YAML"));
+
+    member.delete(&config);
+    member.clock_offset += 600_000;
+    member.settle();
+    assert!(member.state.objects_of(TRIALS).count() > 0);
+}

@@ -111,7 +111,8 @@ pub(crate) async fn keep_copies(
 
         let keepers = keepers(&state);
         let mut assignments = assign(&state, &keepers);
-        let answers = agents.ask_each(questions(&assignments, &keepers), ANSWER_TIMEOUT).await;
+        let questions = questions(&assignments, &keepers, crate::folders::of_models(&state));
+        let answers = agents.ask_each(questions, ANSWER_TIMEOUT).await;
         let is_complete = apply_answers(&mut assignments, &keepers, &answers);
         let is_recorded = record(&driver, &state, &assignments).await;
         let pause = if !is_recorded {
@@ -174,9 +175,19 @@ fn choose_nodes(assignments: &mut [Assignment], keepers: &Keepers) {
 }
 
 /// An earlier keeper retains its copy until the new one is complete.
-fn questions(assignments: &[Assignment], keepers: &Keepers) -> BTreeMap<NodeId, question::About> {
+///
+/// A folder in `named` without an assignment is retained too, because its model is unreadable.
+fn questions(
+    assignments: &[Assignment],
+    keepers: &Keepers,
+    named: impl Iterator<Item = Digest>,
+) -> BTreeMap<NodeId, question::About> {
     let mut wanted: BTreeMap<NodeId, Vec<wire::FolderToKeep>> = BTreeMap::new();
-    let mut retained = BTreeSet::new();
+    let mut retained: BTreeSet<_> = named.map(|folder| folder.to_bytes()).collect();
+    for assignment in assignments {
+        retained.remove(&assignment.folder.to_bytes());
+    }
+
     for Assignment { folder, bytes, copy, .. } in assignments {
         if let Some(node) = copy.as_ref().and_then(|copy| keepers.get(&copy.node)) {
             let folder = wire::FolderToKeep { digest: folder.to_bytes(), bytes: *bytes };
@@ -226,8 +237,8 @@ fn apply_answers(
 
 /// Writes the statuses that have changed. Returns whether that has succeeded.
 async fn record(driver: &Driver, state: &State, assignments: &[Assignment]) -> bool {
-    let mut statuses: BTreeMap<&ObjectKey, ModelCopies> =
-        state.objects_of(MODELS).map(|(key, _)| (key, ModelCopies::default())).collect();
+    let mut statuses: BTreeMap<ObjectKey, ModelCopies> =
+        super::all(state).map(|model| (model.key, ModelCopies::default())).collect();
     for Assignment { model, folder, copy, .. } in assignments {
         if let Some((status, copy)) = statuses.get_mut(model).zip(copy.clone()) {
             status.copies.insert(folder.to_string(), copy);
@@ -236,7 +247,7 @@ async fn record(driver: &Driver, state: &State, assignments: &[Assignment]) -> b
 
     let objects = &state.tables().objects;
     let mut is_recorded = true;
-    for (key, status) in statuses {
+    for (key, status) in &statuses {
         let status = json!(status).to_string();
         if let Some(based_on) = objects.version(key)
             && objects.get(key).is_some_and(|model| model.status.as_ref() != Some(&status))
@@ -285,12 +296,23 @@ mod tests {
         let nodes = assignments.each_ref().map(|it| it.copy.clone().unwrap().node);
         assert_eq!(nodes, ["a", "b", "a", "b"]);
 
-        let question::About::KeepFolders(asked) = &questions(&assignments, &keepers)[&NodeId(2)]
+        let question::About::KeepFolders(asked) =
+            &questions(&assignments, &keepers, std::iter::empty())[&NodeId(2)]
         else {
             panic!("another question was asked");
         };
         assert_eq!(asked.wanted.iter().map(|it| it.bytes).collect::<Vec<_>>(), [10, 1]);
         assert_eq!(asked.retained.len(), 3);
         assert!(!asked.retained.contains(&assignments[0].folder.to_bytes()));
+    }
+
+    #[test]
+    fn the_folder_of_an_unreadable_model_is_retained() {
+        let folder = Digest::of(b"weights");
+        let keepers = Keepers::from([("a".to_owned(), NodeId(1))]);
+        let expected = wire::KeepFolders { wanted: Vec::new(), retained: vec![folder.to_bytes()] };
+
+        let asked = questions(&[], &keepers, std::iter::once(folder));
+        assert_eq!(asked[&NodeId(1)], question::About::KeepFolders(expected));
     }
 }

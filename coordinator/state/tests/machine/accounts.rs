@@ -170,3 +170,13 @@ fn accounts_wait_for_the_end_of_an_upgrade() {
     let job = submit(&mut world, "a", "job");
     assert_eq!(account(&world, job), None);
 }
+
+#[test]
+fn an_unreadable_policy_requires_isolation_and_an_empty_one_does_not() {
+    for (manifest, waits) in [(json!({"spec": {"namespaces": 7}}), true), (json!({}), false)] {
+        let mut world = World::with_scheduler(&[64], "0.3.0");
+        put(&mut world, key(POLICIES, "cluster"), &manifest).unwrap();
+        let job = submit(&mut world, "a", "one");
+        assert_eq!(world.gang_phase(job) == GangPhase::Waiting, waits);
+    }
+}

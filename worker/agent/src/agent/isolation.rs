@@ -65,11 +65,12 @@ pub fn prepare_directory(data: &Path, agent: &Path) -> Result<PathBuf, Error> {
     if !agent.exists() || data.join("coordinator").exists() {
         return Err(Error::Foreign(data));
     }
-    let lock = File::open(agent.join("lock")).ok();
+    let lock = agent.join("lock");
+    let lock = muster_disk::optional(&lock, File::open(&lock)).map_err(failed)?;
     if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
         return Err(Error::InUse(data));
     }
-    let replicas = fs::read_dir(agent.join("replicas")).into_iter().flatten().flatten();
+    let replicas = muster_disk::entries(&agent.join("replicas")).map_err(failed)?.into_iter();
     let running = replicas.filter(|entry| socket::connect(&entry.path(), CONTROL_SOCKET).is_ok());
     let count = running.count();
     if count > 0 {

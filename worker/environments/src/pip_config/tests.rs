@@ -1,3 +1,5 @@
+use std::fs;
+
 use super::*;
 
 /// A machine with one pip.conf of the user and these variables.

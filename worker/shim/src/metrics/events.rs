@@ -39,6 +39,8 @@ pub(crate) enum Damage {
     Header(u64),
     #[error("ends in an incomplete record at byte {0}, which is skipped")]
     Incomplete(u64),
+    #[error("cannot be read: {0}")]
+    Unreadable(io::ErrorKind),
 }
 
 /// The read position in an event file.
@@ -114,8 +116,14 @@ impl EventFile {
         is_final: bool,
         mut found: impl FnMut(Scalar),
     ) -> Option<Damage> {
-        // A file that cannot be read now is tried again at the next call.
-        let damage = self.read_records(path, is_final, &mut found).ok()??;
+        let damage = match self.read_records(path, is_final, &mut found) {
+            Ok(damage) => damage?,
+            Err(error) if is_final && error.kind() != io::ErrorKind::NotFound => {
+                Damage::Unreadable(error.kind())
+            }
+            // The file is tried again at the next call.
+            Err(_) => return None,
+        };
         (!std::mem::replace(&mut self.has_reported_damage, true)).then_some(damage)
     }
 
