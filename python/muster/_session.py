@@ -32,6 +32,8 @@ _MOUNT_TIMEOUT_SECONDS = 60
 # Only set on Kubernetes, where a sidecar takes the place of the shim.
 _RECORD_SOCKET = "MUSTER_RECORD_SOCKET"
 _ALLOW_EPHEMERAL = "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS"
+# As in `parse_switch` of muster-model.
+_ON_WORDS = ("1", "true", "yes", "on")
 
 
 class Session:
@@ -256,8 +258,9 @@ class Session:
         advice = "give muster.init() a folder on a volume that all pods of the job share"
         if self._settings["upload"]:
             raise Error(f"`upload` is not available on Kubernetes; {advice}")
+        is_allowed = os.environ.get(_ALLOW_EPHEMERAL, "").strip().lower() in _ON_WORDS
         # The record would be lost with the files, so a restart would silently begin at step 0.
-        if is_deleted_with_pod(root) and os.environ.get(_ALLOW_EPHEMERAL) not in ("1", "true"):
+        if is_deleted_with_pod(root) and not is_allowed:
             raise Error(
                 f"{root.parent} is deleted with this pod, so the job could not resume from it; "
                 f"{advice}, such as a PersistentVolumeClaim, or set {_ALLOW_EPHEMERAL}=1"

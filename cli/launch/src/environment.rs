@@ -1,6 +1,7 @@
 //! Chooses the environment for a program. Without an image, this is the one that the same command
 //! would use in this shell, or else one that Muster builds.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -236,15 +237,16 @@ fn from_interpreter(
 /// Whether torch is installed in a virtual environment, or may be visible through the system's site
 /// packages or a `.pth` file.
 fn may_have_torch(environment: &Path, directory: &Path) -> bool {
-    let settings = std::fs::read_to_string(environment.join("pyvenv.cfg")).unwrap_or_default();
-    let uses_system_packages = settings.lines().any(|line| {
+    // An environment that cannot be read is not known to lack it.
+    let Ok(installed) = site_packages(environment) else { return true };
+    let Ok(settings) = muster_disk::read_text_optional(&environment.join("pyvenv.cfg")) else {
+        return true;
+    };
+
+    let uses_system_packages = settings.unwrap_or_default().lines().any(|line| {
         line.starts_with("include-system-site-packages") && line.trim_end().ends_with("true")
     });
-    let entries = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let installed: Vec<PathBuf> = entries(environment.join("lib"))
-        .flat_map(|version| entries(version.path().join("site-packages")))
-        .map(|entry| entry.path())
-        .collect();
+
     if uses_system_packages || installed.iter().any(|path| path.ends_with("torch")) {
         return true;
     }
@@ -356,6 +358,18 @@ pub(crate) fn from_image(image: &str, packages: &str) -> ResolvedEnvironment {
 pub fn virtual_environment() -> String {
     let named = |name| std::env::var(name).ok().filter(|path| !path.is_empty());
     named("VIRTUAL_ENV").or_else(|| named("CONDA_PREFIX")).unwrap_or_default()
+}
+
+/// Lists what is installed in an environment.
+fn site_packages(environment: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut installed = Vec::new();
+    for version in muster_disk::entries(&environment.join("lib"))? {
+        if version.path().is_dir() {
+            let packages = muster_disk::entries(&version.path().join("site-packages"))?;
+            installed.extend(packages.iter().map(std::fs::DirEntry::path));
+        }
+    }
+    Ok(installed)
 }
 
 #[cfg(test)]
