@@ -27,9 +27,10 @@ while Handler.asked < 2:
 /// Writes two scalars as `tf.summary` does: records of `Event { wall_time, summary { value { tag,
 /// simple_value } } }`.
 const TF_EVENTS_WRITER: &str = r"
-import os, struct
-os.makedirs('/metrics/run', exist_ok=True)
-with open('/metrics/run/events.out.tfevents.1', 'wb') as file:
+import os, struct, sys
+os.chdir(sys.argv[1])
+os.makedirs('run', exist_ok=True)
+with open('run/events.out.tfevents.1', 'wb') as file:
     for number in (0.5, 0.25):
         value = b'\x0a\x04loss\x15' + struct.pack('<f', number)
         summary = b'\x0a' + bytes([len(value)]) + value
@@ -40,7 +41,10 @@ with open('/metrics/run/events.out.tfevents.1', 'wb') as file:
 fn with_metrics(spec: LaunchSpec, source: MetricsSource) -> LaunchSpec {
     let names = vec!["loss".into()];
     let metrics = Some(MetricsSpec { rank: spec.id.rank, names, source, interval: Millis(100) });
-    let mut spec = LaunchSpec { metrics, ..spec };
+    LaunchSpec { metrics, ..spec }
+}
+
+fn with_volume(mut spec: LaunchSpec) -> LaunchSpec {
     let pod = &mut spec.role.pod;
     let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
     pod.volumes.push(Volume { name: "metrics".into(), source });
@@ -67,13 +71,28 @@ fn last_metric(events: &[EventKind]) -> Option<Metric> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
+    let folder = tempfile::tempdir().unwrap();
+    check_sources(folder.path().to_str().unwrap(), |spec| spec).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
+async fn metrics_come_from_files_in_a_volume() {
+    if !crate::traces::is_root() {
+        return muster_tests::skip!(Machine, "a volume for metrics (needs root)");
+    }
+    check_sources("/metrics", with_volume).await;
+}
+
+/// Runs a replica for each source. They write their files to `folder`.
+async fn check_sources(folder: &str, adapt: fn(LaunchSpec) -> LaunchSpec) {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let port = std::net::TcpListener::bind("127.0.0.1:0")
         .and_then(|free| free.local_addr())
         .expect("there is a port")
         .port();
-    let path = "/metrics/metrics.log".to_owned();
+    let path = format!("{folder}/metrics.log");
 
     let filters = Vec::new;
     let cases = [
@@ -83,16 +102,13 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
             ["2", "1"],
         ),
         (
-            script(
-                "main",
-                "echo loss=5 > /metrics/metrics.log; printf loss=4 >> /metrics/metrics.log",
-            ),
+            script("main", &format!("echo loss=5 > '{path}'; printf loss=4 >> '{path}'")),
             MetricsSource::File { path, format: MetricsFormat::Text { filters: filters() } },
             ["4", "4"],
         ),
         (
-            container("main", &["python3", "-c", TF_EVENTS_WRITER]),
-            MetricsSource::TensorFlowEvents { folder: "/metrics".into() },
+            container("main", &["python3", "-c", TF_EVENTS_WRITER, folder]),
+            MetricsSource::TensorFlowEvents { folder: folder.into() },
             ["0.25", "0.25"],
         ),
         (
@@ -106,7 +122,7 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
     ];
 
     for (rank, (main, source, expected)) in (1..).zip(cases) {
-        let spec = with_metrics(at_rank(replica(&lab.job, main), rank), source);
+        let spec = adapt(with_metrics(at_rank(replica(&lab.job, main), rank), source));
         assert_eq!(spec.id.rank, Rank(rank));
         assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
         let events = node.received(key(&spec));

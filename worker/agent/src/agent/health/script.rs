@@ -196,7 +196,9 @@ mod tests {
         let check = |program: &Path| {
             read(program.to_str().unwrap(), "1").unwrap().unwrap().require_root_ownership()
         };
-        check(Path::new("/bin/true")).unwrap();
+        // In a user namespace, the system's files appear to belong to another account.
+        let belongs_to_root = fs::metadata("/bin/true").unwrap().uid() == 0;
+        assert_eq!(check(Path::new("/bin/true")).is_ok(), belongs_to_root);
 
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("file");
