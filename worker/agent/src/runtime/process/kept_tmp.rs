@@ -18,12 +18,11 @@ use tracing::warn;
 use super::directory::{self, DataDirectory};
 use super::set_aside::{SKIPPED_MARKERS, SKIPPED_NAMES};
 
-/// How the names begin that libraries and tools give their own entries in `/tmp`.
-const CACHE_PREFIXES: [&str; 25] = [
+/// How the names begin that libraries and tools give their own folders in `/tmp`.
+const CACHE_PREFIXES: [&str; 23] = [
     ".cache",
     ".tensorboard-info",
     ".triton",
-    "__autograph_generated_",
     "cuda-dbg",
     "data-gym-cache",
     "hf_datasets-",
@@ -39,13 +38,14 @@ const CACHE_PREFIXES: [&str; 25] = [
     "pip-unpack-",
     "pymp-",
     "tfhub_modules",
-    "tmpxft_",
     "torch-shm-dir-",
     "torch_extensions",
     "torchelastic_",
     "torchinductor_",
     "triton_cache",
 ];
+/// The same for the files that TensorFlow and nvcc generate.
+const GENERATED_PREFIXES: [&str; 2] = ["__autograph_generated_", "tmpxft_"];
 /// PyTorch generates this module in a temporary folder, which stays if the program is killed.
 const GENERATED_MODULE: &str = "_remote_module_non_scriptable.py";
 /// Each level needs two descriptors and a stack frame.
@@ -112,11 +112,11 @@ impl Target {
     fn take_entry(&mut self, entry: &DirEntry, inside: &Path) -> io::Result<()> {
         let name = entry.file_name();
         let path = inside.join(&name);
-        if is_cache(&path) {
+        let metadata = entry.metadata()?;
+        if is_cache(&path, metadata.is_dir()) {
             return Ok(());
         }
 
-        let metadata = entry.metadata()?;
         if metadata.is_dir() {
             let directory = open_directory(&entry.path())?;
             let has_entry = |name: &&str| path_of(&directory).join(name).symlink_metadata().is_ok();
@@ -164,9 +164,10 @@ impl Target {
 }
 
 /// `path` is relative to `/tmp`.
-fn is_cache(path: &Path) -> bool {
+fn is_cache(path: &Path, is_directory: bool) -> bool {
     let text = path.to_string_lossy();
-    CACHE_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+    let prefixes: &[&str] = if is_directory { &CACHE_PREFIXES } else { &GENERATED_PREFIXES };
+    prefixes.iter().any(|prefix| text.starts_with(prefix))
         || SKIPPED_NAMES.iter().any(|name| path.ends_with(name))
         || path.ends_with(GENERATED_MODULE)
 }
@@ -230,12 +231,12 @@ mod tests {
         fs::write(other.join("a"), "other").unwrap();
         let link = format!("ln -s '{}'", other.display());
 
-        run_generation(&root, &format!("echo 1 >first; echo 1 >both; {link} out")).unwrap();
+        run_generation(&root, &format!("echo 1 >matplotlib-1; echo 1 >both; {link} out")).unwrap();
         run_generation(&root, "echo 2 >both; mkdir out; echo 2 >out/a").unwrap();
         run_generation(&root, &format!("cd ..; rmdir tmp; {link} tmp")).unwrap_err();
 
         let read = |path| fs::read_to_string(root.join("worker-0").join(path)).unwrap();
-        assert_eq!(["first", "both", "out/a"].map(read), ["1\n", "2\n", "2\n"]);
+        assert_eq!(["matplotlib-1", "both", "out/a"].map(read), ["1\n", "2\n", "2\n"]);
         assert_eq!(fs::read_to_string(other.join("a")).unwrap(), "other");
     }
 }
