@@ -51,6 +51,10 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
     let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
     assert_eq!(read(&format!("{}/private-tmp/worker-0/out/model", saved.unwrap().1)), "2\n");
 
+    run(&[], "truncate -s 5G /tmp/scratch").ok();
+    let after_large = run(&[], cache).ok();
+    assert!(after_large.stderr.contains("cannot be saved, and are deleted"), "{after_large:#?}");
+
     run(&["--rm", "--fetch", "results"], "echo 3 >/tmp/model").ok();
     assert_eq!(read("results/private-tmp/worker-0/model"), "3\n");
     muster_tests::until("the files are deleted with their jobs", || {
