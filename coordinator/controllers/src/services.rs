@@ -44,9 +44,15 @@ pub fn served_algorithms(state: &State) -> BTreeSet<String> {
 pub(crate) fn unreadable_service(state: &State, algorithm: &str) -> Option<String> {
     let text =
         config_text(state).filter(|text| text.contains(algorithm) && text.contains("endpoint"))?;
+    if parse_documents(text.as_bytes()).is_ok() {
+        return None;
+    }
+
     // The parser's message may quote the text, which the experiment's owner may not read.
-    parse_documents(text.as_bytes()).is_err().then(|| format!("{CONFIG_ENTRY} in the ConfigMap {CONFIG_NAMESPACE}/{CONFIG_NAME} is not valid YAML, so \
-             the service for {algorithm} is unknown; correct it"))
+    Some(format!(
+        "{CONFIG_ENTRY} in the ConfigMap {CONFIG_NAMESPACE}/{CONFIG_NAME} is not valid YAML, so \
+         the service for {algorithm} is unknown; correct it"
+    ))
 }
 
 fn config_text(state: &State) -> Option<String> {

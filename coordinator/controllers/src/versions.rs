@@ -40,17 +40,16 @@ pub fn pipeline_version(
 }
 
 fn newest<'s>(state: &'s State, pipeline: &ObjectKey) -> Option<&'s ObjectKey> {
-    let versions =
-        state.objects_in(VERSIONS, &pipeline.namespace).filter(|(key, object)| match object
-            .spec::<PipelineName>(
-            key,
-        ) {
-            Ok(spec) => spec.pipeline_name == pipeline.name,
-            // An older version must not run in place of an unreadable one.
-            Err(_) => state
-                .owners_of(&Owned::Object((*key).clone()))
-                .iter()
-                .any(|owner| state.object_by_uid(owner) == Some(pipeline)),
-        });
+    let is_owned = |key: &ObjectKey| {
+        let version = Owned::Object(key.clone());
+        state.owners_of(&version).iter().any(|owner| state.object_by_uid(owner) == Some(pipeline))
+    };
+
+    let versions = state.objects_in(VERSIONS, &pipeline.namespace);
+    let versions = versions.filter(|(key, object)| match object.spec::<PipelineName>(key) {
+        Ok(spec) => spec.pipeline_name == pipeline.name,
+        // An older version must not run in place of an unreadable one.
+        Err(_) => is_owned(key),
+    });
     versions.max_by_key(|(_, object)| object.created).map(|(key, _)| key)
 }

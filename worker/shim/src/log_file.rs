@@ -40,7 +40,7 @@ impl LogFile {
             limit,
             file: Some(file),
             size,
-            rotations: newest_rotation(path),
+            rotations: newest_rotation(path)?,
             buffer: Vec::new(),
             is_failing: false,
         })
@@ -136,18 +136,21 @@ pub fn beginning_path(log: &Path) -> PathBuf {
 }
 
 /// Returns the number of the newest rotated file of a log, or 0 if there is none.
-pub fn newest_rotation(log: &Path) -> u64 {
+///
+/// # Errors
+/// The folder of the log cannot be listed.
+pub fn newest_rotation(log: &Path) -> io::Result<u64> {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|name| name.to_str()))
     else {
-        return 0;
+        return Ok(0);
     };
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = muster_disk::entries(folder)?.into_iter();
     let number = |entry: fs::DirEntry| {
         let entry = entry.file_name();
         let rest = entry.to_str()?.strip_prefix(name)?.strip_prefix('.')?;
         rest.parse::<u64>().ok()
     };
-    entries.filter_map(number).max().unwrap_or(0)
+    Ok(entries.filter_map(number).max().unwrap_or(0))
 }
 
 /// Returns the path of the file that records the last generation of a log that spans several.
@@ -178,7 +181,7 @@ mod tests {
         let rotated = fs::read_to_string(rotated_path(&path, 4)).unwrap();
         assert_eq!(rotated, "line 3 ..\n");
         assert!(!rotated_path(&path, 3).exists());
-        assert_eq!(newest_rotation(&path), 4);
+        assert_eq!(newest_rotation(&path).unwrap(), 4);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 

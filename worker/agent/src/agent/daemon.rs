@@ -226,10 +226,14 @@ impl Agent {
                 let mut lease_tracker = lease_tracker.lock();
                 lease_tracker.announce_promise(promise, since_boot());
                 let cluster = known_cluster.lock().clone();
+                let highest_account = crate::runtime::highest_account(&data).unwrap_or_else(|error| {
+                    tracing::error!(%error, "a restored cluster may reuse this node's accounts");
+                    None
+                });
                 wire::Hello {
                     cluster: cluster.uid,
                     epoch: Some(cluster.epoch),
-                    highest_account: crate::runtime::highest_account(&data),
+                    highest_account,
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
                     members: lease_tracker.members().to_vec(),
                     ..hello.lock().clone()

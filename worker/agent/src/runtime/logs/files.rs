@@ -53,7 +53,7 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str, newest: Ge
     for generation in generations.iter().skip(1).take(surplus) {
         let log = path(folder, short_name, *generation);
         // Rotated files have their number as a suffix.
-        let full = newest_rotation(&log);
+        let Ok(full) = newest_rotation(&log) else { return };
         for file in (1..=full).rev().map_while(|number| {
             let file = rotated_path(&log, number);
             file.exists().then_some(file)
@@ -67,15 +67,15 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str, newest: Ge
 }
 
 /// Whether the file with this number has been rotated, so that it no longer grows.
-pub(super) fn is_full(log: &Path, number: u64) -> bool {
-    newest_rotation(log) >= number
+pub(super) fn is_full(log: &Path, number: u64) -> io::Result<bool> {
+    Ok(newest_rotation(log)? >= number)
 }
 
 /// Opens the file with this number, or the oldest later one that still exists. Returns `None` if
 /// that file has not been created yet. The beginning of a log that has lost files has the number 0.
 pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> {
     loop {
-        let newest = newest_rotation(log);
+        let newest = newest_rotation(log)?;
         if number == 0
             && newest > 1
             && let Ok(file) = untrusted::open(&beginning_path(log))
@@ -95,17 +95,17 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> 
         match untrusted::open(&path) {
             Ok(file) => {
                 // The file may have been rotated just before it was opened.
-                if is_current && newest_rotation(log) != newest {
+                if is_current && newest_rotation(log)? != newest {
                     continue;
                 }
                 let number = if is_current { newest.saturating_add(1) } else { wanted };
                 return Ok(Some(LogFile { file: Arc::new(file), number }));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if newest_rotation(log) == newest && is_current {
+                if newest_rotation(log)? == newest && is_current {
                     return Ok(None);
                 }
-                if newest_rotation(log) == newest {
+                if newest_rotation(log)? == newest {
                     // The file was deleted without a rotation, so the whole log is being removed.
                     return Err(error);
                 }

@@ -155,7 +155,9 @@ impl LogStream {
             // read one more time.
             if current.full {
                 self.current = None;
-            } else if files::is_full(&self.log, current.file.number) {
+            } else if files::is_full(&self.log, current.file.number)
+                .map_err(|error| read(&self.log, error))?
+            {
                 current.full = true;
             } else {
                 return Ok(None);

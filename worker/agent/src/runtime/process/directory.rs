@@ -40,10 +40,10 @@ pub(crate) const ACCOUNTS_DIR: &str = "accounts";
 const HOMES_DIR: &str = "homes";
 
 /// Returns the highest id of a namespace's account that has a home in a data directory.
-pub(crate) fn highest_account(data: &Path) -> Option<u32> {
-    let homes = fs::read_dir(data.join(HOMES_DIR)).ok()?.flatten();
+pub(crate) fn highest_account(data: &Path) -> io::Result<Option<u32>> {
+    let homes = muster_disk::entries(&data.join(HOMES_DIR))?.into_iter();
     let ids = homes.filter_map(|home| home.file_name().to_str()?.parse().ok());
-    ids.filter(|id| NAMESPACE_IDS.contains(id)).max()
+    Ok(ids.filter(|id| NAMESPACE_IDS.contains(id)).max())
 }
 
 #[derive(Debug, Clone)]

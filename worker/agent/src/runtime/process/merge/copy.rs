@@ -162,8 +162,15 @@ impl FolderCopy {
             node: &self.shared.config.node.name,
         };
         let (versions, unreadable) = self.as_job(|_| scan.run())?;
-        let warning = unreadable.iter().min().map(|first| format!("files that the job cannot read on node {} are not copied to its other nodes ({} in \
-                 all, such as {}); change their modes if the ranks need them", scan.node, unreadable.len(), first.display()));
+        let warning = unreadable.iter().min().map(|first| {
+            format!(
+                "files that the job cannot read on node {} are not copied to its other nodes ({} \
+                 in all, such as {}); change their modes if the ranks need them",
+                scan.node,
+                unreadable.len(),
+                first.display()
+            )
+        });
         Ok(Inventory { last: starts.last, sent: folder, versions, warning })
     }
 
