@@ -69,11 +69,15 @@ fn parse_selection(query: &Query) -> Result<CurveQuery> {
 async fn collect(mut pieces: BoxStream<'static, CurvePiece>) -> Value {
     let mut curves: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     let mut all_means: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut without_means = Vec::new();
     let mut axes = BTreeMap::new();
     let mut gaps = Vec::new();
     while let Some(piece) = pieces.next().await {
         match piece {
             CurvePiece::Points(CurvePoints { name, axis, steps, values, means, .. }) => {
+                if means.is_empty() && values.iter().any(|value| value.is_finite()) {
+                    without_means.push(name.clone());
+                }
                 let points = steps.into_iter().zip(values);
                 let curve = curves.entry(name.clone()).or_default();
                 curve.extend(points.map(|(step, value)| point_json(step, value)));
@@ -83,6 +87,11 @@ async fn collect(mut pieces: BoxStream<'static, CurvePiece>) -> Value {
             }
             CurvePiece::Gap(message) => gaps.push(message),
         }
+    }
+
+    // A line through the means of only some generations would hide the others.
+    for name in without_means {
+        all_means.insert(name, Vec::new());
     }
     gaps.truncate(MAX_REPORTED_GAPS);
     json!({"curves": curves, "means": all_means, "axes": axes, "gaps": gaps})

@@ -320,22 +320,31 @@ fn kubectl_shows_a_model_and_cannot_change_or_delete_it() {
 
 #[test]
 #[ignore = "verify: needs root"]
-fn a_second_training_keeps_the_curve_of_the_first_and_gives_a_version_its_value() {
+fn a_second_training_keeps_the_curve_of_the_first_and_a_retry_replaces_its_own() {
     const STAGE: &str = "
-import sys, muster
+import os, sys, muster
 muster.init(name=sys.argv[1])
 for step in 1, 2:
     muster.step(step, loss=float(sys.argv[2]) / step)
+assert sys.argv[2] == '8' or os.path.exists('retried')
 with muster.checkpoint(2) as checkpoint:
     checkpoint.path('model').write_text('weights')
 ";
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write("stage.py", STAGE);
-    cluster.write("train.sh", "python stage.py first 8 && python stage.py second 2");
+    let script = "python stage.py first 8
+        python stage.py second 6 || { touch retried; python stage.py second 2; }";
+    cluster.write("train.sh", script);
     run(&cluster, "run --name train --image python -- sh train.sh");
 
-    let rows = run(&cluster, "curves train loss --csv").stdout;
-    let values: Vec<_> = rows.lines().skip(1).filter_map(|row| row.split(',').nth(4)).collect();
-    assert_eq!(values, ["8.0", "4.0", "2.0", "1.0"]);
-    assert_eq!(add(&cluster, "churn train")["origin"]["metrics"]["loss"]["value"], 1.0);
+    for (name, expected) in [
+        ("loss (before training 2)", ["step,1,8.0", "step,2,4.0"]),
+        ("loss", ["step,1,2.0", "step,2,1.0"]),
+    ] {
+        let csv = cluster.muster(&["curves", "train", name, "--csv"]).ok().stdout;
+        assert_eq!(csv.lines().count(), 3, "{csv}");
+        assert!(expected.iter().all(|row| csv.contains(row)), "{csv}");
+    }
+    let version = add(&cluster, "churn train");
+    assert_eq!(version["origin"]["metrics"]["loss"], json!({"value": 1.0, "step": 2}));
 }

@@ -62,8 +62,10 @@ pub(crate) struct Recorder {
     has_refused_long_name: bool,
     notices: Vec<String>,
     started: Instant,
-    /// When the processes last continued in a new generation.
+    /// When the processes were last restarted, or continued in a new generation.
     restarted_at: Option<Timestamp>,
+    /// How many trainings ran before the current one, and when that began.
+    training: Option<(u32, Timestamp)>,
     /// Set while points wait to be written.
     flush_at: Option<Instant>,
     next_report: Instant,
@@ -85,6 +87,7 @@ impl Recorder {
             notices: Vec::new(),
             started: now,
             restarted_at: None,
+            training: None,
             flush_at: None,
             // A short job reports once, together with its exit.
             next_report: now + FLUSH_INTERVAL,
@@ -103,6 +106,8 @@ impl Recorder {
     }
 
     pub(crate) fn record(&mut self, name: &str, measurement: Measurement) {
+        self.set_aside_earlier_training(name, measurement);
+
         let Measurement { source, position, at, value } = measurement;
         let restarted_at = self.restarted_at;
         let track = match self.tracks.get_mut(name) {
@@ -122,6 +127,19 @@ impl Recorder {
         self.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_INTERVAL);
         if self.writer.is_buffer_full() {
             self.flush();
+        }
+    }
+
+    /// Renames a curve whose steps a later training counts again. The name and its steps must be
+    /// those of the current training, because model versions look up the values of checkpoints.
+    fn set_aside_earlier_training(&mut self, name: &str, measurement: Measurement) {
+        let Some((round @ 1.., began)) = self.training else { return };
+        if measurement.source != Source::Output
+            && self.tracks.get(name).is_some_and(|track| track.starts_again(measurement, began))
+            && let Some(track) = self.tracks.remove(name)
+        {
+            self.tracks.insert(format!("{name} (before training {})", round + 1), track);
+            self.has_layout_changed = true;
         }
     }
 
@@ -156,9 +174,19 @@ impl Recorder {
         Some(self.tracks.entry(name.to_owned()).insert_entry(track).into_mut())
     }
 
-    /// Notes that the processes continue in a new generation, which may repeat steps.
+    /// Notes that the processes continue from a checkpoint, and may repeat steps.
     pub(crate) fn expect_repeated_steps(&mut self, now: Timestamp) {
         self.restarted_at = Some(now);
+    }
+
+    /// Notes a call of `muster.init` in the training that follows `round` others. A further call in
+    /// the same training comes from a process that its launcher has restarted.
+    pub(crate) fn enter_training(&mut self, round: u32, now: Timestamp) {
+        if self.training.is_some_and(|(current, _)| current == round) {
+            self.expect_repeated_steps(now);
+        } else {
+            self.training = Some((round, now));
+        }
     }
 
     /// Makes the next report due.

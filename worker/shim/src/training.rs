@@ -55,6 +55,8 @@ pub struct Training {
     pub step_values: Vec<StepValues>,
     /// Whether a process has begun a checkpoint, until that is taken.
     pub has_begun_checkpoint: bool,
+    /// Whether a new set of processes has called `muster.init`, until that is taken.
+    pub has_new_process: bool,
 }
 
 /// The arguments of a call of `muster.step`.
@@ -83,6 +85,7 @@ impl Training {
             copier_order: None,
             step_values: Vec::new(),
             has_begun_checkpoint: false,
+            has_new_process: false,
             started: Instant::now(),
             now: Millis(0),
             can_adopt: false,
@@ -188,7 +191,11 @@ impl Training {
                     hello.settings.pause_within.take_if(|_| !self.can_adopt);
                     let rank = hello.rank;
                     match self.trainers.hello(hello, self.now) {
-                        Ok(()) => connection.peer = Peer::Process(rank),
+                        Ok(()) => {
+                            connection.peer = Peer::Process(rank);
+                            // The replica's other processes join the one that came first.
+                            self.has_new_process |= self.trainers.connected_ranks().count() == 1;
+                        }
                         Err(reply) => connection.send(&reply),
                     }
                 }

@@ -232,10 +232,6 @@ fn reported_until(
     job: &Job,
     last: Option<TrainingStep>,
 ) -> BTreeMap<String, VersionMetric> {
-    let last_span = state.tables().timelines.get(&job.id).and_then(|line| line.spans.last());
-    let final_step = last_span.filter(|span| span.end.is_some()).and_then(|span| span.step);
-    let is_at_end = last.is_none() || last == final_step;
-
     let mut metrics = BTreeMap::new();
     let curves = state.curves(job.id).unwrap_or_default();
     for (name, curve) in curves.iter() {
@@ -250,8 +246,8 @@ fn reported_until(
                 let point = points.rfind(|point| last.is_none_or(|last| point.step <= last.0));
                 point.map(|point| VersionMetric { value: point.value(), step: Some(point.step) })
             }
-            // Its steps have started again, as in a second training, so only its end can be placed.
-            Axis::Report if is_at_end && curve.source != Source::Output => {
+            // Its steps start again in each epoch, so only its end can be placed.
+            Axis::Report if last.is_none() && curve.source != Source::Output => {
                 points.next_back().map(|point| VersionMetric { value: point.value(), step: None })
             }
             Axis::Report | Axis::Epoch => None,

@@ -131,6 +131,11 @@ impl Trainers {
         })
     }
 
+    /// Returns how many trainings the processes have run before the current one.
+    pub fn round(&self) -> u32 {
+        self.sequence.round
+    }
+
     /// Records that a process is about to exit without an error.
     pub fn finish(&mut self, local_rank: u32) {
         if let Some(member) = self.sequence.members.get_mut(&local_rank)

@@ -189,7 +189,8 @@ fn values_that_are_read_after_a_restart_do_not_hide_it() {
 
 #[test]
 fn a_thinned_curve_comes_with_the_means_of_all_its_finite_values() {
-    let loss = |step: u64| if step % 97 == 0 { f64::NAN } else { (step % 13).pow(3) as f64 };
+    let loss =
+        |step: u64| if step.is_multiple_of(97) { f64::NAN } else { (step % 13).pow(3) as f64 };
     let mut lab = Lab::new(MAX_POINT_BYTES);
     for step in 1..=5000 {
         lab.step("loss", step, loss(step));

@@ -39,6 +39,19 @@ impl Track {
         self.count > 1
     }
 
+    /// Whether a value of the same source is the first since `time`, and repeats a step.
+    pub(super) fn starts_again(&self, measurement: Measurement, time: Timestamp) -> bool {
+        let last = self.stepped.as_ref().and_then(|(_, series)| series.points.last());
+        measurement.source == self.source
+            && self.is_first_since(time, measurement.at)
+            && last.zip(measurement.position).is_some_and(|(last, (_, step))| step <= last.step)
+    }
+
+    /// Event files are read late, so the order of arrival does not tell this.
+    fn is_first_since(&self, time: Timestamp, measured_at: Timestamp) -> bool {
+        self.last_at < time && time <= measured_at
+    }
+
     /// Adds a value. Returns whether the [`Self::layout`] has changed.
     pub(super) fn push(
         &mut self,
@@ -49,8 +62,7 @@ impl Track {
         self.count += 1;
         self.numbered.push(Point::new(self.count, value), MAX_SUMMARY_POINTS);
 
-        // Event files are read late, so values from before a restart can arrive after it.
-        let is_resuming = restarted_at.is_some_and(|time| self.last_at < time && time <= at);
+        let is_resuming = restarted_at.is_some_and(|time| self.is_first_since(time, at));
         self.last_at = at;
 
         let Some((axis, series)) = &mut self.stepped else { return false };

@@ -84,6 +84,12 @@ impl Supervisor {
                 collector.metrics.step(wall_clock(), &step.values);
             }
         }
+
+        if std::mem::take(&mut self.training.has_new_process)
+            && let Some(recorder) = &mut self.output.curves
+        {
+            recorder.enter_training(self.training.trainers.round(), wall_clock());
+        }
     }
 
     /// Polls and reports metrics when they are due.
