@@ -121,7 +121,7 @@ pub(super) fn open_all(log: &Path) -> io::Result<Vec<LogFile>> {
     let mut number = 0;
     while let Some(file) = open_from(log, number)? {
         number = file.number + 1;
-        let last = !is_full(log, file.number);
+        let last = !is_full(log, file.number)?;
         files.push(file);
         if last {
             break;
