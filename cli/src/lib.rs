@@ -66,7 +66,7 @@ pub fn main() -> ExitCode {
             _ => Err(Failure::usage("usage: muster copy-self FILE")),
         },
         Some("rsh") => commands::rsh(words()),
-        _ => commands::run(Cli::read()),
+        _ => Cli::read().map_or(Ok(ExitCode::SUCCESS), commands::run),
     };
 
     match result {

@@ -123,23 +123,23 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// Reads the command line and the environment. Prints an error and exits if they are invalid.
-    pub(crate) fn read() -> Self {
+    /// Returns `None` if it has printed the help or the version.
+    pub(crate) fn read() -> Option<Self> {
         let arguments: Vec<_> = std::env::args_os().collect();
         let matches = parse_frequent_command(&arguments)
             .map_or_else(|| help::complete(Self::command()).try_get_matches_from(&arguments), Ok);
-        let matches = matches.unwrap_or_else(|error| {
-            let error = argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error);
-            if error.use_stderr() {
-                error.exit();
+        let matches = match matches {
+            Ok(matches) => matches,
+            Err(error) => {
+                let error = argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error);
+                if error.use_stderr() {
+                    error.exit();
+                }
+                output::check_written(error.print());
+                return None;
             }
-            // It is the help or the version.
-            output::check_written(error.print());
-            std::process::exit(if output::has_lost_output() {
-                crate::exit::EXIT_REFUSED.into()
-            } else {
-                0
-            })
-        });
+        };
+
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
         if let Command::Usage(usage) = &mut cli.command {
@@ -178,7 +178,7 @@ impl Cli {
             crate::own_team::select(&mut cli.global);
         }
 
-        cli
+        Some(cli)
     }
 }
 
