@@ -354,8 +354,16 @@ struct Unpacked {
 
 fn unpack(mut archive: Archive, to: &Path, max_bytes: u64) -> io::Result<Unpacked> {
     let mut unpacked = Unpacked::default();
+    let mut left_out = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
+        // Scripts rely on repeating a run, however much scratch data it leaves in `/tmp`.
+        let path: PathBuf = entry.path()?.iter().skip(1).collect();
+        if path.starts_with(TMP_FOLDER) && entry.size() > max_bytes - unpacked.bytes {
+            left_out.push(path);
+            continue;
+        }
+
         unpacked.bytes = unpacked.bytes.saturating_add(entry.size());
         if unpacked.bytes > max_bytes {
             let limit = indicatif::DecimalBytes(max_bytes);
@@ -368,6 +376,14 @@ fn unpack(mut archive: Archive, to: &Path, max_bytes: u64) -> io::Result<Unpacke
         }
     }
     muster_folders::check_archive_end(archive.into_inner())?;
+
+    if let Some(first) = left_out.first() {
+        print_message(format!(
+            "warning: there is no room to save {} of the earlier run, such as {first:?}; what is \
+             not saved is deleted, so write results to the working directory instead of /tmp",
+            counted(left_out.len(), "file")
+        ));
+    }
     Ok(unpacked)
 }
 

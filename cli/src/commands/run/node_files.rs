@@ -46,32 +46,9 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
-    if written.has_copies {
-        return save_required(&written, global, job).await;
+    if !written.may_exist().await {
+        return Ok(());
     }
-
-    // Scripts rely on repeating a run in a shared folder, whatever it leaves in `/tmp`.
-    if written.may_exist().await {
-        let problem = match copy_to_history(&written, global, job).await {
-            Ok(()) if !written.may_have_moved => return Ok(()),
-            Ok(()) => "it has moved, and only its last nodes were read".to_owned(),
-            Err(failure) => failure.to_string(),
-        };
-        print_message(format!(
-            "warning: files that the earlier run of {} left in its private /tmp cannot be saved, \
-             and are deleted: {problem}; write results to the working directory instead",
-            job.name
-        ));
-    }
-    Ok(())
-}
-
-/// Saves the files of a job that ran in copies of its folder, or refuses to replace it.
-async fn save_required(
-    written: &WrittenFiles<'_>,
-    global: &Global,
-    job: &api::Ref,
-) -> Result<(), Failure> {
     if written.may_have_moved {
         let name = &job.name;
         let option = namespace_option(job);
@@ -83,25 +60,6 @@ async fn save_required(
         return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
     }
 
-    let saved_root = RunHistory::of(global, &job.namespace, &job.name)?.files_folder();
-    copy_to_history(written, global, job).await.map_err(|failure| {
-        let name = &job.name;
-        let option = namespace_option(job);
-        let saved_root = saved_root.display();
-        let message = format!(
-            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved \
-             in {saved_root}: {failure}. Copy them with `muster cp {option}{name}:PATH .`, then \
-             run `muster delete {option}{name}`"
-        );
-        Failure::refused(ErrorCode::ALREADY_EXISTS, message)
-    })
-}
-
-async fn copy_to_history(
-    written: &WrittenFiles<'_>,
-    global: &Global,
-    job: &api::Ref,
-) -> Result<(), Failure> {
     let history = RunHistory::of(global, &job.namespace, &job.name)?;
     let saved_root = history.files_folder();
     let folder = history.new_files_folder();
@@ -120,7 +78,17 @@ async fn copy_to_history(
     }
 
     let _ = fs::remove_dir_all(&folder);
-    fetched.map(drop)
+    fetched.map(drop).map_err(|failure| {
+        let name = &job.name;
+        let option = namespace_option(job);
+        let saved_root = saved_root.display();
+        let message = format!(
+            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved \
+             in {saved_root}: {failure}. Copy them with `muster cp {option}{name}:PATH .`, then \
+             run `muster delete {option}{name}`"
+        );
+        Failure::refused(ErrorCode::ALREADY_EXISTS, message)
+    })
 }
 
 /// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm`
