@@ -346,5 +346,5 @@ with muster.checkpoint(2) as checkpoint:
         assert!(expected.iter().all(|row| csv.contains(row)), "{csv}");
     }
     let version = add(&cluster, "churn train");
-    assert_eq!(version["origin"]["metrics"]["loss"], json!({"value": 1.0, "step": 2}));
+    assert_eq!(version["origin"]["metrics"], json!({"loss": {"value": 1.0, "step": 2}}));
 }

@@ -136,8 +136,10 @@ impl Recorder {
         let Some((round @ 1.., began)) = self.training else { return };
         if measurement.source != Source::Output
             && self.tracks.get(name).is_some_and(|track| track.starts_again(measurement, began))
-            && let Some(track) = self.tracks.remove(name)
+            && self.name_counts[&measurement.source] < MAX_NAMES_PER_SOURCE
+            && let Some(mut track) = self.tracks.remove(name)
         {
+            track.is_set_aside = true;
             self.tracks.insert(format!("{name} (before training {})", round + 1), track);
             self.has_layout_changed = true;
         }
@@ -248,7 +250,10 @@ impl Recorder {
             let is_loss_line = is_loss && track.is_line();
             (!is_loss_line, track.source != Source::Step, !track.is_line(), !is_loss, rank, *name)
         });
-        let omitted = tracks.split_off(tracks.len().min(MAX_SUMMARIZED_CURVES)).len();
+        // Model versions take their metrics from the summary, so it has no earlier training's.
+        tracks.retain(|(_, track)| !track.is_set_aside);
+        tracks.truncate(MAX_SUMMARIZED_CURVES);
+        let omitted = self.tracks.len() - tracks.len();
 
         let limit = points_per_curve(tracks.iter().filter(|(_, track)| track.is_line()).count());
         let curves = tracks.into_iter().map(|(name, track)| (name.clone(), track.summary(limit)));

@@ -13,6 +13,8 @@ const MAX_REWINDS: usize = 256;
 pub(super) struct Track {
     pub(super) id: u16,
     pub(super) source: Source,
+    /// Whether a later training has taken over its name.
+    pub(super) is_set_aside: bool,
     /// When the latest value was measured.
     last_at: Timestamp,
     count: u64,
@@ -27,6 +29,7 @@ impl Track {
         Self {
             id,
             source,
+            is_set_aside: false,
             last_at: Timestamp(0),
             count: 0,
             numbered: Series::default(),
