@@ -59,7 +59,7 @@ if "checkpoints" in sys.argv:
     muster.init()
     with muster.checkpoint(int(generation)) as checkpoint:
         checkpoint.path(f"rank-{rank}").write_text(generation)
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(print("stopped in generation", generation)))
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(print(f"stopped in generation {generation}")))
 Path(f"new-{rank}").write_text(json.dumps(report))
 Path(f"new-{rank}").rename(f"seen-{generation}-{rank}")
 
