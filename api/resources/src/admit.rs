@@ -5,7 +5,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::annotations::{FOLDER, Folder, JobOptions, LAUNCHER, Scope};
+use muster_model::annotations::{
+    FOLDER, Folder, JobOptions, LAUNCHER, Scope, WORKSPACE, Workspace,
+};
 use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName, Namespace};
 use serde_json::Value;
 use thiserror::Error;
@@ -287,6 +289,8 @@ pub(crate) fn admit_job(
         let steps = workflow.iter_mut().flat_map(|workflow| &mut workflow.gangs);
         let gangs = gang.iter_mut().chain(steps.map(|step| &mut step.gang));
         findings.on_muster_only(|findings| annotate_folder(folder, gangs, findings));
+    } else if options.workspace == Some(Workspace::Private) {
+        findings.on_muster_only(|findings| note_missing_folder(WORKSPACE, findings));
     }
 
     if let Some(gang) = &gang {
@@ -338,15 +342,17 @@ fn annotate_folder<'g>(
     findings: &mut Findings,
 ) {
     let Folder::Sent(digest) = folder else {
-        let path = FieldPath::root().field("metadata").field("annotations").field(FOLDER);
-        return findings.note(
-            &path,
-            "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot",
-        );
+        return note_missing_folder(FOLDER, findings);
     };
     for role in gangs.flat_map(GangSpec::all_roles_mut) {
         role.pod.annotations.insert(FOLDER.to_owned(), digest.to_owned());
     }
+}
+
+fn note_missing_folder(annotation: &str, findings: &mut Findings) {
+    let path = FieldPath::root().field("metadata").field("annotations").field(annotation);
+    findings
+        .note(&path, "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot");
 }
 
 /// Warns about the launcher annotation on kinds that ignore it. Pod templates are read without

@@ -22,7 +22,7 @@ pub use options::{ExperimentOptions, Folder, JobOptions, PodOptions, WarmStart, 
 pub use reference::reference;
 pub use registry::*;
 pub use value::{
-    EnvironmentChoice, LauncherChoice, RuntimeChoice, ValueError, ValueType, duration,
+    EnvironmentChoice, LauncherChoice, RuntimeChoice, ValueError, ValueType, Workspace, duration,
 };
 
 /// The prefix of all keys that Muster defines.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::registry::{self as keys, Key};
-use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, count};
+use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, Workspace, count};
 use super::{InvalidAnnotation, STEP_INPUTS};
 use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
@@ -286,6 +286,8 @@ pub struct JobOptions<'a> {
     pub submit_dir: Option<&'a str>,
     /// The name of the program, if `muster run` made the job from a command line.
     pub run: Option<&'a str>,
+    /// The workspace, if the manifest chooses one.
+    pub workspace: Option<Workspace>,
 }
 
 impl<'a> JobOptions<'a> {
@@ -296,7 +298,8 @@ impl<'a> JobOptions<'a> {
         // A relative directory only gets a warning.
         let submit_dir =
             usable(manifest, keys::SUBMIT_DIR).or_else(|| written(manifest, keys::SUBMIT_DIR));
-        Self { folder, submit_dir, run: usable(manifest, keys::RUN) }
+        let workspace = usable(manifest, keys::WORKSPACE).and_then(|text| text.parse().ok());
+        Self { folder, submit_dir, run: usable(manifest, keys::RUN), workspace }
     }
 
     /// The digest of the folder, if one was sent.

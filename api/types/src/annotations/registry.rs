@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::value::{LauncherChoice, RuntimeChoice, ValueType};
+use super::value::{LauncherChoice, RuntimeChoice, ValueType, Workspace};
 
 /// Where a key has an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -302,6 +302,14 @@ keys! {
         description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's \
             directory](training/running.md) to the nodes. Muster replaces the value with the \
             digest of what was sent.",
+    }
+    WORKSPACE = "muster.dev/workspace" {
+        scopes: SUBMITTED,
+        value_type: ValueType::Choice(Workspace::NAMES),
+        default: "`shared` if all nodes see the directory, except under `muster search`",
+        description: "`private`: the job, or each trial, runs in a copy of the manifest's \
+            directory from the time of the submission. `shared`: it runs in the directory itself, \
+            and nothing is sent.",
     }
     SUBMIT_DIR = "muster.dev/submit-dir" {
         scopes: SUBMITTED,

@@ -95,10 +95,16 @@ fn a_lighthouse_has_defaults_and_needs_a_name() {
 fn options_of_manifests_accept_every_spelling() {
     let manifest = json!({"metadata": {"annotations": {
         STOP_AT_GOAL: "Yes", LEARN_FROM: "a, b,", FOLDER: " Send", SUBMIT_DIR: "src",
+        WORKSPACE: "Private",
     }}});
     let experiment = ExperimentOptions::of(&manifest);
     assert!(experiment.stop_at_goal);
     assert_eq!(experiment.learn_from, ["a", "b"]);
-    let job = JobOptions { folder: Some(Folder::ToSend), submit_dir: Some("src"), run: None };
+    let job = JobOptions {
+        folder: Some(Folder::ToSend),
+        submit_dir: Some("src"),
+        run: None,
+        workspace: Some(Workspace::Private),
+    };
     assert_eq!(JobOptions::of(&manifest), job);
 }

@@ -203,6 +203,41 @@ impl FromStr for RuntimeChoice {
     }
 }
 
+/// What a replica sees of the directory that its job was submitted from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workspace {
+    /// A snapshot from the time of the submission, which only this job writes to.
+    Private,
+    /// The directory itself.
+    Shared,
+}
+
+impl Workspace {
+    /// The values of the annotation and of `--workspace`.
+    pub const NAMES: &[&str] = &["private", "shared"];
+}
+
+impl fmt::Display for Workspace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Private => "private",
+            Self::Shared => "shared",
+        })
+    }
+}
+
+impl FromStr for Workspace {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        match text {
+            "private" => Ok(Self::Private),
+            "shared" => Ok(Self::Shared),
+            _ => Err(ValueError::Expected(ValueType::Choice(Self::NAMES))),
+        }
+    }
+}
+
 /// Who starts the processes of a replica of a `PyTorchJob`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LauncherChoice {
