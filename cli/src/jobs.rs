@@ -4,6 +4,7 @@ pub(crate) mod follow;
 pub(crate) mod indexes;
 pub(crate) mod log_stream;
 pub(crate) mod next_restart;
+pub(crate) mod outputs;
 mod printed;
 pub(crate) mod reopen;
 pub(crate) mod suspension;

@@ -1163,6 +1163,234 @@ pub mod folder_parts_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindOutputsRequest {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Short name such as worker-0, to find only its node. Empty: all nodes.
+    #[prost(string, tag = "4")]
+    pub replica: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindOutputsReply {
+    #[prost(string, tag = "1")]
+    pub uid: ::prost::alloc::string::String,
+    /// Whether the job has a private workspace. Otherwise its nodes keep only what it left in /tmp.
+    #[prost(bool, tag = "2")]
+    pub has_copies: bool,
+    /// The nodes of the latest generation first, in the order of their ranks.
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<OutputsNode>,
+    /// The number of nodes that have run the job and have been removed from the cluster.
+    #[prost(uint32, tag = "4")]
+    pub removed_nodes: u32,
+    /// False if its nodes keep no files for it. Paths of its working directory can still be read.
+    #[prost(bool, tag = "5")]
+    pub has_outputs: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutputsNode {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The short name of the first replica that the node has run.
+    #[prost(string, tag = "2")]
+    pub replica: ::prost::alloc::string::String,
+    /// The last generation that has run there. 0 if none is known to have.
+    #[prost(uint32, tag = "3")]
+    pub generation: u32,
+    /// Whether it is an error if the node has no copy of the job's folder.
+    #[prost(bool, tag = "4")]
+    pub must_have_copy: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AskOutputsRequest {
+    /// Selects the job, and the replica whose /tmp is meant.
+    #[prost(message, optional, tag = "1")]
+    pub job: ::core::option::Option<FindOutputsRequest>,
+    /// Guards against a new job of the same name.
+    #[prost(string, tag = "2")]
+    pub uid: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub question: ::core::option::Option<OutputsQuestion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OutputsQuestion {
+    #[prost(enumeration = "outputs_question::Operation", tag = "1")]
+    pub operation: i32,
+    /// A file or directory, including what was submitted. Without it, everything that the job wrote.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub path: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(message, repeated, tag = "3")]
+    pub files: ::prost::alloc::vec::Vec<OutputsLocation>,
+}
+/// Nested message and enum types in `OutputsQuestion`.
+pub mod outputs_question {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Operation {
+        /// The answer is an OutputsHeader and then OutputsEntries, each prefixed by its length as four
+        /// bytes in little-endian order.
+        List = 0,
+        /// The answer is the SHA-256 of each file, or 32 zero bytes for one that cannot be read.
+        Digest = 1,
+        /// The answer is the files as records of a tree.
+        Read = 2,
+    }
+    impl Operation {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::List => "LIST",
+                Self::Digest => "DIGEST",
+                Self::Read => "READ",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "LIST" => Some(Self::List),
+                "DIGEST" => Some(Self::Digest),
+                "READ" => Some(Self::Read),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutputsLocation {
+    #[prost(enumeration = "outputs_location::Area", tag = "1")]
+    pub area: i32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+}
+/// Nested message and enum types in `OutputsLocation`.
+pub mod outputs_location {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Area {
+        Folder = 0,
+        Parent = 1,
+        Tmp = 2,
+    }
+    impl Area {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Folder => "FOLDER",
+                Self::Parent => "PARENT",
+                Self::Tmp => "TMP",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FOLDER" => Some(Self::Folder),
+                "PARENT" => Some(Self::Parent),
+                "TMP" => Some(Self::Tmp),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutputsFence {
+    #[prost(uint32, tag = "1")]
+    pub attempt: u32,
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OutputsHeader {
+    #[prost(bool, tag = "1")]
+    pub has_copy: bool,
+    /// Whether the node has the path of the question.
+    #[prost(bool, tag = "2")]
+    pub is_found: bool,
+    /// That path with its links resolved, if other nodes may have more files there.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub resolved: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// The name under which the node has written its files.
+    #[prost(string, tag = "4")]
+    pub writer: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub last_start: ::core::option::Option<OutputsFence>,
+    #[prost(message, repeated, tag = "6")]
+    pub absorbed: ::prost::alloc::vec::Vec<AbsorbedNode>,
+}
+/// A node whose files a restart has taken over, up to a generation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbsorbedNode {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutputsEntry {
+    #[prost(message, optional, tag = "1")]
+    pub location: ::core::option::Option<OutputsLocation>,
+    #[prost(uint32, tag = "5")]
+    pub mode: u32,
+    #[prost(bool, tag = "6")]
+    pub is_sent: bool,
+    /// The start in which it was written, and the node on which.
+    #[prost(message, optional, tag = "7")]
+    pub fence: ::core::option::Option<OutputsFence>,
+    #[prost(string, tag = "8")]
+    pub writer: ::prost::alloc::string::String,
+    /// Whether several nodes have written the path in one start.
+    #[prost(bool, tag = "9")]
+    pub is_per_node: bool,
+    /// Without any, the path has been deleted.
+    #[prost(oneof = "outputs_entry::Kind", tags = "2, 3, 4")]
+    pub kind: ::core::option::Option<outputs_entry::Kind>,
+}
+/// Nested message and enum types in `OutputsEntry`.
+pub mod outputs_entry {
+    /// Without any, the path has been deleted.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(uint64, tag = "2")]
+        FileSize(u64),
+        #[prost(bytes, tag = "3")]
+        Link(::prost::alloc::vec::Vec<u8>),
+        /// False if the job itself may not list the directory.
+        #[prost(bool, tag = "4")]
+        Directory(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrainingRequest {
     /// Empty: a job of any kind.
     #[prost(string, tag = "1")]
@@ -2897,6 +3125,56 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetFiles"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns the nodes that may hold the outputs of a job. It is unimplemented if one of them can only send archives.
+        pub async fn find_outputs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindOutputsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindOutputsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/FindOutputs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "FindOutputs"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Passes a question to one of these nodes, and returns its answer.
+        pub async fn ask_outputs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AskOutputsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FilesPiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/AskOutputs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "AskOutputs"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Removes a node that will not come back.
         pub async fn remove_node(
             &mut self,
@@ -3551,6 +3829,25 @@ pub mod muster_server {
             &self,
             request: tonic::Request<super::GetFilesRequest>,
         ) -> std::result::Result<tonic::Response<Self::GetFilesStream>, tonic::Status>;
+        /// Returns the nodes that may hold the outputs of a job. It is unimplemented if one of them can only send archives.
+        async fn find_outputs(
+            &self,
+            request: tonic::Request<super::FindOutputsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindOutputsReply>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the AskOutputs method.
+        type AskOutputsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FilesPiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Passes a question to one of these nodes, and returns its answer.
+        async fn ask_outputs(
+            &self,
+            request: tonic::Request<super::AskOutputsRequest>,
+        ) -> std::result::Result<tonic::Response<Self::AskOutputsStream>, tonic::Status>;
         /// Removes a node that will not come back.
         async fn remove_node(
             &self,
@@ -4346,6 +4643,97 @@ pub mod muster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetFilesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/FindOutputs" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindOutputsSvc<T: Muster>(pub Arc<T>);
+                    impl<
+                        T: Muster,
+                    > tonic::server::UnaryService<super::FindOutputsRequest>
+                    for FindOutputsSvc<T> {
+                        type Response = super::FindOutputsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindOutputsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::find_outputs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindOutputsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/AskOutputs" => {
+                    #[allow(non_camel_case_types)]
+                    struct AskOutputsSvc<T: Muster>(pub Arc<T>);
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<super::AskOutputsRequest>
+                    for AskOutputsSvc<T> {
+                        type Response = super::FilesPiece;
+                        type ResponseStream = T::AskOutputsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AskOutputsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::ask_outputs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AskOutputsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -5413,6 +5801,20 @@ pub mod muster_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadAddressRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// A model://, checkpoint:// or run:// address.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
+/// A piece of a tar archive. Its one entry at the top is the file or directory, under its own name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressPiece {
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeModelRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -5615,6 +6017,31 @@ pub mod models_client {
                 .insert(GrpcMethod::new("muster.v1.Models", "ChangeModel"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams the files of a version, a checkpoint or an artifact.
+        pub async fn read_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AddressPiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Models/ReadAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Models", "ReadAddress"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5636,6 +6063,20 @@ pub mod models_server {
             request: tonic::Request<super::ChangeModelRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ChangeModelReply>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadAddress method.
+        type ReadAddressStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AddressPiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the files of a version, a checkpoint or an artifact.
+        async fn read_address(
+            &self,
+            request: tonic::Request<super::ReadAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadAddressStream>,
             tonic::Status,
         >;
     }
@@ -5756,6 +6197,52 @@ pub mod models_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Models/ReadAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadAddressSvc<T: Models>(pub Arc<T>);
+                    impl<
+                        T: Models,
+                    > tonic::server::ServerStreamingService<super::ReadAddressRequest>
+                    for ReadAddressSvc<T> {
+                        type Response = super::AddressPiece;
+                        type ResponseStream = T::ReadAddressStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Models>::read_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadAddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6319,7 +6806,7 @@ pub struct LogCall {
     pub container: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The response is a tar archive as data, and then end.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FilesCall {
     #[prost(string, tag = "1")]
     pub job_uid: ::prost::alloc::string::String,
@@ -6336,6 +6823,12 @@ pub struct FilesCall {
     /// If set, the path is relative to this node's copy of that folder, or else to the original.
     #[prost(message, optional, tag = "6")]
     pub step_folder: ::core::option::Option<StepFolder>,
+    /// If set, the data is the answer to this question in place of an archive.
+    #[prost(message, optional, tag = "7")]
+    pub outputs: ::core::option::Option<OutputsQuestion>,
+    /// With outputs: whether the job runs in copies of its folder.
+    #[prost(bool, tag = "8")]
+    pub is_private: bool,
 }
 /// The response is data, each one an encoded CurvePoints, and then end. Without ranges, the only data is a
 /// muster_model::curves::CurveReport as JSON, which lists all curves.

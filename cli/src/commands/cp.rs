@@ -1,5 +1,6 @@
 //! `muster cp`: copies files between this machine and a notebook or a rank.
 
+mod archives;
 mod pack;
 mod progress;
 mod remote;
@@ -15,13 +16,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use muster_client::{Client, api};
+use muster_folders::outputs::{StagingDirectory, with_path};
 use muster_kinds::Resource;
 use serde_json::json;
 
+pub(super) use self::archives::Archives;
 use self::progress::Counter;
 use self::remote::Remote;
-use self::staging::Staging;
-pub(super) use self::written::{WrittenFiles, check_destination, fetch};
+pub(super) use self::written::{check_destination, directory, download_listing, fetch};
 use crate::args::{Format, Global, Output};
 use crate::cluster::objects::parse;
 use crate::connect::connect;
@@ -129,7 +131,11 @@ struct Resolved {
 pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failure> {
     let remote_destination = args.to.to_str().and_then(Location::parse);
     let mut destination = args.to.display().to_string();
+    let whole_job = args.from.strip_prefix("job://").map(|job| job.trim_end_matches('/'));
     let copied = match (Location::parse(&args.from), remote_destination) {
+        _ if whole_job.is_some_and(|job| !job.contains('/')) => {
+            download_outputs(global, whole_job.unwrap_or_default(), &args.to).await?
+        }
         (Some(source), remote_destination) => {
             if remote_destination.is_some() {
                 print_message(format!("warning: {destination} is taken as a path of this machine"));
@@ -172,42 +178,49 @@ fn local_destination(source: &Location, to: &Path) -> Result<PathBuf, Failure> {
 async fn download(global: &Global, source: &Location, to: &Path) -> Result<Copied, Failure> {
     let client = connect(global)?;
     let Resolved { target, is_notebook } = source.resolve(&client, global, Intent::Use).await?;
-    let staging = Staging::new(to)?;
-    let counter = Counter::default();
-    let copy = async {
-        if is_notebook {
-            let remote = Remote { client: &client, target, path: &source.path };
-            remote.download(staging.path(), &counter).await
-        } else {
-            // The node itself reads a job's files, also when the job has ended.
-            download_from_node(&client, target, &source.path, staging.path(), &counter).await
-        }
-    };
+    if is_notebook {
+        let staging = StagingDirectory::new(to)?;
+        let counter = Counter::default();
+        let remote = Remote { client: &client, target, path: &source.path };
+        let copy = remote.download(staging.path(), &counter);
+        let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
+        staging.commit(to)?;
+        return Ok(copied);
+    }
 
-    let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
-    staging.commit()?;
-    Ok(copied)
+    // The nodes themselves read a job's files, also when the job has ended.
+    let (job, replica) = job_of(target);
+    until_interrupted(written::download_path(&client, &job, &replica, &source.path, to)).await
 }
 
-async fn download_from_node(
-    client: &Client,
-    target: api::ExecTarget,
-    path: &str,
-    to: &Path,
-    counter: &Counter,
-) -> Result<Copied, Failure> {
-    let api::ExecTarget { kind, namespace, name, replica, .. } = target;
-    let files = api::FilesWanted { path: path.into(), name: "data".into(), ..Default::default() };
-    let request = api::GetFilesRequest { kind, namespace, name, replica, files: Some(files) };
+/// Copies all that a job has written into the directory `to`.
+async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copied, Failure> {
+    let client = connect(global)?;
+    let [kind, job, replica, path] = ["", job, "", ""].map(str::to_owned);
+    let source = Location { kind, job, replica, path };
+    let (job, _) = job_of(source.resolve(&client, global, Intent::Use).await?.target);
+    let copied = until_interrupted(written::download_outputs(&client, &job, to)).await?;
+    copied.ok_or_else(|| {
+        Failure::usage(format!(
+            "{0} ran in a folder that the nodes share, so its files are already there; `muster cp \
+             {0}:PATH` copies one of them",
+            job.name
+        ))
+    })
+}
 
-    let to = to.to_owned();
-    let counter = counter.clone();
-    let reading = written::read_archive(client, request, move |archive| {
-        staging::unpack(counter.wrap(archive.into_inner()), &to)
-    });
+fn job_of(target: api::ExecTarget) -> (api::Ref, String) {
+    let api::ExecTarget { kind, namespace, name, replica, .. } = target;
+    (api::Ref { kind, namespace, name, ..api::Ref::default() }, replica)
+}
+
+/// Ends a copy at Ctrl-C, so that it deletes what it has staged.
+async fn until_interrupted<T>(
+    copy: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let interrupts = Interrupts::listen()?;
     tokio::select! {
-        copied = reading => Ok(copied??),
+        copied = Box::pin(copy) => copied,
         () = interrupts.reached(1) => {
             Err(Failure::usage("the copy was interrupted").with_exit(EXIT_INTERRUPTED))
         }
@@ -234,7 +247,8 @@ async fn upload(global: &Global, source: &Path, to: &Location) -> Result<Copied,
     counter.show_during(&message, remote.upload(source, &name, &counter)).await
 }
 
-/// Returns a function that puts a path before an error.
-fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+/// The error for files that exceed the room for them.
+pub(super) fn too_large(max_bytes: u64) -> io::Error {
+    let limit = indicatif::DecimalBytes(max_bytes);
+    io::Error::other(format!("they need more than the {limit} that are left"))
 }

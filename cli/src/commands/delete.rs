@@ -5,6 +5,7 @@ mod bulk;
 
 use std::process::ExitCode;
 
+use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
 use self::args::{Cascade, Delete};
@@ -14,9 +15,10 @@ use crate::cluster::submit::{ApplyOptions, refused, submit};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files;
+use crate::jobs::outputs;
 use crate::output::{line, print_message};
 use crate::resolve::{Family, Intent, resolve};
-use crate::target::Target;
+use crate::target::{Target, is_job};
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
     let grace_seconds = args.grace_period.map(|grace| grace.as_secs()).or(args.force.then_some(0));
@@ -67,6 +69,10 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     }
 
     for (namespace, target) in &targets {
+        let Target { kind, name } = target.clone();
+        let object = api::Ref { kind, namespace: namespace.clone(), name, ..api::Ref::default() };
+        warn_of_outputs(&client, &object).await;
+
         let deleted = match delete(&client, namespace, target, options).await {
             Ok(reference) => reference,
             Err(error) if error.is_not_found() => {
@@ -90,4 +96,11 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
         print_message(failure.to_string());
     }
     Err(first)
+}
+
+/// Names the files that go with an object.
+async fn warn_of_outputs(client: &Client, object: &api::Ref) {
+    if object.kind.is_empty() || is_job(&object.kind) {
+        outputs::warn_of_deletion(client, object).await;
+    }
 }

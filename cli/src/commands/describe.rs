@@ -18,6 +18,7 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
 use crate::jobs::next_restart::NextRestart;
+use crate::jobs::outputs::{self, Known};
 use crate::jobs::{indexes, time_limit, training};
 use crate::output::age;
 use crate::output::{
@@ -46,6 +47,10 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
 
     let training = training::of(&client, &found).await?;
     let next_restart = NextRestart::of(&client, &found).await?;
+    let outputs = match (&found.summary, &found.r#ref) {
+        (Some(_), Some(job)) => outputs::known(&client, job).await,
+        _ => Known::Nothing,
+    };
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
         let mut description = json!({"object": object, "events": events});
@@ -57,6 +62,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         if let Some(summary) = &found.summary {
             description["timeLimit"] = time_limit::to_json(summary);
+        }
+        if let Known::Listed(listing) = &outputs {
+            description["outputs"] = outputs::to_json(listing);
         }
         print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
@@ -111,6 +119,10 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
                 metrics::show(&client, &object).await?;
             }
         }
+    }
+
+    if let Known::Listed(listing) = &outputs {
+        outputs::print(listing);
     }
 
     line("\nEvents:");

@@ -2,8 +2,10 @@
 //! each run and, if it was replaced, its output.
 
 use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +20,8 @@ use crate::exit::Failure;
 use crate::output::{LogFormatter, print_message};
 use crate::target::get_request;
 
+/// The file that names the directory of the last `--fetch`.
+const FETCH_FILE: &str = "fetched-to";
 /// How many runs of each name are kept.
 const MAX_RUNS_KEPT: usize = 10;
 /// How many log lines of each rank are saved.
@@ -75,6 +79,19 @@ impl RunHistory {
     /// Returns a new path in [`Self::files_folder`] for one run.
     pub(crate) fn new_files_folder(&self) -> PathBuf {
         self.files_folder().join(now())
+    }
+
+    /// Notes the directory into which the files of the current run were fetched.
+    pub(crate) fn note_fetch(&self, directory: &Path) -> io::Result<()> {
+        let path = std::path::absolute(directory)?;
+        fs::create_dir_all(&self.folder)?;
+        fs::write(self.folder.join(FETCH_FILE), path.as_os_str().as_encoded_bytes())
+    }
+
+    /// Returns the directory of the last fetch, which may still have some of a run's files.
+    pub(crate) fn last_fetch(&self) -> io::Result<Option<PathBuf>> {
+        let path = muster_disk::read_optional(&self.folder.join(FETCH_FILE))?;
+        Ok(path.map(|bytes| OsString::from_vec(bytes).into()))
     }
 
     /// Saves the results of an experiment that is about to be replaced, and returns their file.

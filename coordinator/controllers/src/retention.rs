@@ -73,8 +73,7 @@ impl JobsWithCopies {
             name: job.uid.0.clone(),
             place: Place::Shared,
         };
-        let has_copies = job.gang.roles.iter().any(|role| role.pod.options().folder().is_some())
-            || state.copies_of(&outputs).next().is_some();
+        let has_copies = job.has_private_workspace() || state.copies_of(&outputs).next().is_some();
         if has_copies {
             self.0.insert(id);
         }

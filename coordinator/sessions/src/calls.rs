@@ -9,6 +9,7 @@ mod curves;
 mod downloads;
 mod exec;
 mod legacy;
+mod outputs;
 mod questions;
 mod step_folders;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub use self::curves::{CurveDetail, CurvePiece, CurveQuery, CurveSource};
 pub use self::downloads::LogReader;
 pub use self::exec::{ExecInputs, ExecOutputs, first_input};
 pub use self::legacy::{port_from_member, port_to_member};
+pub use self::outputs::NoListing;
 pub use self::step_folders::{FolderSurvey, Missing, Whereabouts};
 use crate::convert;
 use crate::hub::{Hub, Inbox, SessionChanges};

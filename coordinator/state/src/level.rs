@@ -190,6 +190,8 @@ pub enum Feature {
     Notifications,
     /// Dependencies of jobs on experiments and runs.
     ObjectDependencies,
+    /// The nodes that hold the outputs of a job.
+    OutputHolders,
     /// People, with their groups and credentials.
     People,
     /// The check of a gang's nodes before it starts.
@@ -296,6 +298,7 @@ impl Feature {
             | Self::Tensorboards
             | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
+            Self::OutputHolders => Level::V0_5,
         }
     }
 
@@ -357,6 +360,7 @@ impl fmt::Display for Feature {
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",
+            Self::OutputHolders => "a record of the nodes with its outputs",
             Self::Notifications => "webhooks",
             Self::ObjectDependencies => "dependencies on experiments and runs",
             Self::People => "users with groups, other names or several tokens",

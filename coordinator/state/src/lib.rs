@@ -40,6 +40,7 @@ mod messages;
 mod metrics;
 mod model_pins;
 mod notifications;
+mod outputs;
 mod own_checkpoints;
 mod owners;
 mod people;
@@ -88,6 +89,7 @@ pub use encryption::{
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use metrics::is_of_last_attempt;
+pub use outputs::{OutputHolder, OutputHolders};
 pub use owners::{Owned, OwnedIndex};
 pub use people::{
     Basis, Holder, IssueCredential, Mention, People, Person, PersonChange, PersonCommand,

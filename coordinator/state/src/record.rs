@@ -130,6 +130,9 @@ pub struct JobStatus {
     /// ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constant_nodes: Vec<NodeId>,
+    /// Every node on which a job with files on its nodes has been placed, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub output_holders: Vec<crate::OutputHolder>,
     /// The job's running time. A job of version 0.2 has none, and its time limit counts from
     /// `started`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -115,19 +115,23 @@ pub async fn read(
     content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))
 }
 
-/// The content is never given a type that a browser would run.
 fn respond(content: Content) -> HttpResponse {
-    let (content_type, size, chunks) = match content {
-        Content::File { size, chunks } => ("application/octet-stream", Some(size), chunks),
-        Content::Archive(chunks) => ("application/x-tar", None, chunks),
-    };
+    match content {
+        Content::File { size, chunks } => {
+            let mut response = attachment("application/octet-stream", chunks);
+            response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
+            response
+        }
+        Content::Archive(chunks) => attachment("application/x-tar", chunks),
+    }
+}
+
+/// Returns a download. Its type must not be one that a browser would run.
+pub(super) fn attachment(content_type: &'static str, chunks: Chunks) -> HttpResponse {
     let mut response =
         response::bytes(200, content_type, Vec::new()).map(|_| Body::from_stream(chunks));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    if let Some(size) = size {
-        headers.insert(header::CONTENT_LENGTH, size.into());
-    }
+    let disposition = HeaderValue::from_static("attachment");
+    response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
     response
 }
 
@@ -189,7 +193,7 @@ fn read_node(context: &RestContext, state: &State, job: &Job, path: &str) -> Chu
         }),
         // The first component of such a path is the name of the claim.
         claims_of: path.starts_with(Runs::CLAIM_ROOT).then(|| job.key.namespace.to_string()),
-        step_folder: None,
+        ..wire::FilesCall::default()
     };
     let chunks = context.calls.read_files(replica.map(|replica| replica.node), call);
     chunks.map_err(io::Error::other).boxed()

@@ -17,6 +17,7 @@ mod log;
 mod models;
 mod nodes;
 mod notebook;
+mod outputs;
 mod pages;
 mod pipelines;
 mod points;

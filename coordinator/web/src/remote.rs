@@ -87,7 +87,9 @@ async fn call(web: &WebService, request: Request) -> Result<HttpResponse> {
         Call::Stream => {
             response.map(|body| Body::from_stream(body.into_data_stream().take_until(ended)))
         }
-        Call::Log | Call::Points | Call::Artifact => response.map(|body| fail_when(ended, body)),
+        Call::Log | Call::Points | Call::Artifact | Call::Download => {
+            response.map(|body| fail_when(ended, body))
+        }
         _ => response,
     })
 }

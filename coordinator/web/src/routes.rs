@@ -21,7 +21,8 @@ use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
 use super::{
-    actions, artifact, editor, log, notebook, pipelines, points, remote, sign_in, site, submit,
+    actions, artifact, editor, log, notebook, outputs, pipelines, points, remote, sign_in, site,
+    submit,
 };
 
 /// Returns whether a request is for the page, its files or its calls.
@@ -117,6 +118,8 @@ impl WebService {
             Call::Log => return log::open(context, &caller, &query).await,
             Call::Points => return points::open(context, &caller, &query).await,
             Call::Artifact => return artifact::open(context, &caller, &query).await,
+            Call::Download => return outputs::open(context, &caller, &query).await,
+            Call::Outputs => outputs::list(context, &caller, &query).await,
             Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
             Call::Times => Ok(pipelines::next_times(&query)),
             Call::Draft => editor::open(context, &caller, &query).await,

@@ -36,18 +36,38 @@ export async function perform(action, object, options) {
 
 /**
  * A button for the action of the same name. With `loss`, it shows that text and asks for
- * confirmation.
+ * confirmation. `findLoss` returns a further sentence, which is added when it arrives.
  */
-export function button(label, object, { loss, ...options } = {}) {
+export function button(label, object, { loss, findLoss, ...options } = {}) {
   const act = () => perform(label.toLowerCase(), object, options);
-  const ask = () => askToConfirm({ title: `${label} ${object.name}?`, text: loss, label, act });
+  const ask = async () => {
+    const question = { title: `${label} ${object.name}?`, text: loss, label, act };
+    askToConfirm(question);
+    if (!findLoss) return;
+    question.text = `${loss} ${await findLoss(object)}`.trim();
+    redraw();
+  };
   return html`<button class=${loss ? 'danger' : ''} @click=${loss ? ask : act}>
     ${label + (loss ? '…' : '')}
   </button>`;
 }
 
-export const deleteButton = (object, loss) =>
-  object.verbs.includes('delete') ? button('Delete', object, { loss }) : null;
+export const deleteButton = (object, loss, findLoss) =>
+  object.verbs.includes('delete') ? button('Delete', object, { loss, findLoss }) : null;
+
+/** Names the files that only the nodes of a job have. */
+async function lostOutputs({ kind, namespace, name }) {
+  const unknown = 'Any files that it wrote on its nodes are deleted too.';
+  try {
+    const { count, summary, missing } = await (
+      await call('outputs', { kind, namespace, name })
+    ).json();
+    if (count) return `The files that it wrote are deleted too: ${summary}.`;
+    return missing ? unknown : '';
+  } catch {
+    return unknown;
+  }
+}
 
 export const againButton = (object, label = 'Submit again') =>
   object.verbs.includes('create')
@@ -66,6 +86,7 @@ export function jobButtons(job) {
       hasEnded(job)
         ? 'Its logs are deleted with it.'
         : 'Its ranks are stopped, and its logs are deleted.',
+      lostOutputs,
     ),
   ];
 }

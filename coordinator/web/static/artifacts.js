@@ -1,8 +1,8 @@
 // The output artifacts of a step: their metadata, a view of their content, and their download.
 import { html } from './vendor/lit-html.js';
-import { saveBlob, showError } from './actions.js';
 import { classificationPlots } from './classification.js';
 import { call, printable, redraw } from './connection.js';
+import { downloadButton, isArchive, sizeOf } from './downloads.js';
 import { bytes, facts } from './format.js';
 import { markdown } from './markdown.js';
 
@@ -19,8 +19,6 @@ const IMAGE_TYPES = {
 
 /** What is shown of each artifact, by its key. `null` stands for one that the user has hidden. */
 const views = new Map();
-/** The text that says how far each download has come. */
-const downloads = new Map();
 
 function hide(key) {
   views.get(key)?.stop.abort();
@@ -32,8 +30,6 @@ addEventListener('hashchange', () => {
   views.clear();
 });
 
-const isArchive = (answer) => answer.headers.get('content-type') === 'application/x-tar';
-const sizeOf = (answer) => Number(answer.headers.get('content-length'));
 const note = (text) => html`<p class="lead">${text}</p>`;
 
 /** Reads until `chunks` hold at least `limit` bytes, and returns them as a blob. */
@@ -107,34 +103,6 @@ function fileName({ uri, output, type }, answer) {
   return name.includes('.') ? name : name + ({ HTML: '.html', Markdown: '.md' }[type] ?? '');
 }
 
-async function download(key, query, artifact) {
-  if (downloads.has(key)) return;
-  downloads.set(key, 'Downloading…');
-  redraw();
-  try {
-    const answer = await call('artifact', query);
-    const total = sizeOf(answer) ? ` of ${bytes(sizeOf(answer))}` : '';
-    let received = 0;
-    const counter = new TransformStream({
-      transform(chunk, output) {
-        received += chunk.length;
-        downloads.set(key, `${bytes(received)}${total}`);
-        redraw();
-        output.enqueue(chunk);
-      },
-    });
-    saveBlob(
-      await new Response(answer.body.pipeThrough(counter)).blob(),
-      fileName(artifact, answer),
-    );
-  } catch (error) {
-    const broken = new Error('It could not be read to its end. Is its storage reachable?');
-    showError(`${artifact.output} was not saved`, error.status ? error : broken);
-  }
-  downloads.delete(key);
-  redraw();
-}
-
 export const artifactName = ({ output, index }) => (index ? `${output}[${index}]` : output);
 
 export function artifactItem(run, task, artifact, position) {
@@ -147,11 +115,15 @@ export function artifactItem(run, task, artifact, position) {
     show(key, query, artifact);
   const view = views.get(key);
   const toggle = () => (view ? (hide(key), redraw()) : show(key, query, artifact));
+  const download = {
+    call: 'artifact',
+    query,
+    title: output,
+    fileName: (answer) => fileName(artifact, answer),
+  };
   const buttons = html`<button aria-expanded=${Boolean(view)} @click=${toggle}>
       ${view ? 'Hide' : 'View'}</button
-    ><button @click=${() => download(key, query, artifact)}>
-      ${downloads.get(key) ?? 'Download'}
-    </button>`;
+    >${downloadButton(download)}`;
   return html`<li class="artifact">
     <div class="head">
       <div>

@@ -18,6 +18,7 @@ import {
 } from './format.js';
 import { eventList, table } from './lists.js';
 import { logView } from './log.js';
+import { outputSection } from './outputs.js';
 import { withOptions } from './route.js';
 import { checkpointSection, curveSection, trainingFigures } from './training.js';
 import { readingColumns, utilizationCharts } from './utilization.js';
@@ -241,6 +242,7 @@ export function job(view) {
     ),
     isTroubled ? curveSection(view) : null,
     checkpointSection(view),
+    outputSection(view),
     utilizationSection(view),
     section('What it runs', true, () => view.programs.map(program)),
     section('Generations that failed', hasOtherFailures, () => generations(view)),

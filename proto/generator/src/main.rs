@@ -19,6 +19,7 @@ const SOURCES: &[&str] = &[
     "muster/v1/people.proto",
     "muster/v1/sign_in.proto",
     "muster/v1/folder.proto",
+    "muster/v1/outputs.proto",
     "muster/v1/blobs.proto",
     "muster/v1/models.proto",
     "muster/v1/gateway.proto",

@@ -6,6 +6,7 @@
 //!
 //! Directories that jobs have written move between nodes as a [`tree`] instead.
 
+mod archive;
 mod archive_end;
 mod arrivals;
 mod boot_stamp;
@@ -16,6 +17,7 @@ mod digest_cache;
 mod error;
 mod fetch;
 mod list;
+pub mod outputs;
 mod parts;
 mod scan;
 mod serve;

@@ -7,6 +7,7 @@
 //! its parent, and follow no link. The stream keeps links, modes, modification times and empty
 //! directories, and owners if the receiver is root. It leaves out sockets, pipes and devices.
 
+mod files;
 mod receive;
 mod record;
 mod send;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
+pub(crate) use files::{Attributes, Missed, read_file, write_file};
 pub use receive::{STALL_TIMEOUT, Staging, Summary, remove};
 pub use send::{Sender, open_file, send};
 

@@ -45,7 +45,6 @@ pub use containers::Containers;
 pub use daemon::{Agent, Error};
 pub use enrol::{Error as EnrolError, MissingCertificate};
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_target};
-pub use files::{PARENT_FOLDER, TMP_FOLDER, TMP_PATH};
 pub use health::InvalidHealthCheck;
 pub use identity::take_over_node;
 pub use image_puller::{ImagePuller, images_folder};

@@ -28,7 +28,7 @@ impl Counter {
         Counted { inner, counter: self.clone() }
     }
 
-    fn add(&self, bytes: usize) -> usize {
+    pub(super) fn add(&self, bytes: usize) -> usize {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
         bytes
     }

@@ -51,9 +51,9 @@ fn packed(source: &Path) -> Vec<u8> {
 }
 
 fn receive(archive: &[u8], to: &Path) -> io::Result<()> {
-    let staging = Staging::new(to)?;
+    let staging = StagingDirectory::new(to)?;
     staging::unpack(archive, staging.path())?;
-    staging.commit()
+    staging.commit(to)
 }
 
 fn folder(files: &[(&str, &str)]) -> TempDir {

@@ -41,6 +41,7 @@ pub(super) async fn run(
 
     if args.dry_run {
         for object in selected.iter() {
+            super::warn_of_outputs(&client, object).await;
             report(object, "would be deleted");
         }
         return Ok(ExitCode::SUCCESS);
@@ -144,6 +145,7 @@ async fn delete(
     object: api::Ref,
     options: DeleteOptions,
 ) -> Result<api::Ref, muster_client::Error> {
+    super::warn_of_outputs(&client, &object).await;
     let request = api::DeleteRequest {
         // `Job` alone would mean a job of any kind.
         kind: if object.kind == "Job" { "jobs.batch".into() } else { object.kind.clone() },

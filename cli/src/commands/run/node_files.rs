@@ -8,22 +8,22 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent::agent::{PARENT_FOLDER, TMP_PATH};
-use muster_client::{Client, api};
+use muster_client::{Client, GangStage, JobPhases as _, api};
+use muster_folders::outputs::{Area, Listing, Rivals};
 use muster_launch::shell::shell_line;
 use muster_model::ErrorCode;
 
 use crate::args::Global;
-use crate::commands::cp::WrittenFiles;
+use crate::commands::cp::{self, Archives};
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::jobs::outputs::{self, Known, Outputs};
+use crate::output::{counted, print_message};
 use crate::runs::history::RunHistory;
+use crate::target::get_request;
 
 /// How much the replaced runs of one name may take in the data directory. Muster never deletes
 /// their files, so it stops replacing jobs at this limit.
 const MAX_SAVED_BYTES: u64 = 4_000_000_000;
-/// How long the end of a run waits for the names of its files.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new run waits for the ranks of the earlier one to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,44 +32,13 @@ const MAX_NAMES_SHOWN: usize = 5;
 /// Copies the files of a job that is about to be replaced into the data directory. The job must
 /// stay if this fails.
 pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    let written = loop {
-        let Some(written) = WrittenFiles::of(client, job).await? else { return Ok(()) };
-        if !written.is_active {
-            break written;
-        }
-        if Instant::now() > deadline {
-            let message =
-                format!("{} is not replaced, because its ranks are still stopping", job.name);
-            return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
+    wait_for_ranks(client, job).await?;
 
-    if !written.may_exist().await {
-        return Ok(());
-    }
-    if written.may_have_moved {
-        let name = &job.name;
-        let option = namespace_option(job);
-        let message = format!(
-            "{name} is not replaced, because it has moved and its earlier nodes may have the only \
-             copy of files that it wrote. They are below `folders` in those agents' data \
-             directories. `muster delete {option}{name}` deletes them"
-        );
-        return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
-    }
-
-    let history = RunHistory::of(global, &job.namespace, &job.name)?;
-    let saved_root = history.files_folder();
+    let name = &job.name;
+    let history = RunHistory::of(global, &job.namespace, name)?;
     let folder = history.new_files_folder();
-
-    // Programs may write secrets.
-    DirBuilder::new().recursive(true).mode(0o700).create(&saved_root)?;
-    let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&saved_root)?);
-    let fetched = written.fetch(&folder, max_bytes).await;
-    if fetched.as_ref().is_ok_and(|fetched| fetched.files > 0) {
-        let name = &job.name;
+    let saved = Box::pin(save_to(client, job, &history, &folder)).await;
+    if saved.as_ref().is_ok_and(|files| *files > 0) {
         let folder = folder.display();
         print_message(format!(
             "the files that the earlier run of {name} wrote are now in {folder}"
@@ -78,118 +47,182 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
     }
 
     let _ = fs::remove_dir_all(&folder);
-    fetched.map(drop).map_err(|failure| {
-        let name = &job.name;
+    saved.map(drop).map_err(|failure| {
         let option = namespace_option(job);
-        let saved_root = saved_root.display();
         let message = format!(
             "{name} is not replaced, because the files that it wrote on its nodes cannot be saved \
-             in {saved_root}: {failure}. Copy them with `muster cp {option}{name}:PATH .`, then \
-             run `muster delete {option}{name}`"
+             in {}: {failure}. Copy them with `muster cp {option}job://{name} DIRECTORY`, then run \
+             `muster delete {option}{name}`",
+            history.files_folder().display()
         );
         Failure::refused(ErrorCode::ALREADY_EXISTS, message)
     })
 }
 
+/// Waits while ranks may still be writing, for example a checkpoint while they stop.
+async fn wait_for_ranks(client: &Client, job: &api::Ref) -> Result<(), Failure> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    loop {
+        let stage = summary(client, job).await?.gang_stage();
+        if !matches!(stage, Some(GangStage::Running | GangStage::Draining | GangStage::Stopping)) {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            let message =
+                format!("{} is not replaced, because its ranks are still stopping", job.name);
+            return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
+    let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await?;
+    Ok(object.summary.unwrap_or_default())
+}
+
+/// Returns the number of files that were saved.
+async fn save_to(
+    client: &Client,
+    job: &api::Ref,
+    history: &RunHistory,
+    folder: &Path,
+) -> Result<usize, Failure> {
+    let room = || {
+        // Programs may write secrets.
+        DirBuilder::new().recursive(true).mode(0o700).create(history.files_folder())?;
+        io::Result::Ok(MAX_SAVED_BYTES.saturating_sub(size_of_tree(&history.files_folder())?))
+    };
+
+    let Some(outputs) = Outputs::find(client, job, "").await? else {
+        let Some(archives) = Archives::of(client, job).await? else { return Ok(0) };
+        if archives.may_have_moved {
+            let reason = "it has moved, and its earlier nodes are too old to list their files";
+            return Err(io::Error::other(reason).into());
+        }
+        let max_bytes = room()?;
+        return archives.fetch(&cp::directory(folder)?, max_bytes).await;
+    };
+
+    let Some(mut listing) = outputs.list(job).await else { return Ok(0) };
+    listing.require_complete().map_err(|error| outputs::failure(job, error))?;
+    if listing.files().next().is_none() {
+        return Ok(0);
+    }
+    fit(&mut listing, room()?)?;
+
+    let folder = cp::directory(folder)?;
+    let earlier = history.last_fetch()?;
+    Ok(cp::download_listing(job, listing, &folder, Rivals::Keep, earlier).await?.files)
+}
+
+/// Leaves out the largest files in `/tmp` until the rest fits. Scripts rely on repeating a run,
+/// however much scratch data it leaves there.
+fn fit(listing: &mut Listing, room: u64) -> io::Result<()> {
+    let mut bytes: u64 = listing.files().map(|output| output.size()).sum();
+    let mut in_tmp: Vec<_> = listing.files().filter(|it| it.location.area == Area::Tmp).collect();
+    in_tmp.sort_by_key(|output| output.size());
+
+    let mut left_out = BTreeSet::new();
+    while bytes > room {
+        let largest = in_tmp.pop().ok_or_else(|| cp::too_large(room))?;
+        bytes -= largest.size();
+        left_out.insert(largest.location.clone());
+    }
+
+    if let Some(first) = left_out.first() {
+        print_message(format!(
+            "warning: there is no room to save {} of the earlier run, such as {:?}; what is not \
+             saved is deleted, so write results to the working directory instead of /tmp",
+            counted(left_out.len(), "file"),
+            first.shown()
+        ));
+    }
+    listing.outputs.retain(|output| !left_out.contains(&output.location));
+    Ok(())
+}
+
 /// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm`
 /// was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
-    let Ok(Some(written)) = WrittenFiles::of(client, job).await else { return };
-    if written.has_copies {
-        report_folder(&written, job, is_deleted).await;
-    }
-    if tokio::time::timeout(LISTING_TIMEOUT, report_tmp(&written, job, is_deleted)).await.is_err() {
-        warn_of_unlisted_tmp(job);
-    }
-}
-
-async fn report_tmp(written: &WrittenFiles<'_>, job: &api::Ref, is_deleted: bool) {
-    let Ok(listing) = written.list(TMP_PATH).await else {
-        if !written.has_copies && written.may_exist().await {
-            warn_of_unlisted_tmp(job);
-        }
-        return;
-    };
-    if listing.in_tmp.is_empty() {
-        return;
-    }
-
     let name = &job.name;
-    let entries: BTreeSet<&String> = listing.in_tmp.values().flatten().collect();
-    let files =
-        format!("the files that it left there ({})", some_names(entries, listing.is_partial));
+    let (listed, files) = match outputs::known(client, job).await {
+        Known::Nothing => return,
+        Known::Listed(listing) if listing.files().next().is_some() => {
+            explain_missing_file(client, job, &listing).await;
+            let files = format!("the files that {name} wrote ({})", listing.summary());
+            (Some(listing), files)
+        }
+        Known::Listed(listing) if listing.gaps.is_empty() => return,
+        Known::Unknown if !matches!(Archives::of(client, job).await, Ok(Some(_))) => return,
+        _ => (None, format!("any files that {name} wrote")),
+    };
+
     if is_deleted {
         return print_message(format!(
-            "warning: {name} had a private /tmp, and --rm deletes {files}; add `--fetch DIR` to \
-             keep them next time"
-        ));
-    }
-
-    let option = namespace_option(job);
-    let is_truncated = listing.in_tmp.len() > MAX_NAMES_SHOWN
-        || (listing.is_partial && written.has_several_replicas());
-    let mut commands = Vec::new();
-    for replica in listing.in_tmp.keys().take(MAX_NAMES_SHOWN) {
-        let is_alone = listing.in_tmp.len() == 1 && !is_truncated;
-        let to = if is_alone { ".".to_owned() } else { format!("tmp-{replica}") };
-        commands.push(format!("muster cp {option}{name}/{replica}:{TMP_PATH} {to}"));
-    }
-    let others =
-        if is_truncated { ", and likewise for other replicas that wrote there" } else { "" };
-    print_message(format!(
-        "{name} had a private /tmp, and {files} are kept with the job; copy them with `{}`{others}",
-        commands.join("; ")
-    ));
-}
-
-fn warn_of_unlisted_tmp(job: &api::Ref) {
-    let name = &job.name;
-    let option = namespace_option(job);
-    print_message(format!(
-        "warning: not all nodes of {name} have said whether it left files in a private /tmp; \
-         `muster cp {option}{name}:{TMP_PATH} .` copies those of its first replica"
-    ));
-}
-
-/// Lists the first few names for a message.
-fn some_names<'a>(names: impl IntoIterator<Item = &'a String>, is_partial: bool) -> String {
-    let mut names = names.into_iter().map(String::as_str);
-    let mut shown: Vec<&str> = names.by_ref().take(MAX_NAMES_SHOWN).collect();
-    if is_partial || names.next().is_some() {
-        shown.push("...");
-    }
-    shown.join(", ")
-}
-
-async fn report_folder(written: &WrittenFiles<'_>, job: &api::Ref, is_deleted: bool) {
-    let name = &job.name;
-    let option = namespace_option(job);
-    let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list(".")).await {
-        Ok(Ok(listing)) => {
-            if listing.entries.is_empty() {
-                return;
-            }
-            let names = some_names(listing.entries.keys(), listing.is_partial);
-            let files = format!("the files that {name} wrote ({names})");
-            // `muster cp` reaches only paths inside the folder.
-            let inside = listing.entries.iter().find(|(entry, _)| *entry != PARENT_FOLDER);
-            (files, inside.map(|(entry, replica)| format!("{name}/{replica}:{entry}")))
-        }
-        _ => (format!("any files that {name} wrote"), Some(format!("{name}:PATH"))),
-    };
-
-    if is_deleted {
-        print_message(format!(
             "warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"
         ));
-    } else if let Some(example) = example {
-        let example = shell_line(&[example]);
-        print_message(format!(
-            "{files} are only on its nodes; copy them with `muster cp {option}{example} .`"
-        ));
-    } else {
-        print_message(format!("{files} are only on its nodes; the next run of {name} saves them"));
     }
+
+    let option = namespace_option(job);
+    let mut arguments = format!("job://{name} {name}-outputs");
+    if let Some(listing) = &listed {
+        if listing.files().all(|output| output.location.area == Area::Tmp) {
+            return print_message(format!(
+                "{name} had a private /tmp, and {files} are kept with the job; copy them with \
+                 `muster cp {option}{arguments}`"
+            ));
+        }
+        if let Some(entry) = only_entry(listing) {
+            arguments = format!("{} .", shell_line(&[format!("{name}:{entry}")]));
+        }
+    }
+    print_message(format!(
+        "{files} are only on its nodes; copy them with `muster cp {option}{arguments}`"
+    ));
+}
+
+/// Returns the one entry at the top of a listing, if copying it brings every version of every file.
+fn only_entry(listing: &Listing) -> Option<String> {
+    let mut totals = listing.totals();
+    let (entry, (files, _)) = totals.pop_first()?;
+    let is_everything = totals.is_empty() && files == listing.files().count() as u64;
+    if is_everything { entry.to_str().map(str::to_owned) } else { None }
+}
+
+/// Explains a failure whose cause names a file that only some of the job's nodes have.
+async fn explain_missing_file(client: &Client, job: &api::Ref, listing: &Listing) {
+    if listing.nodes.len() < 2 {
+        return;
+    }
+    let Ok(summary) = summary(client, job).await else { return };
+    if summary.phase() != Some(muster_client::JobPhase::Failed) {
+        return;
+    }
+
+    for output in listing.files().filter(|output| output.location.area == Area::Folder) {
+        let path = listing.path_of(output);
+        let is_alone = || listing.files().filter(|it| it.location == output.location).count() == 1;
+        if path.to_str().is_some_and(|path| names_path(&summary.detail, path))
+            && output.nodes.len() == 1
+            && is_alone()
+        {
+            return print_message(format!(
+                "hint: only node {} has {path:?}, because ranks on different nodes do not see each \
+                 other's files. Read it only on the rank that wrote it, write it to a volume that \
+                 all nodes share, or save it with muster.checkpoint() or a framework's callback",
+                listing.holders_of(output).join(", ")
+            ));
+        }
+    }
+}
+
+/// Whether the output of a program has a relative path, by itself or at the end of a longer one.
+fn names_path(text: &str, path: &str) -> bool {
+    let is_in_name = |c: char| c.is_alphanumeric() || "_-".contains(c);
+    text.match_indices(path).any(|(at, _)| {
+        !text[..at].ends_with(is_in_name) && !text[at + path.len()..].starts_with(is_in_name)
+    })
 }
 
 pub(super) fn namespace_option(job: &api::Ref) -> String {

@@ -74,6 +74,7 @@ impl wire::muster_server::Muster for Api {
     type ListDataStream = data::Replies;
     type GetLedgerStream = ledger::Replies;
     type GetFilesStream = files::Chunks;
+    type AskOutputsStream = files::Chunks;
     type GetCurvesStream = curves::Pieces;
     type FollowPipelineRunStream = ReceiverStream<Result<wire::PipelineRunProgress, Status>>;
 
@@ -198,6 +199,20 @@ impl wire::muster_server::Muster for Api {
         request: Request<wire::GetFilesRequest>,
     ) -> Result<Response<Self::GetFilesStream>, Status> {
         files::files(&self.context, request).await.map(Response::new)
+    }
+
+    async fn find_outputs(
+        &self,
+        request: Request<wire::FindOutputsRequest>,
+    ) -> Result<Response<wire::FindOutputsReply>, Status> {
+        super::outputs::find(&self.context, request).await.map(Response::new)
+    }
+
+    async fn ask_outputs(
+        &self,
+        request: Request<wire::AskOutputsRequest>,
+    ) -> Result<Response<Self::AskOutputsStream>, Status> {
+        super::outputs::ask(&self.context, request).await.map(Response::new)
     }
 
     async fn remove_node(

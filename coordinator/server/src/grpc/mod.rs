@@ -20,6 +20,7 @@ mod models;
 mod narrow_watch;
 mod nodes;
 mod objects;
+mod outputs;
 mod pipelines;
 mod pod_list;
 mod programs;

@@ -162,6 +162,7 @@ fn initial_status(phase: JobPhase) -> JobStatus {
         failures: Vec::new(),
         progress: None,
         constant_nodes: Vec::new(),
+        output_holders: Vec::new(),
         run_time: None,
         dependencies: Vec::new(),
         failed_indexes: 0,

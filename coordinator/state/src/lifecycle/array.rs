@@ -99,8 +99,8 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
         gang.rendezvous = Some(OpenRendezvous::default());
     }
 
-    for (rank, slot) in ranks.into_iter().zip(slots) {
-        let id = replica_id(job, rank);
+    let ids: Vec<ReplicaId> = ranks.into_iter().map(|rank| replica_id(job, rank)).collect();
+    for (&id, slot) in ids.iter().zip(slots) {
         let mut run = IndexRun {
             phase: IndexPhase::Active,
             since: draft.now,
@@ -125,6 +125,7 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
     }
 
     draft.set_gang(job, Some(gang));
+    crate::outputs::record(draft, job, &ids, true);
     if is_waiting {
         // An event for each later index would push all others out.
         messages::placed(draft, job, slots);

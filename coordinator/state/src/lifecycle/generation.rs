@@ -10,6 +10,7 @@ use crate::data;
 use crate::draft::Draft;
 use crate::encryption::protect_contents;
 use crate::level::Feature;
+use crate::outputs;
 use crate::record::{
     EarlierStarts, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
 };
@@ -72,6 +73,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Preparing);
     track_nodes(draft, job);
+    outputs::record(draft, job, &draft.replica_ids(job), false);
     training::on_generation_preparing(draft, job);
 }
 
@@ -116,6 +118,7 @@ pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
     gang.rendezvous = Some(OpenRendezvous { leader_address, store_port, free_port, peers });
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Running);
+    outputs::record(draft, job, &draft.replica_ids(job), true);
     training::on_generation_opened(draft, job);
 }
 

@@ -270,8 +270,10 @@ impl Writer<'_> {
                 self.write_entries(&open_directory(directory, &name)?, depth + 1)?;
             } else if kind == Kind::File {
                 self.write_file(directory, &name, &record)?;
-            } else {
+            } else if kind == Kind::Link {
                 self.write_link(directory, &name, &record, depth)?;
+            } else {
+                return Err(ErrorKind::InvalidData.into());
             }
             self.path.pop();
         }

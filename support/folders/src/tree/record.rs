@@ -22,6 +22,12 @@ pub(super) enum Kind {
     /// The file's bytes follow the record.
     File = 2,
     Link = 3,
+    /// The verdicts in a stream of chosen files. The name of `Whole` is the file's digest, and that
+    /// of `Unreadable` is the error.
+    Whole = 4,
+    Changed = 5,
+    Deleted = 6,
+    Unreadable = 7,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -59,6 +65,10 @@ impl Record {
             size: if kind == Kind::File { metadata.len() } else { 0 },
             target: Vec::new(),
         }
+    }
+
+    pub(super) fn of(kind: Kind) -> Self {
+        Self { kind: kind.into(), ..Self::default() }
     }
 
     pub(super) fn append_to(&self, buffer: &mut Vec<u8>) {

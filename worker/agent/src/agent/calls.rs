@@ -19,7 +19,6 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::link::{Client, Link};
-use super::sent_folders::SentFolders;
 use super::step_folders::StepFolders;
 use super::tunnels::Tunnels;
 use super::{convert, exec, files, logs, points, port};
@@ -47,7 +46,6 @@ pub(super) enum Rpc {
 /// Serves calls.
 pub(super) struct Calls {
     runtime: Arc<dyn Runtime>,
-    folders: SentFolders,
     steps: StepFolders,
     link: Link,
     tunnels: Tunnels,
@@ -67,13 +65,12 @@ pub(super) struct Responder {
 impl Calls {
     pub(super) fn new(
         runtime: Arc<dyn Runtime>,
-        folders: SentFolders,
         steps: StepFolders,
         link: Link,
         tunnels: Tunnels,
         tasks: Tasks,
     ) -> Self {
-        Self { runtime, folders, steps, link, tunnels, tasks, uploads: BTreeMap::new() }
+        Self { runtime, steps, link, tunnels, tasks, uploads: BTreeMap::new() }
     }
 
     /// Starts to serve a call.
@@ -86,11 +83,8 @@ impl Calls {
                 self.upload(responder, |sender| logs::send(log, runtime, sender))
             }
             Some(Kind::Files(wanted)) => {
-                let folders = self.folders.clone();
                 let steps = self.steps.clone();
-                self.upload(responder, |sender| {
-                    files::send(wanted, runtime, folders, steps, sender)
-                });
+                self.upload(responder, |sender| files::send(wanted, runtime, steps, sender));
             }
             Some(Kind::Points(wanted)) => {
                 self.upload(responder, |sender| points::send(wanted, runtime, sender));

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_agent_core::{Observation, Update};
+use muster_folders::outputs::CopyRecords;
 use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
@@ -133,13 +134,12 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(WorkingFolder { path: submitted.to_owned(), sent: None, rights: None })
     }
 
-    /// Returns the absolute paths of the files in a job's copy of its folder that came from another
-    /// node of the gang at a restart, and have not changed since. Blocks.
+    /// Returns what the node knows about the copy of a job's folder at `path`. Blocks.
     ///
     /// # Errors
-    /// When the copy cannot be read.
-    fn received_files(&self, _job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
-        Ok(BTreeSet::new())
+    /// When its records cannot be read.
+    fn copy_records(&self, _job: &Uid, _path: &Path) -> io::Result<CopyRecords> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns the directory with what a job's replicas left in their private `/tmp`, if they left

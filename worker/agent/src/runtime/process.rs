@@ -38,6 +38,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_folders::outputs::CopyRecords;
 use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
@@ -186,8 +187,12 @@ impl Runtime for ProcessRuntime {
         query: &LogQuery,
         submitted: &Path,
     ) -> Result<WorkingFolder, LogError> {
-        self.shared.logs(query)?;
         let data = &self.shared.data;
+        // A copy belongs to the job, whichever of its replicas have run here.
+        let is_safe = directory::is_safe_component(&query.job.0);
+        if !is_safe || !data.folder_of(&query.job).exists() {
+            self.shared.logs(query)?;
+        }
         // A job that ran before the node began to isolate users has no account.
         let account = self.account(&query.job).unwrap_or_else(Account::anonymous);
         let is_confined = self.shared.config.isolates_users && account.uid != 0;
@@ -197,8 +202,8 @@ impl Runtime for ProcessRuntime {
         Ok(WorkingFolder { rights, ..folder })
     }
 
-    fn received_files(&self, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
-        merge::received_files(&self.shared, job)
+    fn copy_records(&self, job: &Uid, path: &Path) -> io::Result<CopyRecords> {
+        merge::copy_records(&self.shared, job, path)
     }
 
     fn kept_tmp(&self, job: &Uid) -> io::Result<Option<PathBuf>> {

@@ -125,14 +125,8 @@ impl Agent {
 
         let tunnels = tunnels(&config, &link, &runtime, &tasks);
         let kept = KeptFolders::new(folders.clone());
-        let calls = Calls::new(
-            Arc::clone(&runtime),
-            folders,
-            steps,
-            link.clone(),
-            tunnels.clone(),
-            tasks.clone(),
-        );
+        let calls =
+            Calls::new(Arc::clone(&runtime), steps, link.clone(), tunnels.clone(), tasks.clone());
         let monitor = Arc::clone(&gpus.monitor);
         let inspector = NodeInspector::new(monitor, config.isolates_users, claims, trees, kept);
 

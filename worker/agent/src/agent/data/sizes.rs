@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_folders::List;
+use muster_folders::outputs::{CopyRecords, Scan};
 use muster_model::data::DataKind;
+use muster_outputs::Class;
 use parking_lot::{Condvar, Mutex};
 
 use super::inventory::Directory;
@@ -173,7 +175,7 @@ impl Layout {
             // What the job has written next to its copy is an output, too.
             let entries: Vec<_> = fs::read_dir(folder.join("copy"))?.collect::<io::Result<_>>()?;
             match &entries[..] {
-                [copy] if copy.file_type()?.is_dir() => differs(&sent, &copy.path(), Path::new("")),
+                [copy] if copy.file_type()?.is_dir() => differs(sent, &copy.path()),
                 entries => Ok(!entries.is_empty()),
             }
         };
@@ -181,24 +183,18 @@ impl Layout {
     }
 }
 
-/// Whether the directory `inside` of a copy has a file that was not sent.
-fn differs(sent: &List, copy: &Path, inside: &Path) -> io::Result<bool> {
-    for entry in fs::read_dir(copy.join(inside))? {
-        let entry = entry?;
-        let path = inside.join(entry.file_name());
-        let kind = entry.file_type()?;
-        let is_output = if kind.is_dir() {
-            // Python regenerates this directory.
-            entry.file_name() != "__pycache__" && differs(sent, copy, &path)?
-        } else {
-            // A link holds no data.
-            kind.is_file() && !sent.has(&path, &entry.path())
-        };
-        if is_output {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Whether a copy has a file or a link that was not sent.
+fn differs(sent: List, copy: &Path) -> io::Result<bool> {
+    let name = copy.file_name().unwrap_or_default().into();
+    let records = &CopyRecords { name, sent: Some(sent), ..CopyRecords::default() };
+    let root = copy.parent().unwrap_or(copy);
+
+    let mut has_output = false;
+    Scan { root, top: &records.name, records, is_wanted: Class::is_output }.run(&mut |found| {
+        has_output |= found.is_closed || (!found.is_sent && found.version.kind.is_file_or_link());
+        Ok(())
+    })?;
+    Ok(has_output)
 }
 
 /// Whether a directory is missing or has no entries.

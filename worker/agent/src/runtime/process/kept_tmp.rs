@@ -11,12 +11,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_model::JobOrigin;
+use muster_outputs::Class;
 use muster_shim::record::Launch;
 use rustix::fs::{Mode, OFlags, open};
 use tracing::warn;
 
 use super::directory::{self, DataDirectory};
-use super::set_aside::{SKIPPED_MARKERS, SKIPPED_NAMES};
 
 /// How the names begin that libraries and tools give their own folders in `/tmp`.
 const CACHE_PREFIXES: [&str; 23] = [
@@ -119,8 +119,8 @@ impl Target {
 
         if metadata.is_dir() {
             let directory = open_directory(&entry.path())?;
-            let has_entry = |name: &&str| path_of(&directory).join(name).symlink_metadata().is_ok();
-            if SKIPPED_MARKERS.iter().any(has_entry) {
+            let has_entry = |name: &str| path_of(&directory).join(name).symlink_metadata().is_ok();
+            if Class::of_directory(&name, has_entry).is_generated() {
                 return Ok(());
             }
             return self.take_directory(&directory, &path);
@@ -167,9 +167,7 @@ impl Target {
 fn is_cache(path: &Path, is_directory: bool) -> bool {
     let text = path.to_string_lossy();
     let prefixes: &[&str] = if is_directory { &CACHE_PREFIXES } else { &GENERATED_PREFIXES };
-    prefixes.iter().any(|prefix| text.starts_with(prefix))
-        || SKIPPED_NAMES.iter().any(|name| path.ends_with(name))
-        || path.ends_with(GENERATED_MODULE)
+    prefixes.iter().any(|prefix| text.starts_with(prefix)) || path.ends_with(GENERATED_MODULE)
 }
 
 /// Creates a directory that the job's account can read, in place of any file or link.

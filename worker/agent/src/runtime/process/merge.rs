@@ -10,16 +10,17 @@ mod peers;
 #[cfg(test)]
 mod tests;
 mod update;
-mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use muster_disk::human_size;
+use muster_folders::outputs::CopyRecords;
 use muster_folders::tree;
 use muster_model::{Fence, LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
+use muster_outputs::versions::{self, Absorbed, Choice, Versions, absorb};
 use muster_privileges::ownership;
 use muster_shim::Failure;
 use tokio::task::JoinSet;
@@ -33,7 +34,6 @@ use copy::{FolderCopy, Inventory, Start, Starts};
 pub(super) use peers::CopySource;
 pub(crate) use peers::MERGE_REQUEST_PREFIX;
 use peers::{Question, RemoteCopy};
-use versions::{Choice, Versions};
 
 /// Limit for the nodes outside the gang that are asked at the same time.
 const MAX_CONCURRENT_QUESTIONS: usize = 64;
@@ -111,16 +111,19 @@ pub(super) async fn run(
     })
 }
 
-/// Returns the absolute paths of the files that this node has only because of a merge. Blocks.
-pub(super) fn received_files(shared: &Arc<Shared>, job: &Uid) -> io::Result<BTreeSet<PathBuf>> {
-    let copy = FolderCopy::open(shared, job.clone(), PathBuf::new());
-    let merged = copy.merged()?;
-    if merged.0.is_empty() {
-        return Ok(BTreeSet::new());
+/// Returns what the node knows about the copy of a job's folder at `path`. Blocks.
+pub(super) fn copy_records(
+    shared: &Arc<Shared>,
+    job: &Uid,
+    path: &Path,
+) -> io::Result<CopyRecords> {
+    let copy = FolderCopy::open(shared, job.clone(), path.file_name().unwrap_or_default().into());
+    let mut records = copy.read_records()?;
+    // The outputs of a finished job may have been moved here from the node that wrote them.
+    if let Some(start) = copy.starts()?.last {
+        records.history.node = start.node;
     }
-
-    let Some(start) = copy.starts()?.last else { return Ok(BTreeSet::new()) };
-    copy.as_job(|root| Ok(files::received(root, &merged, &start.node)))
+    Ok(records)
 }
 
 impl Merge<'_> {
@@ -222,9 +225,18 @@ impl Merge<'_> {
         copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));
         let choices = versions::choose(&copies, self.gang);
 
+        let mut absorbed = own.absorbed.clone();
+        for (remote, inventory) in &found {
+            absorb(&mut absorbed, inventory.absorbed.clone());
+            let generation = inventory.last.as_ref().map(|start| start.fence.generation);
+            absorb(&mut absorbed, generation.map(|generation| (remote.node.clone(), generation)));
+        }
+        absorb(&mut absorbed, own.last.clone().map(|start| (start.node, start.fence.generation)));
+
         let mut sources = vec![None];
         sources.extend(found.into_iter().map(|(remote, _)| Some(remote)));
         self.update(&own, choices, &sources).await?;
+        self.record_absorbed(absorbed).await?;
         Ok(true)
     }
 
@@ -254,11 +266,18 @@ impl Merge<'_> {
             return Ok(false);
         }
 
+        let absorbed = merged.absorbed;
         let Versions(merged) = merged.versions;
         let choices =
             merged.into_iter().map(|(path, version)| (path, Choice { version, source: 0 }));
         self.update(&own, choices.collect(), &[Some(remote)]).await?;
+        self.record_absorbed(absorbed).await?;
         Ok(true)
+    }
+
+    /// Notes whose files this node now has, so that readers of the outputs can do without them.
+    async fn record_absorbed(&self, absorbed: Absorbed) -> io::Result<()> {
+        self.copy.blocking(move |copy| copy.write_absorbed(&absorbed)).await
     }
 
     /// Returns the inventories of the gang's other nodes, in their order.

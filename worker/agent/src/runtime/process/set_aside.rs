@@ -28,7 +28,6 @@ use super::{folder, isolation};
 use crate::runtime::contract::EventKind;
 use snapshots::{KEPT_DAYS, Snapshots, Unfinished};
 use written::Search;
-pub(super) use written::{SKIPPED_MARKERS, SKIPPED_NAMES};
 
 /// A stopping agent finishes the copies, because the program already runs.
 const SET_ASIDE: TaskKind =

@@ -6,24 +6,25 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use muster_blobs::Digest;
-use muster_disk::{Durability, write_atomic_private};
+use muster_disk::{Durability, optional, write_atomic_private};
+use muster_folders::outputs::CopyRecords;
 use muster_folders::{List, tree};
 use muster_model::{Fence, Uid};
+use muster_outputs::versions::{Absorbed, History, Versions};
 use muster_privileges::{Account, Confinement, access_files};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
-use super::files::Scan;
-use super::versions::Versions;
+use super::files;
 use crate::runtime::process::folder::NAME_FILE;
 use crate::runtime::process::isolation;
 use crate::runtime::process::shared::Shared;
 
 const STARTS_FILE: &str = "starts.json";
+const ABSORBED_FILE: &str = "absorbed.json";
 const MERGED_FILE: &str = "merged.json";
 
 /// How far the starts of a job on this node have come.
@@ -61,6 +62,8 @@ pub(super) struct Inventory {
     /// Says which files are left out of `versions` because they are unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) warning: Option<String>,
+    #[serde(default, skip_serializing_if = "Absorbed::is_empty")]
+    pub(super) absorbed: Absorbed,
 }
 
 /// A copy. All methods but [`FolderCopy::blocking`] block.
@@ -126,6 +129,14 @@ impl FolderCopy {
         read_record(&self.records().join(MERGED_FILE))
     }
 
+    pub(super) fn absorbed(&self) -> io::Result<Absorbed> {
+        read_record(&self.records().join(ABSORBED_FILE))
+    }
+
+    pub(super) fn write_absorbed(&self, absorbed: &Absorbed) -> io::Result<()> {
+        write_record(&self.records().join(ABSORBED_FILE), absorbed)
+    }
+
     pub(super) fn write_starts(&self, starts: &Starts) -> io::Result<()> {
         write_record(&self.records().join(STARTS_FILE), starts)
     }
@@ -142,36 +153,48 @@ impl FolderCopy {
         self.shared.images.sent_files(folder)
     }
 
+    fn sent_name(&self) -> io::Result<String> {
+        fs::read_to_string(self.records().join(NAME_FILE))
+    }
+
+    pub(super) fn read_records(&self) -> io::Result<CopyRecords> {
+        let starts_file = self.records().join(STARTS_FILE);
+        let verified = fs::metadata(&starts_file).and_then(|file| file.modified());
+        let history = History {
+            merged: self.merged()?,
+            last_start: self.starts()?.last_fence(),
+            node: self.shared.config.node.name.clone(),
+        };
+        Ok(CopyRecords {
+            name: self.name.clone(),
+            sent: self.sent_files(&self.sent_name()?),
+            history,
+            verified: optional(&starts_file, verified)?,
+            absorbed: self.absorbed()?,
+        })
+    }
+
     /// Searches the copy for what the job has changed.
     pub(super) fn inventory(&self) -> io::Result<Inventory> {
-        let name_file = self.records().join(NAME_FILE);
-        let folder = fs::read_to_string(&name_file)?;
-        let sent = self.sent_files(&folder);
-        let unpacked = fs::metadata(&name_file)?.created().unwrap_or(UNIX_EPOCH);
-        let starts = self.starts()?;
-        let merged = self.merged()?;
-
-        let root = self.root();
-        let scan = Scan {
-            root: &root,
-            name: &self.name,
-            sent: sent.as_ref(),
-            unpacked,
-            merged: &merged,
-            last_start: starts.last_fence(),
-            node: &self.shared.config.node.name,
-        };
-        let (versions, unreadable) = self.as_job(|_| scan.run())?;
+        let last = self.starts()?.last;
+        let records = self.read_records()?;
+        let (versions, unreadable) = self.as_job(|root| files::scan(root, &records))?;
         let warning = unreadable.iter().min().map(|first| {
             format!(
                 "files that the job cannot read on node {} are not copied to its other nodes ({} \
                  in all, such as {}); change their modes if the ranks need them",
-                scan.node,
+                records.history.node,
                 unreadable.len(),
                 first.display()
             )
         });
-        Ok(Inventory { last: starts.last, sent: folder, versions, warning })
+        Ok(Inventory {
+            last,
+            sent: self.sent_name()?,
+            versions,
+            warning,
+            absorbed: records.absorbed,
+        })
     }
 
     /// Returns the SHA-256 of each file.

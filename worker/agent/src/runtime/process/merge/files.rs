@@ -4,16 +4,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
-use muster_folders::{EntryKind, List};
-use muster_model::{CheckpointId, Fence, Generation};
+use muster_folders::outputs::{CopyRecords, Scan, modification_time};
+use muster_model::Generation;
+use muster_outputs::Class;
+use muster_outputs::versions::{Change, Choices, Kind, Version, Versions, is_within};
 
-use super::versions::{Change, Choices, Kind, Version, Versions, is_within};
-use crate::runtime::process::set_aside::{SKIPPED_MARKERS, SKIPPED_NAMES};
 use crate::runtime::process::sweep::remove_directory;
 
 /// The directory in the root where files from other nodes wait for their place.
@@ -23,141 +21,30 @@ pub(super) const REPLACED_DIR: &str = ".muster-replaced";
 /// The number of restarts whose replaced files are kept.
 const KEPT_RESTARTS: usize = 10;
 const OWNER_MAY_READ: u32 = 0o400;
-/// Muster's own directories, and the module's unfinished checkpoints.
-const SKIPPED_PREFIXES: [&str; 3] = [".muster-", ".staging-step-", ".unused-step-"];
 
-/// A search for what a job has changed in a copy.
-#[derive(Debug)]
-pub(super) struct Scan<'a> {
-    /// The copy's parent directory, to which a job writes with `../`.
-    pub(super) root: &'a Path,
-    /// The name of the copy in the root.
-    pub(super) name: &'a Path,
-    pub(super) sent: Option<&'a List>,
-    /// When the files that were sent had been written.
-    pub(super) unpacked: SystemTime,
-    /// The result of the node's latest merge.
-    pub(super) merged: &'a Versions,
-    pub(super) last_start: Option<Fence>,
-    pub(super) node: &'a str,
-}
-
-impl Scan<'_> {
-    /// Also returns the paths that are left out because the job itself cannot read them.
-    pub(super) fn run(&self) -> io::Result<(Versions, Vec<PathBuf>)> {
-        let mut unreadable = Vec::new();
-        let mut versions = Versions::default();
-        let mut found = BTreeSet::new();
-        let mut skipped = BTreeSet::new();
-        let mut directories = vec![PathBuf::new()];
-        while let Some(directory) = directories.pop() {
-            for entry in fs::read_dir(self.root.join(&directory))? {
-                let entry = entry?;
-                let path = directory.join(entry.file_name());
-                let metadata = entry.metadata()?;
-                if metadata.is_dir() && path != self.name && is_skipped(&entry.path()) {
-                    if is_closed(&entry.path()) {
-                        unreadable.push(path.clone());
-                    }
-                    skipped.insert(path);
-                    continue;
-                }
-                if metadata.is_dir() {
-                    directories.push(path.clone());
-                }
-                if metadata.is_file() && metadata.mode() & OWNER_MAY_READ == 0 {
-                    unreadable.push(path.clone());
-                }
-                if let Some(version) = self.version_of(&path, &metadata)? {
-                    versions.0.insert(path.clone(), version);
-                }
-                found.insert(path);
-            }
+/// Returns what a job has changed in a copy, and the paths that are left out because the job itself
+/// cannot read them.
+pub(super) fn scan(root: &Path, records: &CopyRecords) -> io::Result<(Versions, Vec<PathBuf>)> {
+    let mut versions = Versions::default();
+    let mut unreadable = Vec::new();
+    let scan = Scan { root, top: Path::new(""), records, is_wanted: Class::is_merged };
+    scan.run(&mut |found| {
+        let is_file = matches!(found.version.kind, Kind::File { .. });
+        if found.is_closed || (is_file && found.mode & OWNER_MAY_READ == 0) {
+            unreadable.push(found.path);
+        } else if !found.is_sent {
+            versions.0.insert(found.path, found.version);
         }
-
-        let sent = self.sent.map_or(&[][..], List::entries);
-        let sent = sent.iter().map(|entry| self.name.join(&entry.path));
-        for path in sent.chain(self.merged.0.keys().cloned()) {
-            if !found.contains(&path) && !is_within(&path, |parent| skipped.contains(parent)) {
-                let version = self.version(&path, Kind::Deleted, 0);
-                versions.0.insert(path, version);
-            }
-        }
-        Ok((versions, unreadable))
-    }
-
-    /// Returns `None` for what was sent, and for unreadable files, sockets, pipes and devices.
-    fn version_of(&self, path: &Path, metadata: &Metadata) -> io::Result<Option<Version>> {
-        if !self.merged.0.contains_key(path) && self.was_sent(path, metadata)? {
-            return Ok(None);
-        }
-
-        let kind = if metadata.is_dir() {
-            Kind::Directory
-        } else if metadata.is_file() && metadata.mode() & OWNER_MAY_READ != 0 {
-            Kind::File { size: metadata.len() }
-        } else if metadata.is_symlink() {
-            let target = fs::read_link(self.root.join(path))?;
-            match target.strip_prefix(self.root) {
-                Ok(inside) => Kind::InnerLink(inside.as_os_str().to_owned()),
-                Err(_) => Kind::Link(target.as_os_str().to_owned()),
-            }
-        } else {
-            return Ok(None);
-        };
-        Ok(Some(self.version(path, kind, modification_time(metadata))))
-    }
-
-    /// Returns the merged version if it is unchanged, or else one of the node's latest start.
-    fn version(&self, path: &Path, kind: Kind, modified: i64) -> Version {
-        let merged = self.merged.0.get(path);
-        match merged {
-            Some(merged) if merged.kind == kind && merged.modified == modified => merged.clone(),
-            _ => Version {
-                kind,
-                fence: self.last_start,
-                writer: self.node.to_owned(),
-                holder: self.node.to_owned(),
-                modified,
-                is_per_node: merged.is_some_and(|merged| merged.is_per_node),
-            },
-        }
-    }
-
-    fn was_sent(&self, path: &Path, metadata: &Metadata) -> io::Result<bool> {
-        if path == self.name {
-            return Ok(true);
-        }
-        let (Some(sent), Ok(inside)) = (self.sent, path.strip_prefix(self.name)) else {
-            return Ok(false);
-        };
-        Ok(match sent.get(inside) {
-            None => false,
-            Some(EntryKind::Directory) => metadata.is_dir(),
-            Some(EntryKind::Link(_)) => sent.has(inside, &self.root.join(path)),
-            Some(EntryKind::File { content, .. }) => {
-                // The time spares a restart from reading all that was sent.
-                metadata.is_file()
-                    && metadata.len() == content.size()
-                    && (metadata.modified()? < self.unpacked
-                        || sent.has(inside, &self.root.join(path)))
-            }
-        })
-    }
+        Ok(())
+    })?;
+    Ok((versions, unreadable))
 }
 
 /// Whether a directory belongs to its node alone, or is closed to the job itself.
 fn is_skipped(directory: &Path) -> bool {
     let name = directory.file_name().unwrap_or_default();
-    SKIPPED_PREFIXES.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
-        || SKIPPED_NAMES.iter().any(|skipped| name == *skipped)
-        || name.to_str().and_then(CheckpointId::of_folder).is_some()
-        || SKIPPED_MARKERS.iter().any(|marker| directory.join(marker).exists())
-        || is_closed(directory)
-}
-
-fn is_closed(directory: &Path) -> bool {
-    fs::read_dir(directory).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    !Class::of_directory(name, |marker| directory.join(marker).exists()).is_merged()
+        || fs::read_dir(directory).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Leaves out what would go into a directory that belongs to this node alone.
@@ -174,14 +61,6 @@ pub(super) fn without_skipped(root: &Path, name: &Path, mut choices: Choices) ->
     choices
 }
 
-/// Returns 0 for anything but a regular file.
-fn modification_time(metadata: &Metadata) -> i64 {
-    if !metadata.is_file() {
-        return 0;
-    }
-    metadata.mtime().wrapping_mul(1_000_000_000).wrapping_add(metadata.mtime_nsec())
-}
-
 /// Returns the record of a merge, with the times of this node's files.
 pub(super) fn record(root: &Path, choices: Choices) -> io::Result<Versions> {
     let mut versions = Versions::default();
@@ -193,26 +72,6 @@ pub(super) fn record(root: &Path, choices: Choices) -> io::Result<Versions> {
         versions.0.insert(path, version);
     }
     Ok(versions)
-}
-
-/// Returns the absolute paths of the files that a node has only because of a merge.
-pub(super) fn received(root: &Path, merged: &Versions, node: &str) -> BTreeSet<PathBuf> {
-    let mut paths = BTreeSet::new();
-    for (path, version) in merged.0.iter().filter(|(_, version)| version.holder != node) {
-        let path = root.join(path);
-        let is_unchanged = match &version.kind {
-            Kind::File { size } => fs::symlink_metadata(&path).is_ok_and(|found| {
-                found.len() == *size && modification_time(&found) == version.modified
-            }),
-            Kind::Link(target) => fs::read_link(&path).is_ok_and(|to| to == Path::new(target)),
-            Kind::InnerLink(target) => fs::read_link(&path).is_ok_and(|to| to == root.join(target)),
-            Kind::Directory | Kind::Deleted => false,
-        };
-        if is_unchanged {
-            paths.insert(path);
-        }
-    }
-    paths
 }
 
 /// A change, with the path of its new file in [`INCOMING_DIR`] if it has one.

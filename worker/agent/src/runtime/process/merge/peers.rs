@@ -106,7 +106,9 @@ fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
         }
         Question::AnyInventory if copy.exists() => Some(copy.inventory()?),
         Question::Merged(fence) if starts.last_fence() == Some(*fence) => {
-            Some(Inventory { last: starts.last, versions: copy.merged()?, ..Inventory::default() })
+            let versions = copy.merged()?;
+            let absorbed = copy.absorbed()?;
+            Some(Inventory { last: starts.last, versions, absorbed, ..Inventory::default() })
         }
         _ => None,
     };

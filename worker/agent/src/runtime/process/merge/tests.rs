@@ -1,13 +1,13 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
+use muster_folders::outputs::CopyRecords;
 use muster_model::{Attempt, Fence, Generation};
+use muster_outputs::versions::{self, Choice, Choices, History, Kind, PerNodePaths, Versions};
 
 use super::copy::Start;
-use super::files::{self, INCOMING_DIR, Installation, Scan, Staged};
-use super::versions::{self, Choice, Choices, Kind, PerNodePaths, Versions};
+use super::files::{self, INCOMING_DIR, Installation, Staged};
 use super::{has_previous_gang, loss_notice};
 
 const NAME: &str = "project";
@@ -53,16 +53,17 @@ impl Node {
     }
 
     fn scan_with_unreadable(&self) -> (Versions, Vec<PathBuf>) {
-        let scan = Scan {
-            root: self.root.path(),
-            name: Path::new(NAME),
-            sent: None,
-            unpacked: UNIX_EPOCH,
-            merged: &self.merged,
-            last_start: self.last_start,
-            node: self.name,
-        };
-        scan.run().unwrap()
+        let merged = self.merged.clone();
+        let history = History { merged, last_start: self.last_start, node: self.name.into() };
+        let records = CopyRecords { name: NAME.into(), history, ..CopyRecords::default() };
+        files::scan(self.root.path(), &records).unwrap()
+    }
+
+    /// Returns the files that another node offers to readers of version 0.4.
+    fn received(&self) -> Vec<PathBuf> {
+        let mut versions = self.scan().0;
+        versions.retain(|_, version| version.kind.is_file_or_link() && version.holder != self.name);
+        versions.keys().map(|path| self.root.path().join(path)).collect()
     }
 
     /// Returns the number of files that were copied.
@@ -157,7 +158,7 @@ fn each_node_keeps_the_state_that_it_saved_under_a_common_name() {
     first.write("state.pt", "a 100");
     restart(Generation(4), &mut [&mut first, &mut second], &[]);
     assert_eq!(second.read("state.pt").unwrap(), "b 10");
-    assert!(files::received(second.root.path(), &second.merged, second.name).is_empty());
+    assert!(second.received().is_empty());
 }
 
 #[test]
@@ -248,13 +249,10 @@ fn exactly_one_node_offers_a_merged_file_as_an_output() {
     left.write("best.pt", "best");
     restart(Generation(2), &mut [&mut first, &mut second], &[&left]);
 
-    let received = |node: &Node| -> Vec<PathBuf> {
-        files::received(node.root.path(), &node.merged, node.name).into_iter().collect()
-    };
-    assert_eq!(received(&first), [first.path("rank-1.pt")]);
-    assert_eq!(received(&second), [second.path("best.pt")]);
+    assert_eq!(first.received(), [first.path("rank-1.pt")]);
+    assert_eq!(second.received(), [second.path("best.pt")]);
     second.write("best.pt", "better");
-    assert!(received(&second).is_empty());
+    assert!(second.received().is_empty());
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_folders::List;
+use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 
@@ -18,13 +19,8 @@ use super::Error;
 const MAX_ENTRIES: usize = 500_000;
 /// A directory with more entries than this, none of them new, is taken for a data set.
 pub(super) const DATA_SET_ENTRIES: usize = 500;
-/// Directories that tools fill.
-pub(in crate::runtime::process) const SKIPPED_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
 /// The kernel's files always look new. A job may be submitted from `/`.
 const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
-/// Entries that mark a directory as an environment or a cache.
-pub(in crate::runtime::process) const SKIPPED_MARKERS: [&str; 3] =
-    ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 
 #[derive(Debug)]
 pub(super) struct Search<'a> {
@@ -95,7 +91,7 @@ impl Search<'_> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(&absolute)? {
             let entry = entry?;
-            let is_marker = SKIPPED_MARKERS.iter().any(|marker| entry.file_name() == *marker);
+            let is_marker = CACHE_MARKERS.iter().any(|marker| entry.file_name() == *marker);
             let is_data_set = !has_new_entries && entries.len() == DATA_SET_ENTRIES;
             if !is_top && (is_marker || is_data_set) {
                 return Ok(Vec::new());
@@ -108,7 +104,7 @@ impl Search<'_> {
     pub(super) fn is_skipped(&self, directory: &DirEntry) -> bool {
         let name = directory.file_name();
         name.as_bytes().starts_with(b".")
-            || SKIPPED_NAMES.iter().any(|skipped| name == *skipped)
+            || Class::of_directory(&name, |_| false).is_generated()
             || SKIPPED_PATHS.iter().any(|skipped| directory.path() == Path::new(skipped))
             || directory.path() == self.excluded
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
-use muster_model::Fence;
+use muster_model::{Fence, Generation};
 use serde::{Deserialize, Serialize};
 
 /// What a job has put at a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Kind {
+pub enum Kind {
     File {
         size: u64,
     },
@@ -22,25 +22,26 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    fn is_file_or_link(&self) -> bool {
+    /// Whether it holds data of its own.
+    pub fn is_file_or_link(&self) -> bool {
         !matches!(self, Self::Directory | Self::Deleted)
     }
 }
 
 /// One write to a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Version {
-    pub(super) kind: Kind,
+pub struct Version {
+    pub kind: Kind,
     /// The start in which it was written. `None` if the node has not recorded that start.
-    pub(super) fence: Option<Fence>,
+    pub fence: Option<Fence>,
     /// The node on which it was written.
-    pub(super) writer: String,
+    pub writer: String,
     /// The node of the gang that offers it as an output of the job.
-    pub(super) holder: String,
+    pub holder: String,
     /// The modification time of this node's file in nanoseconds, which reveals a later write.
-    pub(super) modified: i64,
+    pub modified: i64,
     /// Whether several nodes have written the path in one start. Each may keep its own state there.
-    pub(super) is_per_node: bool,
+    pub is_per_node: bool,
 }
 
 impl Version {
@@ -57,7 +58,7 @@ impl Version {
             && (is_unknown || self.fence == other.fence)
     }
 
-    fn has_same_content(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
         let is_same_write = self.fence == other.fence && self.writer == other.writer;
         self.kind == other.kind && (is_same_write || !matches!(self.kind, Kind::File { .. }))
     }
@@ -67,7 +68,7 @@ impl Version {
 /// which is the copy's parent directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Vec<(OsString, Version)>", try_from = "Vec<(OsString, Version)>")]
-pub(super) struct Versions(pub(super) BTreeMap<PathBuf, Version>);
+pub struct Versions(pub BTreeMap<PathBuf, Version>);
 
 impl From<Versions> for Vec<(OsString, Version)> {
     fn from(versions: Versions) -> Self {
@@ -78,7 +79,7 @@ impl From<Versions> for Vec<(OsString, Version)> {
 /// A path that is empty, or that could lead out of a copy.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is not a path in a folder", .0.display())]
-pub(super) struct InvalidPath(PathBuf);
+pub struct InvalidPath(PathBuf);
 
 impl TryFrom<Vec<(OsString, Version)>> for Versions {
     type Error = InvalidPath;
@@ -87,8 +88,7 @@ impl TryFrom<Vec<(OsString, Version)>> for Versions {
         let mut versions = BTreeMap::new();
         for (path, version) in entries {
             let path = PathBuf::from(path);
-            let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-            if !is_plain || path.as_os_str().is_empty() {
+            if !is_plain(&path) || path.as_os_str().is_empty() {
                 return Err(InvalidPath(path));
             }
             versions.insert(path, version);
@@ -97,19 +97,58 @@ impl TryFrom<Vec<(OsString, Version)>> for Versions {
     }
 }
 
-/// The version that a gang continues with.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Choice {
-    pub(super) version: Version,
-    /// The index of a copy that has it.
-    pub(super) source: usize,
+/// What a node has recorded about its copy.
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    /// The result of the node's latest merge.
+    pub merged: Versions,
+    pub last_start: Option<Fence>,
+    pub node: String,
 }
 
-pub(super) type Choices = BTreeMap<PathBuf, Choice>;
+impl History {
+    /// Returns the version of what is at a path now: the merged one if it is unchanged, or else one
+    /// of the node's latest start.
+    pub fn version(&self, path: &Path, kind: Kind, modified: i64) -> Version {
+        let merged = self.merged.0.get(path);
+        match merged {
+            Some(merged) if merged.kind == kind && merged.modified == modified => merged.clone(),
+            _ => Version {
+                kind,
+                fence: self.last_start,
+                writer: self.node.clone(),
+                holder: self.node.clone(),
+                modified,
+                is_per_node: merged.is_some_and(|merged| merged.is_per_node),
+            },
+        }
+    }
+}
+
+/// For each node whose files a merge has taken over, the last generation that it had run by then.
+pub type Absorbed = BTreeMap<String, Generation>;
+
+/// Adds to `absorbed`, keeping the later generation of each node.
+pub fn absorb(absorbed: &mut Absorbed, more: impl IntoIterator<Item = (String, Generation)>) {
+    for (node, generation) in more {
+        let known = absorbed.entry(node).or_default();
+        *known = generation.max(*known);
+    }
+}
+
+/// The version that a gang continues with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Choice {
+    pub version: Version,
+    /// The index of a copy that has it.
+    pub source: usize,
+}
+
+pub type Choices = BTreeMap<PathBuf, Choice>;
 
 /// Returns the union of `copies`. A later start wins over an earlier one. Within one start, a write
 /// wins over a deletion, and then the first copy wins. `gang` has the names of the gang's nodes.
-pub(super) fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
+pub fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
     let mut choices = Choices::new();
     for (source, copy) in copies.iter().enumerate() {
         for (path, version) in &copy.0 {
@@ -153,19 +192,19 @@ pub(super) fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
 
 /// What a node has to do to one path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Change {
-    pub(super) path: PathBuf,
-    pub(super) kind: Kind,
-    pub(super) source: usize,
+pub struct Change {
+    pub path: PathBuf,
+    pub kind: Kind,
+    pub source: usize,
     /// Whether the node's own file may have the same content, because it has the same size.
-    pub(super) may_be_equal: bool,
+    pub may_be_equal: bool,
     /// Whether the node's own file must be kept, because the new one was not written after it.
-    pub(super) keeps_own: bool,
+    pub keeps_own: bool,
 }
 
 /// Returns how to get from a node's `own` versions to `choices`, parents first. `last_start` is the
 /// node's latest start, whose writes no other node has seen.
-pub(super) fn changes(own: &Versions, last_start: Option<Fence>, choices: &Choices) -> Vec<Change> {
+pub fn changes(own: &Versions, last_start: Option<Fence>, choices: &Choices) -> Vec<Change> {
     let mut changes = Vec::new();
     for (path, Choice { version, source }) in choices {
         let own = own.0.get(path);
@@ -189,16 +228,16 @@ pub(super) fn changes(own: &Versions, last_start: Option<Fence>, choices: &Choic
 
 /// The paths at which each node may have a state of its own.
 #[derive(Debug, Default)]
-pub(super) struct PerNodePaths {
+pub struct PerNodePaths {
     /// The node keeps what it has written, which differs from another node's version.
-    pub(super) own: Vec<PathBuf>,
+    pub own: Vec<PathBuf>,
     /// The node has no version, and gets that of another node.
-    pub(super) foreign: Vec<PathBuf>,
+    pub foreign: Vec<PathBuf>,
 }
 
 /// Removes the changes that would replace a state of `node` with that of another node, such as a
 /// shard that every node saves under one name, and chooses the `own` versions instead.
-pub(super) fn leave_own_state(
+pub fn leave_own_state(
     node: &str,
     own: &Versions,
     last_start: Option<Fence>,
@@ -233,6 +272,11 @@ pub(super) fn leave_own_state(
 }
 
 /// Returns whether a path or one of its parents satisfies `is_match`.
-pub(super) fn is_within(path: &Path, is_match: impl FnMut(&Path) -> bool) -> bool {
+pub fn is_within(path: &Path, is_match: impl FnMut(&Path) -> bool) -> bool {
     path.ancestors().filter(|parent| !parent.as_os_str().is_empty()).any(is_match)
+}
+
+/// Returns whether a path stays inside the directory that it is joined to.
+pub fn is_plain(path: &Path) -> bool {
+    path.components().all(|part| matches!(part, Component::Normal(_)))
 }

@@ -1,0 +1,206 @@
+//! The outputs of a job: what it has written on its nodes, and only they have.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use muster_client::{Client, Error as ClientError, api};
+use muster_disk::human_size;
+use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node};
+use muster_model::ErrorCode;
+use serde_json::{Value, json};
+
+use crate::exit::Failure;
+use crate::output::{Spinner, TextTable, counted, line, print_message, print_rows};
+
+/// How long a command that only mentions the outputs waits for their names.
+const MENTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A longer description shows only the entries at the top.
+const MAX_ROWS: usize = 20;
+
+/// The nodes of a job.
+pub(crate) struct Outputs {
+    pub(crate) nodes: JobNodes,
+    /// False if the nodes keep no files for such a job.
+    may_exist: bool,
+}
+
+/// What a command can say about the outputs of a job.
+pub(crate) enum Known {
+    Listed(Listing),
+    /// The nodes keep no files for such a job.
+    Nothing,
+    /// The cluster is too old or too slow to list them, or the caller may not read them.
+    Unknown,
+}
+
+impl Outputs {
+    /// Finds the nodes of a job, or that of one `replica`. Returns `None` if they can only send
+    /// archives.
+    pub(crate) async fn find(
+        client: &Client,
+        job: &api::Ref,
+        replica: &str,
+    ) -> Result<Option<Self>, ClientError> {
+        let api::Ref { kind, namespace, name, .. } = job.clone();
+        // `Job` alone would mean a job of any kind.
+        let kind = if kind == "Job" { "jobs.batch".into() } else { kind };
+        let job = api::FindOutputsRequest { kind, namespace, name, replica: replica.to_owned() };
+        let found = match client.find_outputs(job.clone()).await {
+            Err(error) if error.is_unimplemented() => return Ok(None),
+            found => found?,
+        };
+
+        let mut nodes = Vec::new();
+        for record in found.nodes {
+            let request = api::AskOutputsRequest {
+                job: Some(job.clone()),
+                uid: found.uid.clone(),
+                node: record.name.clone(),
+                question: None,
+            };
+            let holder = Arc::new(RemoteNode { client: client.clone(), request });
+            nodes.push(Node { record, holder });
+        }
+        let api::FindOutputsReply { has_copies, removed_nodes, has_outputs, .. } = found;
+        Ok(Some(Self {
+            nodes: JobNodes { nodes, has_copies, removed_nodes },
+            may_exist: has_outputs,
+        }))
+    }
+
+    /// Lists everything that the job has written, for a command that copies it. Returns `None` for
+    /// a job that ran in the user's folder and left nothing in `/tmp`.
+    pub(crate) async fn list(&self, job: &api::Ref) -> Option<Listing> {
+        if !self.may_exist {
+            return None;
+        }
+        let message = format!("listing the files of {}", job.name);
+        let mut listing = Spinner::show_during(&message, self.nodes.list()).await;
+        if self.nodes.has_copies {
+            self.warn_of_removed_nodes(job);
+            return Some(listing);
+        }
+
+        // Such a job needs none of its nodes for what it has written to its folder.
+        for gap in std::mem::take(&mut listing.gaps) {
+            print_message(format!("warning: {} may have left files in /tmp, but {gap}", job.name));
+        }
+        let has_files = listing.files().next().is_some();
+        has_files.then_some(listing)
+    }
+
+    pub(crate) fn warn_of_removed_nodes(&self, job: &api::Ref) {
+        if self.nodes.has_copies && self.nodes.removed_nodes > 0 {
+            print_message(format!(
+                "warning: {} has also run on {} that the cluster no longer has; any files that \
+                 only those had are lost",
+                job.name,
+                counted(self.nodes.removed_nodes as usize, "node")
+            ));
+        }
+    }
+}
+
+/// A node that is asked through the coordinator.
+struct RemoteNode {
+    client: Client,
+    request: api::AskOutputsRequest,
+}
+
+impl Holder for RemoteNode {
+    fn ask(&self, question: api::OutputsQuestion) -> Answer {
+        let client = self.client.clone();
+        let request = api::AskOutputsRequest { question: Some(question), ..self.request.clone() };
+        let opening = Box::pin(async move { client.ask_outputs(request).await });
+        let pieces = stream::once(opening).map_ok(|pieces| {
+            stream::try_unfold(pieces, |mut pieces| async {
+                Ok(pieces.next().await?.map(|piece| (piece.data, pieces)))
+            })
+        });
+        pieces.try_flatten().map_err(|error: ClientError| io::Error::other(error)).boxed()
+    }
+}
+
+/// Lists the outputs for a command that goes on without them.
+pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
+    let listing = async {
+        match Outputs::find(client, job, "").await {
+            Ok(Some(outputs)) if outputs.may_exist => Known::Listed(outputs.nodes.list().await),
+            Ok(Some(_)) => Known::Nothing,
+            Ok(None) | Err(_) => Known::Unknown,
+        }
+    };
+    tokio::time::timeout(MENTION_TIMEOUT, Box::pin(listing)).await.unwrap_or(Known::Unknown)
+}
+
+/// Names the files that the deletion of a job takes along.
+pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
+    let Known::Listed(listing) = known(client, job).await else { return };
+    let name = &job.name;
+    if listing.files().next().is_some() {
+        let files = listing.summary();
+        print_message(format!("warning: the files that {name} wrote are deleted with it: {files}"));
+    }
+    if let Err(error) = listing.require_complete() {
+        print_message(format!("warning: further files may be deleted with {name}: {error}"));
+    }
+}
+
+/// Turns the error of a listing or a download into that of a command.
+pub(crate) fn failure(job: &api::Ref, error: outputs::Error) -> Failure {
+    match error {
+        outputs::Error::Io(error) => error.into(),
+        error => Failure::refused(ErrorCode::NOT_FOUND, format!("{}: {error}", job.name)),
+    }
+}
+
+/// Returns the outputs for `muster describe -o json`.
+pub(crate) fn to_json(listing: &Listing) -> Value {
+    let mut files = Vec::new();
+    for output in listing.files() {
+        files.push(json!({
+            "path": listing.path_of(output).to_string_lossy(),
+            "bytes": output.size(),
+            "generation": output.generation,
+            "nodes": listing.holders_of(output),
+        }));
+    }
+    let missing: Vec<String> = listing.gaps.iter().map(ToString::to_string).collect();
+    json!({"files": files, "missing": missing})
+}
+
+/// Prints the section of `muster describe`, unless there is nothing to say.
+pub(crate) fn print(listing: &Listing) {
+    let count = listing.files().count();
+    if count == 0 && listing.gaps.is_empty() {
+        return;
+    }
+
+    line("\nOutputs:");
+    let mut rows = Vec::new();
+    let row = |path: &std::path::Path, bytes, last| {
+        vec![format!("  {}", path.to_string_lossy().escape_debug()), human_size(bytes), last]
+    };
+    if count > MAX_ROWS {
+        let totals = listing.totals();
+        for (name, (files, bytes)) in totals.iter().take(MAX_ROWS) {
+            rows.push(row(name, *bytes, files.to_string()));
+        }
+        print_rows(&TextTable { header: vec!["  PATH", "SIZE", "FILES"], rows });
+        if totals.len() > MAX_ROWS {
+            line(format!("  and {} more; -o json lists all", totals.len() - MAX_ROWS));
+        }
+    } else if count > 0 {
+        for output in listing.files() {
+            let nodes = listing.holders_of(output).join(", ");
+            rows.push(row(&listing.path_of(output), output.size(), nodes));
+        }
+        print_rows(&TextTable { header: vec!["  PATH", "SIZE", "NODES"], rows });
+    }
+
+    if let Err(error) = listing.require_complete() {
+        line(format!("  incomplete: {error}"));
+    }
+}

@@ -1,0 +1,91 @@
+//! The `FindOutputs` and `AskOutputs` calls, through which a client reads the outputs of a job.
+
+use futures_util::TryStreamExt as _;
+use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
+use muster_folders::outputs::JobNodes;
+use muster_model::{AccessRole, ErrorCode, Rank, Uid};
+use muster_proto::v1 as wire;
+use muster_sessions::NoListing;
+use tonic::{Code, Request, Status};
+
+use super::api::ApiContext;
+use super::apply::namespace;
+use super::files::Chunks;
+
+/// The nodes of a job that the caller may read.
+struct Found {
+    uid: Uid,
+    has_outputs: bool,
+    nodes: JobNodes,
+}
+
+pub(super) async fn find(
+    context: &ApiContext,
+    request: Request<wire::FindOutputsRequest>,
+) -> Result<wire::FindOutputsReply, Status> {
+    let caller = caller(&request)?;
+    let Found { uid, has_outputs, nodes } = look_up(context, caller, request.into_inner()).await?;
+    Ok(wire::FindOutputsReply {
+        uid: uid.0,
+        has_outputs,
+        has_copies: nodes.has_copies,
+        nodes: nodes.nodes.into_iter().map(|node| node.record).collect(),
+        removed_nodes: nodes.removed_nodes,
+    })
+}
+
+pub(super) async fn ask(
+    context: &ApiContext,
+    request: Request<wire::AskOutputsRequest>,
+) -> Result<Chunks, Status> {
+    let caller = caller(&request)?;
+    let wire::AskOutputsRequest { job, uid, node, question } = request.into_inner();
+    let found = look_up(context, caller, job.unwrap_or_default()).await?;
+    if found.uid.0 != uid {
+        return Err(not_found("the job has been replaced by another of its name".to_owned()));
+    }
+
+    let mut nodes = found.nodes.nodes.iter();
+    let Some(node) = nodes.find(|candidate| candidate.record.name == node) else {
+        return Err(not_found(format!("node {node} no longer has files of the job")));
+    };
+    let answer = node.holder.ask(question.unwrap_or_default());
+    let pieces = answer.map_ok(|data| wire::FilesPiece { data });
+    Ok(Box::pin(pieces.map_err(|error| not_found(error.to_string()))))
+}
+
+async fn look_up(
+    context: &ApiContext,
+    caller: Caller,
+    request: wire::FindOutputsRequest,
+) -> Result<Found, Status> {
+    let wire::FindOutputsRequest { kind, namespace: job_namespace, name, replica } = request;
+    let scope = namespace(&job_namespace)?;
+    audit::object("jobs", scope.as_str(), &name);
+    caller.require(AccessRole::Editor, Some(&scope), "read files of jobs")?;
+
+    let (id, _) = context.find(&kind, &job_namespace, &name).await?;
+    let calls = context.calls.clone();
+    let finding = context.read(move |state| {
+        let job = state.job(id).ok_or_else(|| not_found(NoListing::NoJob.to_string()))?;
+        require_own_account(&caller, job)?;
+
+        let mut rank = None;
+        if !replica.is_empty() {
+            let is_wanted = |rank: &Rank| job.gang.rank_name(*rank) == replica;
+            let wanted = job.gang.ranks().map(|(rank, ..)| rank).find(is_wanted);
+            let unknown = || not_found(format!("job {name} has no replica {replica:?}"));
+            rank = Some(wanted.ok_or_else(unknown)?);
+        }
+
+        // The client then reads archives, as it does from an older coordinator.
+        let unsupported = |error: NoListing| Status::unimplemented(error.to_string());
+        let nodes = calls.nodes_with_outputs(state, id, rank).map_err(unsupported)?;
+        Ok(Found { uid: job.uid.clone(), has_outputs: job.has_files_on_nodes(), nodes })
+    });
+    finding.await?
+}
+
+fn not_found(message: String) -> Status {
+    with_code(Code::NotFound, ErrorCode::NOT_FOUND, message)
+}

@@ -1,0 +1,129 @@
+//! The nodes that hold the outputs of a job, as every reader of outputs needs them.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use muster_folders::outputs::{Answer, Holder, JobNodes, Node};
+use muster_model::{Generation, JobId, NodeId, Rank, ReplicaId};
+use muster_proto::v1 as wire;
+use muster_state::{Job, OutputHolder, State};
+
+use super::AgentCalls;
+
+/// Why the nodes of a job cannot be asked for listings. They may still send archives.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoListing {
+    #[error("the job has been deleted")]
+    NoJob,
+    #[error("the node of that replica is no longer recorded")]
+    NoReplica,
+    #[error("the agent of node {0} is older than 0.5, and cannot list files")]
+    OldAgent(String),
+}
+
+impl AgentCalls {
+    /// Returns the nodes that may hold the outputs of a job, or only the node of one rank.
+    ///
+    /// # Errors
+    /// If the job does not exist, or its nodes cannot list files.
+    pub fn nodes_with_outputs(
+        self: &Arc<Self>,
+        state: &State,
+        id: JobId,
+        rank: Option<Rank>,
+    ) -> Result<JobNodes, NoListing> {
+        let job = state.job(id).ok_or(NoListing::NoJob)?;
+        let mut holders = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?;
+        let has_copies = job.has_private_workspace();
+
+        if let Some(rank) = rank {
+            let replica = state.replica(ReplicaId { job: id, rank }).ok_or(NoListing::NoReplica)?;
+            let node = state.node_with_files(job, replica.node);
+            holders.nodes = vec![OutputHolder { node, rank, generation: replica.fence.generation }];
+        } else if has_copies && !holders.is_complete {
+            for node in self.hub.connected() {
+                let is_known = holders.nodes.iter().any(|holder| holder.node == node);
+                if !is_known && state.node(node).is_some_and(|node| node.lists_outputs()) {
+                    holders.nodes.push(OutputHolder::unknown(node));
+                }
+            }
+        }
+
+        let mut found = JobNodes { nodes: Vec::new(), has_copies, removed_nodes: 0 };
+        for holder in holders.nodes {
+            let Some(node) = state.node(holder.node) else {
+                found.removed_nodes += u32::from(holder.generation > Generation(0));
+                continue;
+            };
+            if !node.lists_outputs() {
+                return Err(NoListing::OldAgent(node.name.to_string()));
+            }
+
+            let record = wire::OutputsNode {
+                name: node.name.to_string(),
+                replica: job.gang.rank_name(holder.rank),
+                generation: holder.generation.0,
+                must_have_copy: rank.is_none() && copies_precede_start(job),
+            };
+            let agent = Agent::new(self, state, job, holder);
+            found.nodes.push(Node { record, holder: Arc::new(agent) });
+        }
+        Ok(found)
+    }
+}
+
+/// Whether every node of a generation has its copy by the time that the generation starts.
+fn copies_precede_start(job: &Job) -> bool {
+    let gang = &job.gang;
+    let is_plain_gang =
+        gang.scheduling.array.is_none() && gang.parallelism.is_none() && gang.steps.is_none();
+    is_plain_gang && gang.roles.iter().all(|role| role.pod.options().folder().is_some())
+}
+
+/// The agent of one node, as the holder of one job's files.
+struct Agent {
+    calls: Arc<AgentCalls>,
+    node: NodeId,
+    call: wire::FilesCall,
+    /// The path at which the replica sees the folder of its trial.
+    trial_folder: Option<String>,
+}
+
+impl Agent {
+    fn new(calls: &Arc<AgentCalls>, state: &State, job: &Job, holder: OutputHolder) -> Self {
+        let replica = state.replica(ReplicaId { job: job.id, rank: holder.rank });
+        let replica = replica.filter(|replica| replica.node == holder.node);
+        let directory = job.submit_dir.clone().unwrap_or_default();
+        let call = wire::FilesCall {
+            job_uid: job.uid.to_string(),
+            replica: job.gang.rank_name(holder.rank),
+            generation: replica.map_or(0, |replica| replica.fence.generation.0),
+            files: Some(wire::FilesWanted { directory, ..wire::FilesWanted::default() }),
+            is_private: job.has_private_workspace(),
+            ..wire::FilesCall::default()
+        };
+
+        let role = job.gang.place(holder.rank).map(|(role, _)| job.gang.role(role));
+        let trial_folder = role.and_then(|role| role.pod.trial_folder()).map(str::to_owned);
+        Self { calls: Arc::clone(calls), node: holder.node, call, trial_folder }
+    }
+}
+
+impl Holder for Agent {
+    fn ask(&self, mut question: wire::OutputsQuestion) -> Answer {
+        let mut call = self.call.clone();
+        if let (Some(path), Some(folder)) = (&mut question.path, &self.trial_folder)
+            && let Ok(inside) = Path::new(OsStr::from_bytes(path)).strip_prefix(folder)
+        {
+            *path = inside.as_os_str().as_bytes().to_vec();
+            call.files.get_or_insert_default().in_trial_folder = true;
+        }
+
+        call.outputs = Some(question);
+        self.calls.read_files(Some(self.node), call).map_err(io::Error::other).boxed()
+    }
+}

@@ -1,0 +1,83 @@
+//! Lists the outputs of a job, and serves one of them or an archive of all.
+
+use std::path::Path;
+
+use muster_apimachinery::{ApiStatus, Query, StatusReason};
+use muster_apiserver::response::{HttpResponse, driver_status};
+use muster_apiserver::{Caller, RestContext, require_own_account};
+use muster_folders::outputs::{self, JobNodes, Rivals};
+use muster_model::AccessRole;
+use muster_state::Job;
+use serde_json::json;
+
+use super::artifact::attachment;
+use super::subject::{Result, Subject, not_found};
+
+/// The page shows this many files, and only the totals of a longer listing.
+const MAX_FILES_SHOWN: usize = 100;
+
+/// Applies the rule of `muster cp`.
+pub(super) fn require_access(caller: &Caller, job: &Job) -> Result<()> {
+    let role = caller.require(AccessRole::Editor, Some(&job.key.namespace), "read files of jobs");
+    role.and_then(|()| require_own_account(caller, job))
+        .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
+}
+
+async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Result<JobNodes> {
+    let subject = Subject::from_query(query)?;
+    subject.require(caller, "get")?;
+    let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+    let job = subject.job(&state)?;
+    require_access(caller, job)?;
+
+    if !job.has_files_on_nodes() {
+        return Ok(JobNodes { nodes: Vec::new(), has_copies: false, removed_nodes: 0 });
+    }
+    let nodes = context.calls.nodes_with_outputs(&state, job.id, None);
+    nodes.map_err(|error| not_found(format!("The outputs cannot be listed: {error}.")))
+}
+
+pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) -> Result {
+    let listing = find_nodes(context, caller, query).await?.list().await;
+
+    let mut rows = Vec::new();
+    let count = listing.files().count();
+    if count <= MAX_FILES_SHOWN {
+        for output in listing.files() {
+            let path = listing.path_of(output);
+            let nodes = listing.holders_of(output);
+            let name = path.to_string_lossy();
+            rows.push(json!({"path": name, "bytes": output.size(), "nodes": nodes}));
+        }
+    } else {
+        for (path, (files, bytes)) in listing.totals().into_iter().take(MAX_FILES_SHOWN) {
+            rows.push(json!({"path": path.to_string_lossy(), "bytes": bytes, "files": files}));
+        }
+    }
+
+    let missing = listing.require_complete().err().map(|error| error.to_string());
+    Ok(json!({"rows": rows, "count": count, "summary": listing.summary(), "missing": missing}))
+}
+
+/// Serves the file or directory at `path`, or else all outputs.
+pub(super) async fn open(
+    context: &RestContext,
+    caller: &Caller,
+    query: &Query,
+) -> Result<HttpResponse> {
+    let nodes = find_nodes(context, caller, query).await?;
+    let failure = |error: outputs::Error| not_found(error.to_string());
+    let path = query.get("path").map(Path::new);
+    let listing = match path {
+        Some(path) => nodes.list_path(path).await.map_err(failure)?,
+        None => nodes.list().await,
+    };
+    listing.require_complete().map_err(failure)?;
+
+    // The length is left out, because the file may grow before it is read.
+    if path.is_some() && listing.is_single_file() {
+        return Ok(attachment("application/octet-stream", listing.into_content()));
+    }
+    let name = path.and_then(Path::file_name).unwrap_or("outputs".as_ref());
+    Ok(attachment("application/x-tar", listing.into_archive(name.into(), Rivals::Keep)))
+}

@@ -1,0 +1,69 @@
+//! The outputs of jobs: one scan, one listing and one transfer.
+//!
+//! A node [scans](Scan) its [`Workspace`], and [answers](answer) questions about it. Every reader
+//! asks the nodes of a job through a [`Holder`] each, gets a [`Listing`], and then downloads it or
+//! streams it as an archive. The decisions are those of `muster-outputs`.
+
+mod archive;
+mod ask;
+mod destination;
+mod download;
+mod listing;
+mod scan;
+mod serve;
+#[cfg(test)]
+mod tests;
+mod wire;
+mod workspace;
+
+use std::io;
+use std::path::Path;
+
+pub use ask::{Answer, Holder, Node};
+pub use destination::StagingDirectory;
+pub use download::{Download, Downloaded};
+pub use listing::{JobNodes, Listing};
+pub use muster_outputs::{Area, Rivals, TMP_FOLDER};
+pub use scan::{CopyRecords, Found, Scan, modification_time};
+pub use serve::answer;
+pub use workspace::{Selection, Workspace};
+
+/// Why the outputs of a job cannot be listed or copied.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0} does not exist in the job's working directory")]
+    NotFound(String),
+    #[error("{}", describe(.0))]
+    Incomplete(Vec<Gap>),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Something that a listing or a download lacks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Gap {
+    #[error("the files of {replica} on node {node} cannot be read: {reason}")]
+    Node { node: String, replica: String, reason: String },
+    #[error("{path} on node {node} cannot be read: {reason}")]
+    File { node: String, path: String, reason: String },
+}
+
+const MAX_GAPS_SHOWN: usize = 5;
+
+fn describe(gaps: &[Gap]) -> String {
+    let mut parts: Vec<String> = gaps.iter().take(MAX_GAPS_SHOWN).map(Gap::to_string).collect();
+    if gaps.len() > MAX_GAPS_SHOWN {
+        parts.push(format!("and {} more", gaps.len() - MAX_GAPS_SHOWN));
+    }
+    parts.join("; ")
+}
+
+/// Returns a function that puts a path before an error.
+pub fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Like [`Path::join`], but an empty `path` adds no slash, which would follow a link.
+fn join(base: &Path, path: &Path) -> std::path::PathBuf {
+    if path.as_os_str().is_empty() { base.to_owned() } else { base.join(path) }
+}

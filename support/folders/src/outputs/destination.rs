@@ -1,0 +1,122 @@
+//! Puts downloaded files into place.
+//!
+//! A job chooses the names and links that arrive. So no link is followed below the destination, not
+//! even one that an earlier download has brought.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{Timespec, Timestamps};
+use tempfile::TempDir;
+
+use super::with_path;
+use crate::tree::Attributes;
+
+const PREFIX: &str = ".muster-cp-";
+/// A directory of this age was left by a command that was killed.
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const BUFFER_BYTES: usize = 256 << 10;
+/// What a hole in a file reads as.
+static ZEROS: [u8; BUFFER_BYTES] = [0; BUFFER_BYTES];
+
+/// A hidden directory in which a download is assembled. It is deleted on drop.
+#[derive(Debug)]
+pub struct StagingDirectory(TempDir);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Check,
+    Move,
+}
+
+impl StagingDirectory {
+    /// Creates one on the file system of `destination`, which is an absolute path.
+    ///
+    /// # Errors
+    /// If the destination cannot be written.
+    pub fn new(destination: &Path) -> io::Result<Self> {
+        let is_directory = destination.symlink_metadata().is_ok_and(|found| found.is_dir());
+        let parent = match destination.parent() {
+            Some(parent) if !is_directory => parent,
+            _ => destination,
+        };
+        fs::create_dir_all(parent).map_err(with_path(parent))?;
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if !entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
+                continue;
+            }
+            let age = entry.metadata().ok().and_then(|found| found.modified().ok()?.elapsed().ok());
+            if age > Some(ABANDONED_AFTER) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        TempDir::with_prefix_in(PREFIX, parent).map(Self).map_err(with_path(parent))
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Moves the directory's one entry to the destination. Directories are merged.
+    ///
+    /// # Errors
+    /// If a file would replace a directory, or the reverse. Nothing is changed then.
+    pub fn commit(self, destination: &Path) -> io::Result<()> {
+        let entries: Vec<_> = fs::read_dir(self.path())?.collect::<io::Result<_>>()?;
+        let [entry] = &entries[..] else {
+            return Err(io::Error::other("the source is neither a file nor a directory"));
+        };
+        merge(Pass::Check, &entry.path(), destination)?;
+        merge(Pass::Move, &entry.path(), destination)
+    }
+}
+
+fn merge(pass: Pass, from: &Path, to: &Path) -> io::Result<()> {
+    let is_directory = fs::symlink_metadata(from)?.is_dir();
+    let onto_directory = fs::symlink_metadata(to).ok().map(|existing| existing.is_dir());
+    let conflict = match (is_directory, onto_directory) {
+        (true, Some(true)) => {
+            for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+                merge(pass, &entry.path(), &to.join(entry.file_name()))?;
+            }
+            return Ok(());
+        }
+        (true, Some(false)) => "a file or a link, which a directory cannot replace",
+        (false, Some(true)) => "a directory, which a file cannot replace",
+        _ if pass == Pass::Check => return Ok(()),
+        _ => return fs::rename(from, to).map_err(with_path(to)),
+    };
+    Err(io::Error::other(format!("{} is {conflict}", to.display())))
+}
+
+/// Creates a file. Long runs of zeros become holes. `on_bytes` gets the length of each write.
+pub(super) fn create_file(
+    path: &Path,
+    attributes: Attributes,
+    content: &mut dyn Read,
+    on_bytes: &dyn Fn(usize),
+) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    let mut buffer = vec![0; attributes.size.min(BUFFER_BYTES as u64) as usize];
+    let mut remaining = attributes.size;
+    while remaining > 0 {
+        let piece = &mut buffer[..remaining.min(BUFFER_BYTES as u64) as usize];
+        content.read_exact(piece).map_err(|_| io::Error::from(ErrorKind::UnexpectedEof))?;
+        remaining -= piece.len() as u64;
+        if remaining > 0 && *piece == ZEROS {
+            file.seek_relative(BUFFER_BYTES as i64)?;
+        } else {
+            file.write_all(piece)?;
+        }
+        on_bytes(piece.len());
+    }
+
+    file.set_permissions(Permissions::from_mode(attributes.mode))?;
+    let time =
+        Timespec { tv_sec: attributes.modified_seconds, tv_nsec: attributes.modified_nanoseconds };
+    Ok(rustix::fs::futimens(file, &Timestamps { last_access: time, last_modification: time })?)
+}

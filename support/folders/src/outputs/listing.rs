@@ -1,0 +1,339 @@
+//! Builds the listing of a job's outputs from the answers of its nodes.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use futures_util::{StreamExt as _, stream};
+use muster_disk::human_size;
+use muster_model::Generation;
+use muster_outputs::versions::{Absorbed, Kind, absorb};
+use muster_outputs::{
+    Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_missed, place,
+};
+use muster_proto::v1 as wire;
+use muster_proto::v1::outputs_entry::Kind as WireKind;
+use muster_proto::v1::outputs_question::Operation;
+
+use super::ask::{Failure, Node, Reader, batches};
+use super::serve::DIGEST_BYTES;
+use super::wire::{decode_entry, decode_fence, decode_path, read_message};
+use super::{Error, Gap, join};
+
+/// How many questions are open at the same time.
+pub(super) const MAX_CONCURRENT_QUESTIONS: usize = 8;
+/// A reader holds the listings in memory, at about 600 bytes for each entry.
+const MAX_ENTRIES_PER_NODE: usize = 2_000_000;
+const MAX_NAMES_SHOWN: usize = 5;
+
+/// The SHA-256 of a file.
+pub(super) type FileDigest = [u8; DIGEST_BYTES];
+
+/// The nodes that may hold the outputs of a job, that of rank 0 first.
+#[derive(Debug, Clone)]
+pub struct JobNodes {
+    pub nodes: Vec<Node>,
+    /// Whether the job has a private workspace. Otherwise its nodes keep only what it left in
+    /// `/tmp`.
+    pub has_copies: bool,
+    /// How many further nodes have run the job, and have been removed from the cluster.
+    pub removed_nodes: u32,
+}
+
+/// The current versions of a job's files, or of those below one path.
+#[derive(Debug, Clone)]
+pub struct Listing {
+    pub outputs: Vec<Output>,
+    /// The nodes to which the outputs refer by position.
+    pub nodes: Vec<Node>,
+    /// What may be missing from `outputs`.
+    pub gaps: Vec<Gap>,
+    /// The path that each node was asked for.
+    pub(super) path: Option<PathBuf>,
+}
+
+/// The answer of one node.
+#[derive(Default)]
+struct Answered {
+    header: wire::OutputsHeader,
+    listing: NodeListing,
+    closed: Vec<Location>,
+}
+
+type Answers = Vec<Result<Answered, Gap>>;
+
+impl JobNodes {
+    /// Lists everything that the job has written.
+    pub async fn list(&self) -> Listing {
+        self.listing(None, ask_all(&self.nodes, None).await)
+    }
+
+    /// Lists a file or a directory of the job's workspace, including what was submitted. A file
+    /// that the first node has is taken from there, whatever the others have.
+    ///
+    /// # Errors
+    /// If no node has the path, or none that answers.
+    pub async fn list_path(&self, path: &Path) -> Result<Listing, Error> {
+        let (first, others) = self.nodes.split_at(self.nodes.len().min(1));
+        let mut answers = ask_all(first, Some(path)).await;
+        let mut asked = path.to_owned();
+
+        let is_spread = path.is_relative() && (self.has_copies || path.starts_with(TMP_FOLDER));
+        if is_spread && !matches!(&answers[..], [Ok(first)] if first.is_sufficient()) {
+            answers.extend(ask_all(others, Some(path)).await);
+
+            // Only one node may have a link, while all have a part of its target.
+            let found = answers.iter().flatten().find(|answer| answer.header.is_found);
+            let resolved = found.and_then(|answer| answer.header.resolved.clone()).map(decode_path);
+            if let Some(resolved) = resolved
+                && !Path::new(".").join(path).eq(&Path::new(".").join(&resolved))
+            {
+                answers = ask_all(&self.nodes, Some(&resolved)).await;
+                asked = resolved;
+            }
+        }
+
+        let listing = self.listing(Some(asked), answers);
+        if !listing.outputs.is_empty() {
+            return Ok(listing);
+        }
+        listing.require_complete()?;
+        Err(Error::NotFound(path.display().to_string()))
+    }
+
+    fn listing(&self, path: Option<PathBuf>, answers: Answers) -> Listing {
+        let mut absorbed = Absorbed::new();
+        for answer in answers.iter().flatten() {
+            let nodes = answer.header.absorbed.iter();
+            absorb(&mut absorbed, nodes.map(|it| (it.name.clone(), Generation(it.generation))));
+        }
+
+        let mut listings = Vec::new();
+        let mut gaps = Vec::new();
+        let mut unknown = Vec::new();
+        let asked = answers.len();
+        let is_in_copy = path.as_ref().is_none_or(|path| path.is_relative());
+        for (node, answer) in self.nodes.iter().zip(answers) {
+            let record = &node.record;
+            let is_needed = is_missed(&record.name, Generation(record.generation), &absorbed);
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(gap) => {
+                    let list = if is_needed { &mut gaps } else { &mut unknown };
+                    list.push(gap);
+                    listings.push(NodeListing::default());
+                    continue;
+                }
+            };
+
+            if is_needed && is_in_copy && record.must_have_copy && !answer.header.has_copy {
+                gaps.push(node.gap("the node no longer has them".to_owned()));
+            }
+            for location in &answer.closed {
+                let reason = "the job may not list this directory".to_owned();
+                gaps.push(node.file_gap(&shown(path.as_deref(), location), reason));
+            }
+            listings.push(answer.listing);
+        }
+
+        // If no node has answered, nothing is known.
+        if unknown.len() == asked {
+            gaps = unknown;
+        }
+        Listing { outputs: combine(&listings), nodes: self.nodes.clone(), gaps, path }
+    }
+}
+
+impl Answered {
+    /// Whether other nodes can add nothing: the path is a file, or is not in a private workspace.
+    fn is_sufficient(&self) -> bool {
+        let top = self.listing.entries.first().map(|held| &held.version.kind);
+        self.header.is_found && (self.header.resolved.is_none() || top != Some(&Kind::Directory))
+    }
+
+    fn read(input: &mut Reader) -> io::Result<Self> {
+        let header: wire::OutputsHeader = read_message(input)?;
+        let mut entries = Vec::new();
+        let mut closed = Vec::new();
+        while !input.fill_buf()?.is_empty() {
+            if entries.len() == MAX_ENTRIES_PER_NODE {
+                let message = format!(
+                    "there are more than {MAX_ENTRIES_PER_NODE} of them; copy one directory at a \
+                     time"
+                );
+                return Err(io::Error::new(ErrorKind::InvalidData, message));
+            }
+            let entry: wire::OutputsEntry = read_message(input)?;
+            let is_closed = entry.kind == Some(WireKind::Directory(false));
+            let held = decode_entry(entry)?;
+            if is_closed {
+                closed.push(held.location.clone());
+            }
+            entries.push(held);
+        }
+
+        let last_start = header.last_start.map(decode_fence);
+        let listing = NodeListing { writer: header.writer.clone(), last_start, entries };
+        Ok(Self { header, listing, closed })
+    }
+}
+
+async fn ask_all(nodes: &[Node], path: Option<&Path>) -> Answers {
+    let mut questions = Vec::new();
+    for node in nodes {
+        questions.push(async move {
+            let answer = node.ask(Operation::List, path, &[], Answered::read).await;
+            answer.map_err(|failure| match failure {
+                Failure::Node(gap) => gap,
+                Failure::Local(error) => node.gap(error.to_string()),
+            })
+        });
+    }
+    stream::iter(questions).buffered(MAX_CONCURRENT_QUESTIONS).collect().await
+}
+
+/// Returns the path of an entry in the job's workspace, for a message.
+fn shown(asked: Option<&Path>, location: &Location) -> PathBuf {
+    join(asked.unwrap_or(Path::new("")), &location.shown())
+}
+
+impl Listing {
+    /// Returns the files and links.
+    pub fn files(&self) -> impl Iterator<Item = &Output> {
+        self.outputs.iter().filter(|output| output.kind.is_file_or_link())
+    }
+
+    /// Whether the path that was listed is a regular file.
+    pub fn is_single_file(&self) -> bool {
+        self.path.is_some() && self.outputs.iter().all(|it| matches!(it.kind, Kind::File { .. }))
+    }
+
+    /// Returns the path of an output in the job's workspace.
+    pub fn path_of(&self, output: &Output) -> PathBuf {
+        shown(self.path.as_deref(), &output.location)
+    }
+
+    /// Returns the names of the nodes that hold an output.
+    pub fn holders_of(&self, output: &Output) -> Vec<&str> {
+        output.nodes.iter().map(|position| &*self.nodes[*position].record.name).collect()
+    }
+
+    /// Returns the number of files and their size for each entry at the top. Only the first version
+    /// of a path counts.
+    pub fn totals(&self) -> BTreeMap<PathBuf, (u64, u64)> {
+        let mut totals: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
+        let mut previous = None;
+        for output in self.files() {
+            if previous.replace(&output.location) != Some(&output.location) {
+                let top = output.location.shown().iter().take(1).collect();
+                let (files, bytes) = totals.entry(top).or_default();
+                *files += 1;
+                *bytes += output.size();
+            }
+        }
+        totals
+    }
+
+    /// Names the entries at the top with their sizes, as in `best.pt (10 MB), logs (3 files, 2 kB)`.
+    pub fn summary(&self) -> String {
+        let totals = self.totals();
+        let mut parts = Vec::new();
+        for (name, (files, bytes)) in totals.iter().take(MAX_NAMES_SHOWN) {
+            let count = if *files > 1 { format!("{files} files, ") } else { String::new() };
+            let name = name.to_string_lossy();
+            parts.push(format!("{} ({count}{})", name.escape_debug(), human_size(*bytes)));
+        }
+        if totals.len() > parts.len() {
+            let bytes = totals.values().skip(parts.len()).map(|(_, bytes)| bytes).sum();
+            parts.push(format!("and {} more ({})", totals.len() - parts.len(), human_size(bytes)));
+        }
+        parts.join(", ")
+    }
+
+    /// # Errors
+    /// If anything may be missing.
+    pub fn require_complete(&self) -> Result<(), Error> {
+        if self.gaps.is_empty() { Ok(()) } else { Err(Error::Incomplete(self.gaps.clone())) }
+    }
+
+    pub(super) fn places(&self, rivals: Rivals) -> Vec<Option<PathBuf>> {
+        let replicas: Vec<&str> = self.nodes.iter().map(|node| &*node.record.replica).collect();
+        place(&self.outputs, &replicas, rivals)
+    }
+
+    /// Joins the versions of a path that several nodes have written with the same content.
+    pub(super) async fn join_equal_versions(&mut self) {
+        let mut doubtful = Vec::new();
+        let mut start = 0;
+        for versions in self.outputs.chunk_by(|left, right| left.location == right.location) {
+            for (offset, version) in versions.iter().enumerate() {
+                if versions.iter().filter(|other| other.kind == version.kind).count() > 1 {
+                    doubtful.push(start + offset);
+                }
+            }
+            start += versions.len();
+        }
+        let digests = self.digests(doubtful).await;
+
+        let mut joined: Vec<Output> = Vec::new();
+        let mut seen: BTreeMap<FileDigest, usize> = BTreeMap::new();
+        for (index, output) in std::mem::take(&mut self.outputs).into_iter().enumerate() {
+            if joined.last().is_some_and(|last| last.location != output.location) {
+                seen.clear();
+            }
+            let first =
+                digests.get(&index).map(|digest| *seen.entry(*digest).or_insert(joined.len()));
+            match first.and_then(|position| joined.get_mut(position)) {
+                Some(same) => same.nodes.extend(output.nodes),
+                None => joined.push(output),
+            }
+        }
+        self.outputs = joined;
+    }
+
+    /// Returns the digests of the outputs at some positions. One that cannot be had is left out, so
+    /// its file counts as different from all others.
+    pub(super) async fn digests(&self, positions: Vec<usize>) -> BTreeMap<usize, FileDigest> {
+        let mut questions = Vec::new();
+        for (node, batch) in self.batches(positions) {
+            questions.push(async move {
+                let files = self.locations(&batch);
+                let mut bytes = vec![0; files.len() * DIGEST_BYTES];
+                let read = move |input: &mut Reader| input.read_exact(&mut bytes).map(|()| bytes);
+                (batch, node.ask(Operation::Digest, self.path.as_deref(), &files, read).await)
+            });
+        }
+
+        let mut digests = BTreeMap::new();
+        let mut answers = stream::iter(questions).buffer_unordered(MAX_CONCURRENT_QUESTIONS);
+        while let Some((batch, answer)) = answers.next().await {
+            let Ok(bytes) = answer else { continue };
+            let (found, _) = bytes.as_chunks::<DIGEST_BYTES>();
+            let found = batch.into_iter().zip(found.iter().copied());
+            digests.extend(found.filter(|(_, digest)| *digest != [0; DIGEST_BYTES]));
+        }
+        digests
+    }
+
+    /// Groups the positions of outputs into questions to the first node that holds each.
+    pub(super) fn batches(&self, positions: Vec<usize>) -> Vec<(&Node, Vec<usize>)> {
+        let mut by_node: BTreeMap<usize, Vec<(usize, &Location)>> = BTreeMap::new();
+        for position in positions {
+            let output = &self.outputs[position];
+            by_node.entry(output.nodes[0]).or_default().push((position, &output.location));
+        }
+
+        let mut questions = Vec::new();
+        for (node, files) in by_node {
+            for batch in batches(files, |(_, location)| location) {
+                let positions = batch.into_iter().map(|(position, _)| position).collect();
+                questions.push((&self.nodes[node], positions));
+            }
+        }
+        questions
+    }
+
+    pub(super) fn locations(&self, positions: &[usize]) -> Vec<Location> {
+        positions.iter().map(|position| self.outputs[*position].location.clone()).collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! The one search for what a job has written. It blocks, and runs with the job's rights.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use muster_outputs::Class;
+use muster_outputs::versions::{Absorbed, History, Kind, Version, is_within};
+
+use super::{join, with_path};
+use crate::list::{EntryKind, List};
+
+/// What a node knows about its copy of a job's folder.
+#[derive(Debug, Clone, Default)]
+pub struct CopyRecords {
+    /// The name of the copy in its parent directory, to which a job writes with `../`.
+    pub name: PathBuf,
+    /// What was submitted. Without it, every file counts as written.
+    pub sent: Option<List>,
+    pub history: History,
+    /// When the copy was last known to differ from `sent` only as `history` says.
+    pub verified: Option<SystemTime>,
+    pub absorbed: Absorbed,
+}
+
+/// An entry that exists, or that the job has deleted.
+#[derive(Debug, Clone)]
+pub struct Found {
+    /// Relative to the root.
+    pub path: PathBuf,
+    pub version: Version,
+    /// Whether it is still as it was submitted.
+    pub is_sent: bool,
+    /// The permission bits, as in chmod.
+    pub mode: u32,
+    /// Whether it is a directory that the job may not list.
+    pub is_closed: bool,
+}
+
+/// A search that follows no link, and leaves out sockets, pipes and devices.
+#[derive(Debug)]
+pub struct Scan<'a> {
+    /// The parent directory of a copy, or any other directory.
+    pub root: &'a Path,
+    /// The entry in the root to search, whatever its class. Empty for the whole root.
+    pub top: &'a Path,
+    pub records: &'a CopyRecords,
+    /// Selects the directories to enter.
+    pub is_wanted: fn(Class) -> bool,
+}
+
+impl Scan<'_> {
+    /// Visits each directory before its entries, and the deleted paths last.
+    ///
+    /// # Errors
+    /// If a directory cannot be read, or `visit` fails.
+    pub fn run(&self, visit: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+        let mut unseen = self.known_paths();
+        let mut skipped = BTreeSet::new();
+        let mut pending = vec![(self.top.to_owned(), Class::Ordinary)];
+        while let Some((path, outer)) = pending.pop() {
+            let absolute = join(self.root, &path);
+            // A running program may delete its files at any time.
+            let Some(metadata) = if_exists(&absolute, fs::symlink_metadata(&absolute))? else {
+                continue;
+            };
+
+            let mut is_closed = false;
+            if metadata.is_dir() {
+                let class = outer.max(self.class_of(&path, &absolute));
+                if !(self.is_wanted)(class) {
+                    skipped.insert(path);
+                    continue;
+                }
+                match names_in(&absolute) {
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                        is_closed = true;
+                        skipped.insert(path.clone());
+                    }
+                    names => {
+                        let names = if_exists(&absolute, names)?.unwrap_or_default();
+                        pending.extend(names.iter().rev().map(|name| (path.join(name), class)));
+                    }
+                }
+            }
+
+            unseen.remove(&path);
+            if let Some(kind) = self.kind_of(&absolute, &metadata)? {
+                let is_sent = self.is_sent(&path, &absolute, &metadata);
+                let modified = modification_time(&metadata);
+                let version = self.records.history.version(&path, kind, modified);
+                visit(Found { path, version, is_sent, mode: metadata.mode() & 0o777, is_closed })?;
+            }
+        }
+
+        for path in unseen {
+            if !is_within(&path, |parent| skipped.contains(parent)) {
+                let version = self.records.history.version(&path, Kind::Deleted, 0);
+                visit(Found { path, version, is_sent: false, mode: 0, is_closed: false })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The paths that were sent or merged. The job has deleted those that are not found.
+    fn known_paths(&self) -> BTreeSet<PathBuf> {
+        let sent = self.records.sent.as_ref().map_or(&[][..], List::entries);
+        let sent = sent.iter().map(|entry| self.records.name.join(&entry.path));
+        let merged = self.records.history.merged.0.keys().cloned();
+        sent.chain(merged).filter(|path| path.starts_with(self.top)).collect()
+    }
+
+    fn class_of(&self, path: &Path, absolute: &Path) -> Class {
+        if path == self.top || path == self.records.name {
+            return Class::Ordinary;
+        }
+        let name = path.file_name().unwrap_or_default();
+        Class::of_directory(name, |marker| absolute.join(marker).exists())
+    }
+
+    fn kind_of(&self, absolute: &Path, metadata: &Metadata) -> io::Result<Option<Kind>> {
+        if metadata.is_dir() {
+            return Ok(Some(Kind::Directory));
+        }
+        if metadata.is_file() {
+            return Ok(Some(Kind::File { size: metadata.len() }));
+        }
+        if !metadata.is_symlink() {
+            return Ok(None);
+        }
+
+        let target = if_exists(absolute, fs::read_link(absolute))?;
+        let is_copy = !self.records.name.as_os_str().is_empty();
+        Ok(target.map(|target| match target.strip_prefix(self.root) {
+            Ok(inside) if is_copy => Kind::InnerLink(inside.into()),
+            _ => Kind::Link(target.into()),
+        }))
+    }
+
+    fn is_sent(&self, path: &Path, absolute: &Path, metadata: &Metadata) -> bool {
+        let records = self.records;
+        if path.as_os_str().is_empty() || path == records.name {
+            return true;
+        }
+        let (Some(sent), Ok(inside)) = (&records.sent, path.strip_prefix(&records.name)) else {
+            return false;
+        };
+        if records.history.merged.0.contains_key(path) {
+            return false;
+        }
+
+        match sent.get(inside) {
+            None => false,
+            Some(EntryKind::Directory) => metadata.is_dir(),
+            Some(EntryKind::Link(_)) => sent.has(inside, absolute),
+            Some(EntryKind::File { content, .. }) => metadata.is_file() && content.is_in(absolute),
+        }
+    }
+}
+
+/// Returns the sorted names in a directory whose entries can be examined.
+fn names_in(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
+    // A directory may be readable and yet not searchable.
+    fs::metadata(directory.join("."))?;
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        names.push(entry?.file_name());
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        Err(error) => Err(with_path(path)(error)),
+    }
+}
+
+/// Returns the time in nanoseconds, or 0 for anything but a regular file.
+pub fn modification_time(metadata: &Metadata) -> i64 {
+    if !metadata.is_file() {
+        return 0;
+    }
+    metadata.mtime().wrapping_mul(1_000_000_000).wrapping_add(metadata.mtime_nsec())
+}

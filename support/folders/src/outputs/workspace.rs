@@ -1,0 +1,220 @@
+//! The files that one node has of a job. Everything here blocks, and runs with the job's rights.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
+use std::path::{Component, Path, PathBuf};
+
+use muster_outputs::versions::Kind;
+use muster_outputs::{Area, Class, Location, PARENT_FOLDER, TMP_FOLDER};
+
+use super::scan::{CopyRecords, Found, Scan};
+use super::{join, with_path};
+use crate::tree;
+
+/// The places in which a node has the files of a job.
+#[derive(Debug)]
+pub struct Workspace {
+    /// The directory in which the job runs.
+    pub folder: PathBuf,
+    /// `None` if the job runs in a folder that the node shares with the user.
+    pub copy: Option<CopyRecords>,
+    /// What the job's replicas have left in their private `/tmp`.
+    pub tmp: Option<PathBuf>,
+}
+
+/// The part of a workspace that a reader has asked for.
+#[derive(Debug)]
+pub struct Selection<'w> {
+    workspace: &'w Workspace,
+    /// `None` for everything that the job has written.
+    path: Option<SelectedPath>,
+}
+
+#[derive(Debug)]
+struct SelectedPath {
+    /// The absolute path, without links if it exists.
+    source: PathBuf,
+    is_found: bool,
+    /// Where it is, if it is among the files that the node keeps for the job.
+    location: Option<Location>,
+}
+
+impl Workspace {
+    /// Selects a path, or else everything that the job has written. If the path is a link, this
+    /// selects its target.
+    ///
+    /// # Errors
+    /// If the path is not relative, has `..`, or cannot be examined.
+    pub fn select(&self, path: Option<&Path>) -> io::Result<Selection<'_>> {
+        let Some(path) = path else { return Ok(Selection { workspace: self, path: None }) };
+        let is_allowed = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+        if !path.components().all(is_allowed) {
+            return Err(io::Error::other(format!(
+                "{} must be a path in the folder that the job runs in; for other files run \
+                 `muster exec JOB -- tar -cf - PATH`",
+                path.display()
+            )));
+        }
+
+        let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+        let named = self.named(&path);
+        let Some(directory) = self.directory_of(named.area) else {
+            let missing =
+                SelectedPath { source: PathBuf::new(), is_found: false, location: Some(named) };
+            return Ok(Selection { workspace: self, path: Some(missing) });
+        };
+
+        let absolute = join(directory, &named.path);
+        let selected = match fs::canonicalize(&absolute) {
+            Ok(source) => SelectedPath { location: self.locate(&source), source, is_found: true },
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                let is_kept = self.copy.is_some() || named.area == Area::Tmp;
+                let location = is_kept.then_some(named);
+                SelectedPath { source: absolute, is_found: false, location }
+            }
+            Err(error) => return Err(with_path(&absolute)(error)),
+        };
+        Ok(Selection { workspace: self, path: Some(selected) })
+    }
+
+    /// Reads a path as a listing shows it. An entry of the folder wins over the name of an area.
+    fn named(&self, path: &Path) -> Location {
+        for (name, area) in [(PARENT_FOLDER, Area::Parent), (TMP_FOLDER, Area::Tmp)] {
+            if let Ok(inside) = path.strip_prefix(name)
+                && self.folder.join(name).symlink_metadata().is_err()
+            {
+                return Location { area, path: inside.to_owned() };
+            }
+        }
+        Location { area: Area::Folder, path: path.to_owned() }
+    }
+
+    fn directory_of(&self, area: Area) -> Option<&Path> {
+        match area {
+            Area::Folder => Some(&self.folder),
+            Area::Parent => self.copy.as_ref().and(self.folder.parent()),
+            Area::Tmp => self.tmp.as_deref(),
+        }
+    }
+
+    /// Returns the location of a path without links.
+    fn locate(&self, source: &Path) -> Option<Location> {
+        for area in [Area::Folder, Area::Parent, Area::Tmp] {
+            if (area == Area::Tmp || self.copy.is_some())
+                && let Some(directory) = self.directory_of(area)
+                && let Ok(directory) = fs::canonicalize(directory)
+                && let Ok(inside) = source.strip_prefix(directory)
+            {
+                return Some(Location { area, path: inside.to_owned() });
+            }
+        }
+        None
+    }
+
+    /// Returns the copy's parent directory and its records.
+    fn copy_root(&self) -> Option<(&Path, &CopyRecords)> {
+        self.folder.parent().zip(self.copy.as_ref())
+    }
+}
+
+impl Selection<'_> {
+    /// Whether the node has the path that was selected.
+    pub fn is_found(&self) -> bool {
+        self.path.as_ref().is_none_or(|path| path.is_found)
+    }
+
+    /// Returns the path under which other nodes may have more of the selected files.
+    pub(super) fn resolved(&self) -> Option<PathBuf> {
+        Some(self.path.as_ref()?.location.as_ref()?.shown())
+    }
+
+    /// Visits the selected entries, each directory before its own.
+    ///
+    /// # Errors
+    /// If a directory cannot be read, or `visit` fails.
+    pub fn scan(&self, visit: &mut dyn FnMut(Location, Found) -> io::Result<()>) -> io::Result<()> {
+        let Some(selected) = &self.path else { return self.scan_written(visit) };
+
+        let no_records = CopyRecords::default();
+        let (root, top, records) = match (&selected.location, self.workspace.copy_root()) {
+            (Some(Location { area: Area::Folder, path }), Some((root, records))) => {
+                (root, join(&records.name, path), records)
+            }
+            (Some(Location { area: Area::Parent, path }), Some((root, records))) => {
+                (root, path.clone(), records)
+            }
+            _ if selected.is_found => (&*selected.source, PathBuf::new(), &no_records),
+            _ => return Ok(()),
+        };
+
+        // The copy is not one of the things that were written next to it.
+        let hides_copy = top.as_os_str().is_empty() && !records.name.as_os_str().is_empty();
+        let scan = Scan { root, top: &top, records, is_wanted: Class::is_output };
+        scan.run(&mut |found| {
+            let is_hidden = hides_copy && found.path.starts_with(&records.name);
+            if is_hidden || (!selected.is_found && found.version.kind != Kind::Deleted) {
+                return Ok(());
+            }
+            let path = found.path.strip_prefix(&top).unwrap_or(&found.path).to_owned();
+            visit(Location { area: Area::Folder, path }, found)
+        })
+    }
+
+    fn scan_written(
+        &self,
+        visit: &mut dyn FnMut(Location, Found) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let top = Path::new("");
+        if let Some((root, records)) = self.workspace.copy_root() {
+            Scan { root, top, records, is_wanted: Class::is_output }.run(&mut |found| {
+                let location = match found.path.strip_prefix(&records.name) {
+                    Ok(inside) => Location { area: Area::Folder, path: inside.to_owned() },
+                    Err(_) => Location { area: Area::Parent, path: found.path.clone() },
+                };
+                if found.is_sent && !found.is_closed { Ok(()) } else { visit(location, found) }
+            })?;
+        }
+
+        if let Some(root) = &self.workspace.tmp {
+            let records = &CopyRecords::default();
+            Scan { root, top, records, is_wanted: Class::is_output }.run(&mut |found| {
+                let location = Location { area: Area::Tmp, path: found.path.clone() };
+                if found.is_sent { Ok(()) } else { visit(location, found) }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the absolute path of an entry.
+    ///
+    /// # Errors
+    /// If the node does not have its area.
+    pub fn absolute(&self, location: &Location) -> io::Result<PathBuf> {
+        Ok(join(self.base(location.area)?, &location.path))
+    }
+
+    fn base(&self, area: Area) -> io::Result<&Path> {
+        match &self.path {
+            Some(selected) => Ok(&selected.source),
+            None => self.workspace.directory_of(area).ok_or_else(|| ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Opens a regular file, without following a link below the selected path.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn open(&self, location: &Location) -> io::Result<File> {
+        let base = self.base(location.area)?;
+        let (directory, path) = match (base.parent(), base.file_name()) {
+            (Some(parent), Some(name)) if location.path.as_os_str().is_empty() => {
+                (parent, Path::new(name))
+            }
+            _ => (base, &*location.path),
+        };
+        tree::open_file(File::open(directory)?.as_fd(), path)
+    }
+}

@@ -1,0 +1,57 @@
+//! The classes of the entries in a workspace. Each reader of a workspace selects among them.
+
+use std::ffi::OsStr;
+
+use muster_model::CheckpointId;
+
+/// Entries that mark a directory as an environment or a cache.
+pub const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+/// Muster's own directories, and the module's unfinished checkpoints.
+const INTERNAL_PREFIXES: [&str; 3] = [".muster-", ".staging-step-", ".unused-step-"];
+
+/// What a directory holds. An entry has the highest class of the directories above it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    Ordinary,
+    /// A checkpoint that the Python module has completed.
+    Checkpoint,
+    /// Files that Muster has set aside, or is still writing.
+    Internal,
+    /// An environment or a cache, which is valid only on its node.
+    Cache,
+    /// Compiled Python modules, which Python regenerates.
+    Bytecode,
+}
+
+impl Class {
+    /// Classifies a directory. `has_entry` tells whether it has an entry of a name.
+    pub fn of_directory(name: &OsStr, has_entry: impl Fn(&str) -> bool) -> Self {
+        let has_prefix = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        if name == "__pycache__" {
+            Self::Bytecode
+        } else if name == "node_modules" || CACHE_MARKERS.into_iter().any(has_entry) {
+            Self::Cache
+        } else if INTERNAL_PREFIXES.iter().any(has_prefix) {
+            Self::Internal
+        } else if name.to_str().and_then(CheckpointId::of_folder).is_some() {
+            Self::Checkpoint
+        } else {
+            Self::Ordinary
+        }
+    }
+
+    /// Whether what a job writes here is listed, fetched, and protected from expiry.
+    pub fn is_output(self) -> bool {
+        self != Self::Bytecode
+    }
+
+    /// Whether the nodes of a restarting gang give it to each other.
+    pub fn is_merged(self) -> bool {
+        self == Self::Ordinary
+    }
+
+    /// Whether tools create it, and can do so again.
+    pub fn is_generated(self) -> bool {
+        self >= Self::Cache
+    }
+}

@@ -1,0 +1,18 @@
+//! L1: the decisions about a job's files.
+//!
+//! Each node describes its copy of the job's folder with a [version](versions::Version) for each
+//! path. From these, [`versions`] decides what a restarting gang continues with, [`combine`] builds
+//! the one listing of the job's outputs, and [`place`] names the files of a download.
+
+mod class;
+#[cfg(test)]
+mod histories;
+mod listing;
+mod placement;
+pub mod versions;
+
+pub use class::{CACHE_MARKERS, Class};
+pub use listing::{
+    Area, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine, is_missed,
+};
+pub use placement::{Rivals, place};
