@@ -1,6 +1,6 @@
 //! Jobs that use ConfigMaps, Secrets and PersistentVolumeClaims.
 
-mod without_namespaces;
+pub(crate) mod without_namespaces;
 
 use muster_tests::{Instance, Job, skip};
 use serde_json::json;

@@ -15,6 +15,11 @@ impl SeededRng {
         Self(seed)
     }
 
+    /// Creates a generator with a fixed seed.
+    pub fn from_seed(seed: u64) -> Self {
+        Self(seed)
+    }
+
     /// Returns a number from 0 to `bound - 1`.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 =

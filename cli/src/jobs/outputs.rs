@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_client::{Client, Error as ClientError, api};
 use muster_disk::human_size;
-use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node};
+use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node, Row};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
@@ -159,13 +159,9 @@ pub(crate) fn failure(job: &api::Ref, error: outputs::Error) -> Failure {
 /// Returns the outputs for `muster describe -o json`.
 pub(crate) fn to_json(listing: &Listing) -> Value {
     let mut files = Vec::new();
-    for output in listing.files() {
-        files.push(json!({
-            "path": listing.path_of(output).to_string_lossy(),
-            "bytes": output.size(),
-            "generation": output.generation,
-            "nodes": listing.holders_of(output),
-        }));
+    for Row { path, bytes, generation, nodes } in listing.rows() {
+        let path = path.to_string_lossy();
+        files.push(json!({"path": path, "bytes": bytes, "generation": generation, "nodes": nodes}));
     }
     let missing: Vec<String> = listing.gaps.iter().map(ToString::to_string).collect();
     json!({"files": files, "missing": missing})
@@ -173,7 +169,8 @@ pub(crate) fn to_json(listing: &Listing) -> Value {
 
 /// Prints the section of `muster describe`, unless there is nothing to say.
 pub(crate) fn print(listing: &Listing) {
-    let count = listing.files().count();
+    let files = listing.rows();
+    let count = files.len();
     if count == 0 && listing.gaps.is_empty() {
         return;
     }
@@ -193,9 +190,8 @@ pub(crate) fn print(listing: &Listing) {
             line(format!("  and {} more; -o json lists all", totals.len() - MAX_ROWS));
         }
     } else if count > 0 {
-        for output in listing.files() {
-            let nodes = listing.holders_of(output).join(", ");
-            rows.push(row(&listing.path_of(output), output.size(), nodes));
+        for file in &files {
+            rows.push(row(&file.path, file.bytes, file.nodes.join(", ")));
         }
         print_rows(&TextTable { header: vec!["  PATH", "SIZE", "NODES"], rows });
     }

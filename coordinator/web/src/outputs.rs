@@ -5,7 +5,7 @@ use std::path::Path;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext, require_own_account};
-use muster_folders::outputs::{self, JobNodes, Rivals};
+use muster_folders::outputs::{self, JobNodes, Rivals, Row};
 use muster_model::AccessRole;
 use muster_state::Job;
 use serde_json::json;
@@ -41,13 +41,11 @@ pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) 
     let listing = find_nodes(context, caller, query).await?.list().await;
 
     let mut rows = Vec::new();
-    let count = listing.files().count();
+    let files = listing.rows();
+    let count = files.len();
     if count <= MAX_FILES_SHOWN {
-        for output in listing.files() {
-            let path = listing.path_of(output);
-            let nodes = listing.holders_of(output);
-            let name = path.to_string_lossy();
-            rows.push(json!({"path": name, "bytes": output.size(), "nodes": nodes}));
+        for Row { path, bytes, nodes, .. } in files {
+            rows.push(json!({"path": path.to_string_lossy(), "bytes": bytes, "nodes": nodes}));
         }
     } else {
         for (path, (files, bytes)) in listing.totals().into_iter().take(MAX_FILES_SHOWN) {

@@ -22,7 +22,7 @@ use std::path::Path;
 pub use ask::{Answer, Holder, Node};
 pub use destination::StagingDirectory;
 pub use download::{Download, Downloaded};
-pub use listing::{JobNodes, Listing};
+pub use listing::{JobNodes, Listing, Row};
 pub use muster_outputs::{Area, Rivals, TMP_FOLDER};
 pub use scan::{CopyRecords, Found, Scan, modification_time};
 pub use serve::answer;

@@ -218,7 +218,7 @@ fn nodes_that_share_nothing_resume_without_an_upload() {
     contains(&smaller.stdout, "starts after 30.");
     contains(&smaller.stdout, "rank 0 total 820");
     // The node that the job has left still has its copy of the folder.
-    contains(&instance.muster(&["run", &job]).stderr, "is not replaced, because it has moved");
+    contains(&instance.muster(&["run", &job]).stderr, "wrote are now in");
 }
 
 #[test]

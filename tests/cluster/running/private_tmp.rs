@@ -35,6 +35,8 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
     let failed = run(&["--max-restarts", "1"], &format!("{cache}; {script}"));
     assert_eq!(failed.code, 1, "{failed:#?}");
     muster(&advised_commands(&failed)[0]).ok();
+    assert_eq!(read("train-outputs/private-tmp/worker-0/out/model"), "2\n");
+    muster(&["cp", "train:/tmp", "."]).ok();
     assert_eq!(["tmp/out/model", "tmp/out/start-1"].map(read), ["2\n", "1\n"]);
     assert_eq!(fs::read_dir(project.path().join("tmp")).unwrap().count(), 1);
     assert_ne!(muster(&["cp", "train:/tmp/..", "outside"]).code, 0);

@@ -27,7 +27,11 @@ signal.pause()";
     for command in advised_commands(&failed) {
         cluster.muster(&command).ok();
     }
-    assert_eq!(cluster.shell("cat tmp-worker-*/out/model").ok().stdout, "0\n1\n", "{failed:#?}");
+    assert_eq!(
+        cluster.shell("cat train-outputs/private-tmp/*/out/model").ok().stdout,
+        "0\n1\n",
+        "{failed:#?}"
+    );
     for node in TeamCluster::NODES {
         cluster.shell_on(node, "test ! -e /tmp/out").ok();
     }

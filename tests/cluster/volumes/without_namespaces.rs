@@ -7,7 +7,7 @@ use muster_tests::{Instance, Outcome, Role, muster_binary, skip};
 use serde_json::{Value, json};
 
 /// Starts Muster as uid 4321, with a limit of zero for one kind of namespaces.
-fn up_without(kind: &str) -> Option<Instance> {
+pub(crate) fn up_without(kind: &str) -> Option<Instance> {
     if !rustix::process::geteuid().is_root() {
         skip!(Machine, "it takes root to imitate a restricted user");
         return None;

@@ -8,8 +8,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_client::{Client, GangStage, JobPhases as _, api};
-use muster_folders::outputs::{Area, Listing, Rivals};
+use muster_client::{Client, GangStage, JobPhase, JobPhases as _, api};
+use muster_folders::outputs::{Area, Listing, Rivals, Row};
 use muster_launch::shell::shell_line;
 use muster_model::ErrorCode;
 
@@ -26,8 +26,10 @@ use crate::target::get_request;
 const MAX_SAVED_BYTES: u64 = 4_000_000_000;
 /// How long a new run waits for the ranks of the earlier one to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const HINT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many lines at the end of a log may describe its failure.
+const ERROR_LINES: u64 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_NAMES_SHOWN: usize = 5;
 
 /// Copies the files of a job that is about to be replaced into the data directory. The job must
 /// stay if this fails.
@@ -146,75 +148,91 @@ fn fit(listing: &mut Listing, room: u64) -> io::Result<()> {
 /// was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let name = &job.name;
-    let (listed, files) = match outputs::known(client, job).await {
+    let listing = match outputs::known(client, job).await {
         Known::Nothing => return,
-        Known::Listed(listing) if listing.files().next().is_some() => {
-            explain_missing_file(client, job, &listing).await;
-            let files = format!("the files that {name} wrote ({})", listing.summary());
-            (Some(listing), files)
-        }
+        Known::Listed(listing) if listing.files().next().is_some() => Some(listing),
         Known::Listed(listing) if listing.gaps.is_empty() => return,
         Known::Unknown if !matches!(Archives::of(client, job).await, Ok(Some(_))) => return,
-        _ => (None, format!("any files that {name} wrote")),
+        Known::Listed(_) | Known::Unknown => None,
     };
 
-    if is_deleted {
-        return print_message(format!(
-            "warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"
-        ));
-    }
-
-    let option = namespace_option(job);
+    let mut files = format!("any files that {name} wrote");
+    let mut place = "are only on its nodes".to_owned();
     let mut arguments = format!("job://{name} {name}-outputs");
-    if let Some(listing) = &listed {
+    let mut names = String::new();
+    if let Some(listing) = &listing {
+        // The run has ended, and a hint must neither delay nor change its result.
+        let hint = Box::pin(explain_missing_file(client, job, listing));
+        let _ = tokio::time::timeout(HINT_TIMEOUT, hint).await;
+
+        files = format!("the files that {name} wrote");
+        names = format!(": {}", listing.summary());
         if listing.files().all(|output| output.location.area == Area::Tmp) {
-            return print_message(format!(
-                "{name} had a private /tmp, and {files} are kept with the job; copy them with \
-                 `muster cp {option}{arguments}`"
-            ));
-        }
-        if let Some(entry) = only_entry(listing) {
+            place += ", where it had a private /tmp";
+        } else if let Some(entry) = only_entry(listing) {
             arguments = format!("{} .", shell_line(&[format!("{name}:{entry}")]));
         }
     }
-    print_message(format!(
-        "{files} are only on its nodes; copy them with `muster cp {option}{arguments}`"
-    ));
+
+    let option = namespace_option(job);
+    print_message(if is_deleted {
+        format!("warning: --rm deletes {files}{names}; add `--fetch DIR` to keep them next time")
+    } else {
+        format!("{files} {place}{names}; copy them with `muster cp {option}{arguments}`")
+    });
 }
 
-/// Returns the one entry at the top of a listing, if copying it brings every version of every file.
+/// Returns the entry at the top of a listing, if there is only one.
 fn only_entry(listing: &Listing) -> Option<String> {
     let mut totals = listing.totals();
-    let (entry, (files, _)) = totals.pop_first()?;
-    let is_everything = totals.is_empty() && files == listing.files().count() as u64;
-    if is_everything { entry.to_str().map(str::to_owned) } else { None }
+    let (entry, _) = totals.pop_first()?;
+    if totals.is_empty() { entry.to_str().map(str::to_owned) } else { None }
 }
 
-/// Explains a failure whose cause names a file that only some of the job's nodes have.
-async fn explain_missing_file(client: &Client, job: &api::Ref, listing: &Listing) {
-    if listing.nodes.len() < 2 {
-        return;
-    }
-    let Ok(summary) = summary(client, job).await else { return };
-    if summary.phase() != Some(muster_client::JobPhase::Failed) {
-        return;
+/// Explains a failure if a replica's last lines name a file that only other nodes have.
+async fn explain_missing_file(
+    client: &Client,
+    job: &api::Ref,
+    listing: &Listing,
+) -> Result<(), Failure> {
+    if listing.nodes.len() < 2 || summary(client, job).await?.phase() != Some(JobPhase::Failed) {
+        return Ok(());
     }
 
-    for output in listing.files().filter(|output| output.location.area == Area::Folder) {
-        let path = listing.path_of(output);
-        let is_alone = || listing.files().filter(|it| it.location == output.location).count() == 1;
-        if path.to_str().is_some_and(|path| names_path(&summary.detail, path))
-            && output.nodes.len() == 1
-            && is_alone()
-        {
-            return print_message(format!(
-                "hint: only node {} has {path:?}, because ranks on different nodes do not see each \
-                 other's files. Read it only on the rank that wrote it, write it to a volume that \
-                 all nodes share, or save it with muster.checkpoint() or a framework's callback",
-                listing.holders_of(output).join(", ")
-            ));
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    let request = api::ExplainRequest { kind, namespace, name };
+    let replicas = client.explain(request.clone()).await?.replicas;
+    let api::ExplainRequest { kind, namespace, name } = request;
+    let tail = Some(ERROR_LINES);
+    let mut logs =
+        client.logs(api::LogsRequest { kind, namespace, name, tail, ..Default::default() }).await?;
+
+    let files = listing.rows();
+    while let Some(chunk) = logs.next().await? {
+        let Some(replica) = replicas.iter().find(|it| it.name == chunk.replica) else { continue };
+        let errors = chunk.lines.iter().filter(|line| line.stderr);
+        let text: Vec<_> = errors.map(|line| String::from_utf8_lossy(&line.text)).collect();
+        let text = text.join("\n");
+
+        for file in &files {
+            let is_named = file.path.to_str().is_some_and(|path| names_path(&text, path));
+            let is_own = |it: &Row<'_>| it.path == file.path && it.nodes.contains(&&*replica.node);
+            if is_named && !files.iter().any(is_own) {
+                print_message(format!(
+                    "hint: only node {} has {:?}, because ranks on different nodes do not see each \
+                     other's files, and {} ran on {}. Read it only on the rank that wrote it, write \
+                     it to a volume that all nodes share, or save it with muster.checkpoint() or \
+                     Muster's callback for your framework",
+                    file.nodes.join(", "),
+                    file.path,
+                    replica.name,
+                    replica.node
+                ));
+                return Ok(());
+            }
         }
     }
+    Ok(())
 }
 
 /// Whether the output of a program has a relative path, by itself or at the end of a longer one.

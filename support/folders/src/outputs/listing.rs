@@ -52,6 +52,17 @@ pub struct Listing {
     pub(super) path: Option<PathBuf>,
 }
 
+/// A file or a link of a listing.
+#[derive(Debug, Clone)]
+pub struct Row<'l> {
+    pub path: PathBuf,
+    pub bytes: u64,
+    /// The generation in which it was written, if the node has recorded that.
+    pub generation: Option<Generation>,
+    /// The names of the nodes that hold it.
+    pub nodes: Vec<&'l str>,
+}
+
 /// The answer of one node.
 #[derive(Default)]
 struct Answered {
@@ -213,9 +224,27 @@ impl Listing {
         shown(self.path.as_deref(), &output.location)
     }
 
-    /// Returns the names of the nodes that hold an output.
-    pub fn holders_of(&self, output: &Output) -> Vec<&str> {
-        output.nodes.iter().map(|position| &*self.nodes[*position].record.name).collect()
+    /// Returns the files and links for display. Versions of one path and size share a row, because
+    /// only reading them would tell whether they differ.
+    pub fn rows(&self) -> Vec<Row<'_>> {
+        let mut rows = Vec::new();
+        for versions in self.outputs.chunk_by(|left, right| left.location == right.location) {
+            let mut of_path: Vec<Row<'_>> = Vec::new();
+            for output in versions.iter().filter(|output| output.kind.is_file_or_link()) {
+                let nodes = output.nodes.iter().map(|at| &*self.nodes[*at].record.name);
+                match of_path.iter_mut().find(|row| row.bytes == output.size()) {
+                    Some(row) => row.nodes.extend(nodes),
+                    None => of_path.push(Row {
+                        path: self.path_of(output),
+                        bytes: output.size(),
+                        generation: output.generation,
+                        nodes: nodes.collect(),
+                    }),
+                }
+            }
+            rows.extend(of_path);
+        }
+        rows
     }
 
     /// Returns the number of files and their size for each entry at the top. Only the first version

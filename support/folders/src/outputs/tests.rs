@@ -1,1 +1,151 @@
-//! Tests.
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use muster_outputs::versions::History;
+use muster_proto::v1 as wire;
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+use super::*;
+
+/// A node with a copy of the folder `project`.
+struct Local {
+    root: TempDir,
+    name: &'static str,
+    /// After this many bytes of an answer, the node dies.
+    life: AtomicUsize,
+}
+
+impl Holder for Local {
+    fn ask(&self, question: wire::OutputsQuestion) -> Answer {
+        let history = History { node: self.name.into(), ..History::default() };
+        let copy = Some(CopyRecords { name: "project".into(), history, ..CopyRecords::default() });
+        let workspace = Workspace { folder: self.path(""), copy, tmp: None };
+        let mut bytes = Vec::new();
+        answer(&workspace, question, &mut bytes).unwrap();
+
+        let life = self.life.load(Ordering::Relaxed);
+        let death = (bytes.len() > life).then(|| Err(io::Error::other("the node has died")));
+        bytes.truncate(life);
+        stream::iter([Ok(bytes.into())]).chain(stream::iter(death)).boxed()
+    }
+}
+
+impl Local {
+    fn new(name: &'static str, files: &[(&str, &[u8])]) -> Arc<Self> {
+        let node = Self { root: tempfile::tempdir().unwrap(), name, life: usize::MAX.into() };
+        fs::create_dir(node.path("")).unwrap();
+        for (path, content) in files {
+            fs::create_dir_all(node.path(path).parent().unwrap()).unwrap();
+            fs::write(node.path(path), content).unwrap();
+        }
+        Arc::new(node)
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        join(&self.root.path().join("project"), Path::new(path))
+    }
+}
+
+fn job(nodes: &[&Arc<Local>]) -> JobNodes {
+    let node = |local: &&Arc<Local>| {
+        let name = local.name.to_owned();
+        let record =
+            wire::OutputsNode { replica: name.clone(), name, generation: 1, must_have_copy: true };
+        Node { record, holder: Arc::<Local>::clone(local) }
+    };
+    JobNodes { nodes: nodes.iter().map(node).collect(), has_copies: true, removed_nodes: 0 }
+}
+
+fn download(to: &Path, earlier: Option<&Path>) -> Download {
+    let earlier = earlier.map(Path::to_owned);
+    Download { to: to.to_owned(), rivals: Rivals::Keep, earlier, on_bytes: Arc::new(drop) }
+}
+
+#[tokio::test]
+async fn equal_files_are_transferred_once_and_never_again() {
+    let first = Local::new("a", &[("checkpoint", b"0123456789"), ("__pycache__/code", b"code")]);
+    let second = Local::new("b", &[("checkpoint", b"0123456789"), ("../beside", b"up")]);
+    let job = job(&[&first, &second]);
+    let to = tempfile::tempdir().unwrap();
+
+    let downloaded = download(to.path(), None).run(job.list().await).await.unwrap();
+    assert_eq!((downloaded.files, downloaded.transferred_bytes), (2, 12));
+
+    fs::write(second.path("../beside"), "on").unwrap();
+    let other = to.path().join("other");
+    let seeded = download(&other, Some(to.path())).run(job.list().await).await.unwrap();
+    assert_eq!((seeded.files, seeded.transferred_bytes), (2, 2));
+    assert_eq!(fs::read(other.join("checkpoint")).unwrap(), b"0123456789");
+
+    let repeated = download(to.path(), None).run(job.list().await).await.unwrap();
+    assert_eq!((repeated.files, repeated.transferred_bytes), (2, 2));
+    assert_eq!(fs::read(to.path().join("parent-folder/beside")).unwrap(), b"on");
+}
+
+#[tokio::test]
+async fn a_node_that_dies_during_a_transfer_is_named_and_nothing_is_replaced() {
+    let first = Local::new("a", &[("small", b"new")]);
+    let second = Local::new("b", &[("large", &[1; 100_000])]);
+    let listing = job(&[&first, &second]).list().await;
+    let to = tempfile::tempdir().unwrap();
+    fs::write(to.path().join("small"), "earlier").unwrap();
+
+    second.life.store(50_000, Ordering::Relaxed);
+    let error = download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("on node b cannot be read: the node has died"), "{error}");
+    assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
+    assert_eq!(fs::read(to.path().join("small")).unwrap(), b"earlier");
+
+    let archive = listing.into_archive("all".into(), Rivals::Keep);
+    assert!(archive.try_collect::<Vec<_>>().await.is_err());
+}
+
+#[tokio::test]
+async fn a_link_in_the_destination_is_not_followed_and_holes_stay_holes() {
+    let node = Local::new("a", &[("out/model", &vec![0; 4 << 20])]);
+    let to = tempfile::tempdir().unwrap();
+    let outside = tempfile::tempdir().unwrap();
+    symlink(outside.path(), to.path().join("out")).unwrap();
+
+    let listing = job(&[&node]).list().await;
+    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+
+    download(outside.path(), None).run(listing).await.unwrap();
+    let model = fs::metadata(outside.path().join("out/model")).unwrap();
+    assert!(model.len() == 4 << 20 && model.blocks() * 512 < 1 << 20, "{model:?}");
+}
+
+#[tokio::test]
+async fn an_archive_has_the_files_of_all_nodes() {
+    let first = Local::new("a", &[("model/0", b"0")]);
+    let second = Local::new("b", &[("model/1", b"1")]);
+    let listing = job(&[&first, &second]).list_path(Path::new("./model/")).await.unwrap();
+    let chunks: Vec<_> =
+        listing.into_archive("m".into(), Rivals::Skip).try_collect().await.unwrap();
+
+    let to = tempfile::tempdir().unwrap();
+    tar::Archive::new(&chunks.concat()[..]).unpack(to.path()).unwrap();
+    assert_eq!(["m/0", "m/1"].map(|path| fs::read(to.path().join(path)).unwrap()), [b"0", b"1"]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn no_listed_path_leads_out_of_a_download(path in "[./a]{0,8}") {
+        let location = wire::OutputsLocation { area: 0, path: path.into() };
+        if let Ok(location) = super::wire::decode_location(location) {
+            let shown = location.shown();
+            prop_assert!(shown.is_relative() && shown.iter().all(|name| name != ".."));
+        }
+    }
+}
