@@ -28,6 +28,14 @@ pub enum Error {
     /// The folder exceeds a limit.
     #[error("{0}")]
     TooLarge(String),
+    /// A path that is to be shared is not below the folder.
+    #[error("{path} cannot be shared; name a file or directory in {folder}, behind no link")]
+    NotInFolder {
+        /// The path as it was given.
+        path: PathBuf,
+        /// The folder that is sent.
+        folder: PathBuf,
+    },
     /// A part does not match its digest: its file changed after the scan, or it was corrupted
     /// in transit.
     #[error("part {0} does not match its digest")]

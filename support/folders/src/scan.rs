@@ -1,6 +1,8 @@
 //! Scans and hashes a local folder, and sends its parts.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+mod ignored;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -63,6 +65,14 @@ pub struct Additions {
     /// Whether the folder is a home directory. Its own dot files and dot directories are left out,
     /// because they hold settings, caches and credentials.
     pub is_home: bool,
+    /// The relative paths that are left out.
+    pub withheld: Vec<PathBuf>,
+    /// Whether files are left out whose names suggest that they hold credentials.
+    pub omits_credentials: bool,
+    /// The relative paths that are sent as links to the originals.
+    pub linked: BTreeSet<PathBuf>,
+    /// Whether the nodes see this machine's files, so that links out of the folder work there.
+    pub is_seen_by_nodes: bool,
 }
 
 /// The result of scanning a folder.
@@ -159,6 +169,21 @@ impl Scan {
         Ok(Self { digest, list, bytes, files: count, left_out, links_out, credentials, locations })
     }
 
+    /// Returns the relative paths of the files and links that a scan would find, without reading
+    /// them.
+    ///
+    /// # Errors
+    /// If a directory cannot be read, or the folder exceeds `limits`.
+    pub fn paths(
+        root: &Path,
+        additions: &Additions,
+        limits: Limits,
+    ) -> Result<Vec<PathBuf>, Error> {
+        let Walked { entries, files, .. } = Walked::new(root, additions, limits)?;
+        let links = entries.into_iter().filter(|entry| entry.kind != EntryKind::Directory);
+        Ok(files.into_iter().map(|file| file.path).chain(links.map(|link| link.path)).collect())
+    }
+
     /// Sends parts, and calls `on_progress` with the size of each message. Blocks. The receiver
     /// rejects a part whose file has changed since the scan.
     ///
@@ -222,7 +247,7 @@ impl Walked {
         // them.
         let reserved: HashSet<&Path> =
             additions.files.keys().filter_map(|path| path.iter().next()).map(Path::new).collect();
-        let untracked = walker(root, additions.is_home).build();
+        let untracked = walker(root, additions).build();
         for entry in untracked.chain(walk_tracked(root, additions)) {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -245,7 +270,7 @@ impl Walked {
             }
 
             if kind.is_symlink() {
-                walked.add_link(path, entry.path(), &[root, &real])?;
+                walked.add_link(path, entry.path(), &[root, &real], additions)?;
             } else if kind.is_dir() {
                 walked.entries.push(Entry { path, kind: EntryKind::Directory });
             } else if kind.is_file() {
@@ -280,12 +305,17 @@ impl Walked {
             return Err(Error::Unreadable(errors));
         }
 
+        for path in &additions.linked {
+            if !path.ancestors().skip(1).any(|parent| additions.linked.contains(parent)) {
+                walked.add_parents(path, &mut seen);
+                let kind = EntryKind::Link(real.join(path).into_os_string());
+                walked.entries.push(Entry { path: path.clone(), kind });
+            }
+        }
+
         walked.left_out = left_out(root, &walked);
         for (path, source) in &additions.files {
-            let parents = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty());
-            for parent in parents.filter(|parent| seen.insert(parent.to_path_buf())) {
-                walked.entries.push(Entry { path: parent.to_owned(), kind: EntryKind::Directory });
-            }
+            walked.add_parents(path, &mut seen);
             let metadata = fs::metadata(source).map_err(Error::io(source))?;
             walked.bytes += metadata.size();
             *sizes.entry(path.iter().take(1).collect()).or_default() += metadata.size();
@@ -298,8 +328,21 @@ impl Walked {
         Ok(walked)
     }
 
+    fn add_parents(&mut self, path: &Path, seen: &mut HashSet<PathBuf>) {
+        let parents = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty());
+        for parent in parents.filter(|parent| seen.insert(parent.to_path_buf())) {
+            self.entries.push(Entry { path: parent.to_owned(), kind: EntryKind::Directory });
+        }
+    }
+
     /// Adds the link `source` as `path`. `roots` are the folder's absolute paths.
-    fn add_link(&mut self, path: PathBuf, source: &Path, roots: &[&Path]) -> Result<(), Error> {
+    fn add_link(
+        &mut self,
+        path: PathBuf,
+        source: &Path,
+        roots: &[&Path],
+        additions: &Additions,
+    ) -> Result<(), Error> {
         let to = match fs::read_link(source) {
             Err(error) if has_vanished(&error) => return Ok(()),
             read => read.map_err(Error::io(source))?,
@@ -312,6 +355,11 @@ impl Walked {
             Some(resolved) => {
                 let up = parent.components().map(|_| "..");
                 up.collect::<PathBuf>().join(resolved)
+            }
+            // A relative target would be looked for next to the copy.
+            None if additions.is_seen_by_nodes => {
+                let beside = std::path::absolute(source.with_file_name(""));
+                beside.map_err(Error::io(source))?.join(to)
             }
             None => {
                 self.links_out.push(path.display().to_string());
@@ -345,24 +393,34 @@ fn resolve_link(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf>
 
 /// Returns a walker over the entries to send. `.gitignore` files apply even outside a git
 /// repository.
-fn walker(root: &Path, is_home: bool) -> WalkBuilder {
+fn walker(root: &Path, additions: &Additions) -> WalkBuilder {
     let mut builder = WalkBuilder::new(root);
     builder.hidden(false).ignore(false).require_git(false).follow_links(false);
     builder.add_custom_ignore_filename(IGNORE_FILE);
-    builder.filter_entry(move |entry| !is_always_excluded(entry, is_home));
+    builder.filter_entry(filter(root, additions));
     builder
+}
+
+/// Returns the test for whether an entry may be sent, whatever the ignore files say.
+fn filter(root: &Path, additions: &Additions) -> impl Fn(&DirEntry) -> bool + use<> {
+    let Additions { is_home, omits_credentials, .. } = *additions;
+    let skipped = additions.withheld.iter().chain(&additions.linked);
+    let skipped: HashSet<PathBuf> = skipped.map(|path| root.join(path)).collect();
+    move |entry| {
+        let is_file = entry.file_type().is_some_and(|kind| kind.is_file());
+        let is_secret = omits_credentials && is_file && may_hold_credentials(entry.path());
+        !is_secret && !skipped.contains(entry.path()) && !is_always_excluded(entry, is_home)
+    }
 }
 
 /// Walks the tracked files and their directories. Only [`IGNORE_FILE`] applies to them.
 fn walk_tracked(root: &Path, additions: &Additions) -> ignore::Walk {
-    let is_home = additions.is_home;
+    let is_allowed = filter(root, additions);
     let paths = additions.tracked.iter().flat_map(|path| path.ancestors());
     let wanted: HashSet<PathBuf> = paths.map(|path| root.join(path)).collect();
-    let mut builder = walker(root, is_home);
+    let mut builder = walker(root, additions);
     builder.git_ignore(false).git_global(false).git_exclude(false);
-    builder.filter_entry(move |entry| {
-        wanted.contains(entry.path()) && !is_always_excluded(entry, is_home)
-    });
+    builder.filter_entry(move |entry| wanted.contains(entry.path()) && is_allowed(entry));
     builder.build()
 }
 
