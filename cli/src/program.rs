@@ -113,6 +113,7 @@ async fn relay(
                 }
                 Some(Output::Opened(opened)) => {
                     session.opened(opened.stdin_taken);
+                    session.set_input_window(opened.stdin_window);
                     None
                 }
                 Some(Output::StdinTaken(upto)) => {

@@ -376,6 +376,9 @@ pub mod exec_output {
 pub struct ExecOpened {
     #[prost(uint64, tag = "1")]
     pub stdin_taken: u64,
+    /// How many bytes of input may be on their way. If it is 0, 128 KiB may.
+    #[prost(uint32, tag = "2")]
+    pub stdin_window: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecEnd {

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use muster_client::api as wire;
 use muster_client::api::exec_input::Body;
 
-/// How much input may be unacknowledged, in bytes. The shim accepts more than that.
-const INPUT_WINDOW_BYTES: usize = 128 << 10;
+/// How much input may be unacknowledged, in bytes, unless the shim allows more.
+const MIN_INPUT_WINDOW_BYTES: usize = 128 << 10;
 /// Received output is acknowledged after this many bytes.
 const ACK_INTERVAL_BYTES: u64 = 64 << 10;
 /// The maximum size of an input message, in bytes.
@@ -24,6 +24,8 @@ pub(super) struct Session {
     taken: u64,
     /// How much of `input` was sent on this connection.
     sent: usize,
+    /// How much of `input` the shim has offered to hold.
+    input_window: usize,
     input_ended: bool,
     input_end_sent: bool,
     /// Whether the program was started, possibly on an earlier connection.
@@ -43,6 +45,10 @@ impl Session {
         self.input_taken(taken);
         self.sent = 0;
         self.input_end_sent = false;
+    }
+
+    pub(super) fn set_input_window(&mut self, bytes: u32) {
+        self.input_window = bytes as usize;
     }
 
     /// The program has received its input up to this offset.
@@ -81,7 +87,7 @@ impl Session {
 
     /// Whether more input can be added.
     pub(super) fn accepts_input(&self) -> bool {
-        !self.input_ended && self.input.len() < INPUT_WINDOW_BYTES
+        !self.input_ended && self.input.len() < self.input_window.max(MIN_INPUT_WINDOW_BYTES)
     }
 
     /// Adds input. An empty slice marks the end of the input.

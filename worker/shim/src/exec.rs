@@ -35,8 +35,10 @@ use crate::log_error;
 use crate::machine::socket;
 use crate::record::EXEC_SOCKET;
 
-/// The flow-control window in bytes, for both unconfirmed output and unread input.
+/// The flow-control window in bytes, for unconfirmed output.
 const WINDOW_BYTES: usize = 256 << 10;
+/// How much unread input a client may send. It fills a fast link with a long round trip.
+const INPUT_WINDOW_BYTES: u32 = 8 << 20;
 /// The maximum number of concurrent programs in one replica.
 const MAX_PROGRAMS: usize = 64;
 /// How long clients may take to read the rest when the replica has ended.

@@ -7,15 +7,23 @@ use std::path::Path;
 
 use tar::{Builder, EntryType, Header};
 
+use super::remote::present::Present;
 use super::{Copied, with_path};
-use crate::output::print_message;
+use crate::output::{counted, print_message};
 
-/// Follows `source` itself if it is a link. Links below it stay links.
-pub(super) fn pack(source: &Path, output: impl Write) -> io::Result<Copied> {
+/// The name of the source in the archive.
+const TOP: &str = "data";
+
+/// Follows `source` itself if it is a link. Links below it stay links. Files that are `present` are
+/// left out.
+pub(super) fn pack(source: &Path, present: &Present, output: impl Write) -> io::Result<Copied> {
     let source = fs::canonicalize(source).map_err(with_path(source))?;
     let mut archive = Builder::new(output);
     let mut copied = Copied::default();
-    append(&mut archive, &source, Path::new("data"), &mut copied)?;
+    let unchanged = append(&mut archive, &source, Path::new(TOP), present, &mut copied)?;
+    if unchanged > 0 {
+        print_message(format!("the destination has {} already", counted(unchanged, "file")));
+    }
 
     // An archive that is cut off between two entries would look complete to tar.
     let mut header = Header::new_gnu();
@@ -26,30 +34,37 @@ pub(super) fn pack(source: &Path, output: impl Write) -> io::Result<Copied> {
     Ok(copied)
 }
 
+/// Returns the number of files that were left out.
 fn append(
     archive: &mut Builder<impl Write>,
     path: &Path,
     name: &Path,
+    present: &Present,
     copied: &mut Copied,
-) -> io::Result<()> {
+) -> io::Result<usize> {
+    let mut unchanged = 0;
     let metadata = fs::symlink_metadata(path).map_err(with_path(path))?;
     if metadata.is_dir() {
         archive.append_data(&mut header(EntryType::Directory, &metadata), name, io::empty())?;
         for entry in fs::read_dir(path).map_err(with_path(path))? {
             let entry = entry.map_err(with_path(path))?.file_name();
-            append(archive, &path.join(&entry), &name.join(&entry), copied)?;
+            unchanged += append(archive, &path.join(&entry), &name.join(&entry), present, copied)?;
         }
     } else if metadata.is_symlink() {
         let target = fs::read_link(path).map_err(with_path(path))?;
         archive.append_link(&mut header(EntryType::Symlink, &metadata), name, target)?;
         copied.files += 1;
+    } else if metadata.is_file()
+        && present.has(name.strip_prefix(TOP).unwrap_or(name), path, &metadata)
+    {
+        unchanged += 1;
     } else if metadata.is_file() {
         copied.bytes += append_file(archive, path, name).map_err(with_path(path))?;
         copied.files += 1;
     } else {
         print_message(format!("warning: {} is a socket, pipe or device; skipped", path.display()));
     }
-    Ok(())
+    Ok(unchanged)
 }
 
 /// Returns the size of the file.

@@ -1,23 +1,10 @@
-# Unpacks the entry `data` of the tar archive on standard input to $1, or to $1/$2 if $1 is a
-# directory. Nothing is replaced unless the last entry, `complete`, has arrived.
-set -eu
+# Unpacks the entry `data` of the tar archive on standard input to the destination. Nothing is
+# replaced unless the last entry, `complete`, has arrived.
 fail() {
     echo "$*" >&2
     exit 1
 }
 
-to=$1
-case $to in
-"~" | "~/"*) to=$HOME${to#"~"} ;;
-/*) ;;
-*) to=./$to ;;
-esac
-if [ -d "$to" ]; then
-    folder=$to/
-    to=$to/$2
-else
-    folder=${to%/*}/
-fi
 [ -d "$folder" ] || fail "the directory $folder does not exist; a relative path starts at $PWD"
 
 # A copy that was killed with its replica could not clean up.
@@ -42,20 +29,49 @@ exists() {
     [ -e "$1" ] || [ -L "$1" ]
 }
 
-# Moves $2 to $3 if $1 is `move`, and otherwise only checks that it can. It follows no link.
-merge() {
-    if is_directory "$2" && is_directory "$3"; then
-        for child in "$2"/* "$2"/.[!.]* "$2"/..?*; do
-            if exists "$child"; then merge "$1" "$child" "$3/${child##*/}"; fi
+# Fails unless $1 can take the place of $2, or be merged with it. It follows no link.
+check() {
+    if is_directory "$1" && is_directory "$2"; then
+        for child in "$1"/* "$1"/.[!.]* "$1"/..?*; do
+            if exists "$child"; then check "$child" "$2/${child##*/}"; fi
         done
-    elif is_directory "$3"; then
-        fail "$3 is a directory, which a file cannot replace"
-    elif is_directory "$2" && exists "$3"; then
-        fail "$3 is a file or a link, which a directory cannot replace"
-    elif [ "$1" = move ]; then
-        if [ -L "$3" ]; then rm -f "$3"; fi
-        mv -f "$2" "$3"
+    elif is_directory "$2"; then
+        fail "$2 is a directory, which a file cannot replace"
+    elif is_directory "$1" && exists "$2"; then
+        fail "$2 is a file or a link, which a directory cannot replace"
     fi
 }
-merge check "$staging/data" "$to"
-merge move "$staging/data" "$to"
+
+# Moves the entries of the directory $1 into the directory $2, many with each call of mv.
+merge() {
+    for child in "$1"/* "$1"/.[!.]* "$1"/..?*; do
+        if is_directory "$child" && is_directory "$2/${child##*/}"; then
+            merge "$child" "$2/${child##*/}"
+        fi
+    done
+
+    from=$1
+    into=$2
+    set --
+    for child in "$from"/* "$from"/.[!.]* "$from"/..?*; do
+        target=$into/${child##*/}
+        if ! exists "$child" || is_directory "$target"; then continue; fi
+        if [ -L "$target" ]; then rm -f "$target"; fi
+        set -- "$@" "$child"
+        if [ $# -eq 200 ]; then
+            mv -f "$@" "$into/"
+            set --
+        fi
+    done
+    if [ $# -gt 0 ]; then mv -f "$@" "$into/"; fi
+}
+
+# The archive has no `data` if that is a file which the destination has already.
+exists "$staging/data" || exit 0
+check "$staging/data" "$to"
+if is_directory "$to"; then
+    merge "$staging/data" "$to"
+else
+    if [ -L "$to" ]; then rm -f "$to"; fi
+    mv -f "$staging/data" "$to"
+fi

@@ -1,5 +1,7 @@
 //! Copies through `sh` and `tar` in a running replica, which see its volumes and have its rights.
 
+pub(super) mod present;
+
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -9,13 +11,16 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
+use self::present::Present;
 use super::progress::Counter;
 use super::{Copied, pack, staging};
 use crate::exit::{EXIT_INTERRUPTED, EXIT_REFUSED, Failure};
 use crate::program::{self, Input, Signals, Transport};
 
 pub(super) const SEND_SCRIPT: &str = include_str!("send.sh");
-pub(super) const RECEIVE_SCRIPT: &str = include_str!("receive.sh");
+pub(super) const RECEIVE_SCRIPT: &str =
+    concat!(include_str!("target.sh"), include_str!("receive.sh"));
+const COMPARE_SCRIPT: &str = concat!(include_str!("target.sh"), include_str!("compare.sh"));
 /// How long a copy waits for a broken connection to come back.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 16 << 10;
@@ -36,11 +41,13 @@ impl Remote<'_> {
         name: &str,
         counter: &Counter,
     ) -> Result<Copied, Failure> {
+        let present = self.compare(source, name).await?;
         let (pieces, stdin) = mpsc::channel(CHANNEL_CAPACITY);
         let output = counter.wrap(PieceWriter(pieces.clone()));
         let source = source.to_owned();
         let packing = tokio::task::spawn_blocking(move || {
-            let packed = pack::pack(&source, io::BufWriter::with_capacity(PIECE_BYTES, output));
+            let output = io::BufWriter::with_capacity(PIECE_BYTES, output);
+            let packed = pack::pack(&source, &present, output);
             // An empty piece ends the input. The script may have ended already.
             let _ = pieces.blocking_send(Vec::new());
             packed
@@ -51,6 +58,21 @@ impl Remote<'_> {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             packed => ran.and_then(|()| Ok(packed?)),
         }
+    }
+
+    /// Asks which files of `source` the destination has.
+    async fn compare(&self, source: &Path, name: &str) -> Result<Present, Failure> {
+        let question = Present::question(source)?;
+        // An empty piece ends the input.
+        let pieces: Vec<&[u8]> = question.chunks(PIECE_BYTES).chain([&[][..]]).collect();
+        let (sender, stdin) = mpsc::channel(pieces.len());
+        for piece in pieces {
+            sender.try_send(piece.to_vec()).map_err(io::Error::other)?;
+        }
+
+        let mut answer = Vec::new();
+        self.run(COMPARE_SCRIPT, name, stdin, &mut answer).await?;
+        Ok(Present::parse(&answer, source.is_dir()))
     }
 
     /// Unpacks the path into an empty directory.

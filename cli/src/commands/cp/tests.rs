@@ -46,7 +46,7 @@ fn run_script(script: &str, home: &Path, words: &[&str], input: &[u8]) -> Result
 
 fn packed(source: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    pack::pack(source, &mut archive).unwrap();
+    pack::pack(source, &remote::present::Present::default(), &mut archive).unwrap();
     archive
 }
 

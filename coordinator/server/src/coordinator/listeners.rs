@@ -49,6 +49,8 @@ const HTTP_TASK: TaskKind =
 
 /// The maximum number of concurrent streams per gRPC connection.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
+/// How much of an upload may be on its way. It fills a fast link with a long round trip.
+const WINDOW_BYTES: u32 = 8 << 20;
 
 /// The limit for the requests of a sign-in, which anybody may send.
 const MAX_SIGN_IN_BYTES: usize = 128 << 10;
@@ -140,6 +142,8 @@ impl Coordinator {
             .max_encoding_message_size(limit);
         let server = Server::builder()
             .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(2 * WINDOW_BYTES)
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_keepalive_timeout(Some(Duration::from_secs(20)))
             .layer(AccessLayer::new(guard))

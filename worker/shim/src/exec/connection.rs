@@ -42,7 +42,8 @@ impl Connection {
     /// Reads the messages that have arrived.
     pub(super) fn read(&mut self) -> Vec<wire::ExecInput> {
         let mut chunk = [0; 16 << 10];
-        loop {
+        // Decoding is slow if much has piled up. The next poll reports the rest.
+        for _ in 0..16 {
             match self.stream.read(&mut chunk) {
                 Ok(0) => {
                     self.is_open = false;

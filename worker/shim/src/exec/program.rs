@@ -15,7 +15,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::connection::Connection;
 use super::replay::ReplayBuffer;
-use super::{WINDOW_BYTES, set_nonblocking};
+use super::{INPUT_WINDOW_BYTES, set_nonblocking};
 
 /// The maximum output in one message.
 const MAX_CHUNK_BYTES: usize = 16 << 10;
@@ -109,7 +109,9 @@ impl Program {
     /// Sends the first message on a new connection.
     pub(super) fn greet(&mut self, connection: &mut Connection) {
         self.stdin_reported = self.stdin_written;
-        connection.send(Output::Opened(wire::ExecOpened { stdin_taken: self.stdin_written }));
+        let opened =
+            wire::ExecOpened { stdin_taken: self.stdin_written, stdin_window: INPUT_WINDOW_BYTES };
+        connection.send(Output::Opened(opened));
     }
 
     /// Resumes the streams after the client has reconnected.
@@ -188,7 +190,7 @@ impl Program {
         match input {
             Input::Open(_) => {}
             Input::Stdin(bytes) => {
-                if self.input.len() + bytes.len() > 2 * WINDOW_BYTES {
+                if self.input.len() + bytes.len() > 2 * INPUT_WINDOW_BYTES as usize {
                     return Err("it sends more input than the window allows");
                 }
                 self.input.extend(bytes);
