@@ -288,7 +288,8 @@ pub(crate) fn admit_job(
     if let Some(folder) = options.folder {
         let steps = workflow.iter_mut().flat_map(|workflow| &mut workflow.gangs);
         let gangs = gang.iter_mut().chain(steps.map(|step| &mut step.gang));
-        findings.on_muster_only(|findings| annotate_folder(folder, gangs, findings));
+        findings
+            .on_muster_only(|findings| annotate_folder(folder, options.workspace, gangs, findings));
     } else if options.workspace == Some(Workspace::Private) {
         findings.on_muster_only(|findings| note_missing_folder(WORKSPACE, findings));
     }
@@ -335,9 +336,11 @@ pub(crate) fn admit_job(
     })
 }
 
-/// Annotates all pods with the digest of the job's uploaded folder, or warns if none was uploaded.
+/// Annotates all pods with the digest of the job's uploaded folder and the choice of a private
+/// workspace, or warns if no folder was uploaded.
 fn annotate_folder<'g>(
     folder: Folder<'_>,
+    workspace: Option<Workspace>,
     gangs: impl Iterator<Item = &'g mut GangSpec>,
     findings: &mut Findings,
 ) {
@@ -346,6 +349,9 @@ fn annotate_folder<'g>(
     };
     for role in gangs.flat_map(GangSpec::all_roles_mut) {
         role.pod.annotations.insert(FOLDER.to_owned(), digest.to_owned());
+        if let Some(workspace @ Workspace::Private) = workspace {
+            role.pod.annotations.insert(WORKSPACE.to_owned(), workspace.to_string());
+        }
     }
 }
 

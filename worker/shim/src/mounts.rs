@@ -88,9 +88,7 @@ pub(super) struct CommonMounts {
 
 impl CommonMounts {
     fn need(&self) -> Need {
-        let scratch = self.scratch.as_ref().map_or(Need::None, |scratch| {
-            if scratch.needs_workspace { Need::Required } else { Need::Preferred }
-        });
+        let scratch = self.scratch.as_ref().map_or(Need::None, |scratch| scratch.need);
         let hosts = self.hosts.as_ref().map_or(Need::None, |hosts| hosts.need);
         scratch.max(hosts).max(self.files.as_ref().map_or(Need::None, |files| files.need))
     }

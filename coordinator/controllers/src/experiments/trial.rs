@@ -7,7 +7,7 @@ use muster_kinds::experiments::{
     TrialStatus, is_started_by_shell,
 };
 use muster_kinds::{ResourceStatus, UnreadableStatus};
-use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
+use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR, WORKSPACE};
 use muster_model::{ObjectKey, Uid, UnreadableManifest};
 use muster_state::{PutObject, PutOwned};
 use muster_tuning::{Outcome, Suggestion, Trial};
@@ -31,7 +31,7 @@ pub(super) const SHARED_LABEL: (&str, &str) = ("katib.kubeflow.org/component", "
 /// The characters of the random suffix of a trial's name.
 const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The annotations that determine where a job starts, which trials inherit from the experiment.
-const INHERITED_ANNOTATIONS: [&str; 2] = [SUBMIT_DIR, FOLDER];
+const INHERITED_ANNOTATIONS: [&str; 3] = [SUBMIT_DIR, FOLDER, WORKSPACE];
 
 /// The trials to create.
 pub(super) struct NewTrials {

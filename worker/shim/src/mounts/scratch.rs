@@ -1,5 +1,5 @@
-//! Private copies of the directories that host processes would otherwise share: `/tmp`, `/dev/shm`
-//! and `/workspace`, and `/var/tmp` where users are isolated.
+//! Private copies of the directories that host processes would otherwise share: `/tmp`, `/var/tmp`,
+//! `/dev/shm` and `/workspace`.
 //!
 //! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
 //! stay visible, such as working directories, data, caches and sockets. Ranks of a gang keep the
@@ -12,9 +12,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_model::VolumeSource;
+use muster_model::annotations::{WORKSPACE, Workspace};
+use muster_model::{JobOrigin, VolumeSource};
 use nix::mount::{MsFlags, mount};
 
+use super::Need;
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
@@ -39,10 +41,11 @@ const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
 pub(crate) struct Scratch {
     /// The replica's launch record as text, which is searched for paths that must stay visible.
     launch_text: String,
-    has_own_tmp: bool,
-    has_own_var_tmp: bool,
-    has_own_memory: bool,
-    pub(super) needs_workspace: bool,
+    /// The machine's directories that are replaced.
+    private: Vec<&'static str>,
+    needs_workspace: bool,
+    /// Whether the directories are worth a user namespace.
+    pub(super) need: Need,
     /// The replica's own file for [`termination_log::DEFAULT_PATH`], if the replica mentions that
     /// path.
     termination_log: Option<PathBuf>,
@@ -56,15 +59,17 @@ impl Scratch {
         let pod = &launch.spec.role.pod;
         let mut mounts = pod.init_containers.iter().chain(&pod.containers).flat_map(|c| &c.mounts);
         let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE_DIR));
+        let needs_workspace = !is_mounted
+            && launch_text.contains(WORKSPACE_DIR)
+            && !Path::new(WORKSPACE_DIR).exists();
+        let workspace = pod.annotations.get(WORKSPACE).and_then(|text| text.parse().ok());
+        let is_required = needs_workspace || workspace == Some(Workspace::Private);
+
+        let directories = [TMP_DIR, VAR_TMP_DIR, SHARED_MEMORY].into_iter();
         Self {
-            has_own_tmp: !is_host_mounted(launch, TMP_DIR),
-            has_own_var_tmp: launch.isolation.is_some()
-                && !is_host_mounted(launch, VAR_TMP_DIR)
-                && fs::symlink_metadata(VAR_TMP_DIR).is_ok_and(|found| found.is_dir()),
-            has_own_memory: launch.spec.gang_size == 1 && !is_host_mounted(launch, SHARED_MEMORY),
-            needs_workspace: !is_mounted
-                && launch_text.contains(WORKSPACE_DIR)
-                && !Path::new(WORKSPACE_DIR).exists(),
+            private: directories.filter(|directory| !is_shared(launch, directory)).collect(),
+            needs_workspace,
+            need: if is_required { Need::Required } else { Need::Preferred },
             termination_log: launch_text
                 .contains(termination_log::DEFAULT_PATH)
                 .then(|| termination_log::create(directory).ok())
@@ -87,11 +92,10 @@ impl Scratch {
             table.bind(log_path, &Bind { source, own: true, read_only: false })?;
         }
 
-        if self.has_own_tmp {
-            self.cover(TMP_DIR, &folder.join(OWN_TMP_DIR), &mut table)?;
-        }
-        if self.has_own_var_tmp {
-            self.cover(VAR_TMP_DIR, &folder.join("var-tmp"), &mut table)?;
+        for (directory, name) in [(TMP_DIR, OWN_TMP_DIR), (VAR_TMP_DIR, "var-tmp")] {
+            if self.private.contains(&directory) {
+                self.cover(directory, &folder.join(name), &mut table)?;
+            }
         }
         if self.needs_workspace {
             let own = create(&folder.join("workspace"), 0o777)?;
@@ -103,7 +107,9 @@ impl Scratch {
 
         // The notices are dropped: a private view of these directories is intended.
         table.finish()?;
-        if self.has_own_memory && mentioned_entries(SHARED_MEMORY, &self.launch_text).is_empty() {
+        if self.private.contains(&SHARED_MEMORY)
+            && mentioned_entries(SHARED_MEMORY, &self.launch_text).is_empty()
+        {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("muster"), SHARED_MEMORY, Some("tmpfs"), flags, Some("mode=1777"))
                 .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
@@ -152,6 +158,22 @@ pub fn own_tmp(launch: &Launch) -> PathBuf {
 /// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.
 pub(crate) fn names_shared_memory(launch: &Launch, text: &str) -> bool {
     is_host_mounted(launch, SHARED_MEMORY) || !mentioned_entries(SHARED_MEMORY, text).is_empty()
+}
+
+/// Whether a replica keeps one of the machine's temporary directories.
+fn is_shared(launch: &Launch, directory: &str) -> bool {
+    let is_needed = match directory {
+        SHARED_MEMORY => launch.spec.gang_size != 1,
+        // A program of `muster run` expects the machine, where these files outlive it.
+        VAR_TMP_DIR => {
+            let is_program = launch.spec.role.pod.options().origin() == JobOrigin::CommandLine;
+            is_program && launch.isolation.is_none()
+                || !Path::new(directory).is_dir()
+                || Path::new(directory).is_symlink()
+        }
+        _ => false,
+    };
+    is_needed || is_host_mounted(launch, directory)
 }
 
 fn is_host_mounted(launch: &Launch, directory: &str) -> bool {
