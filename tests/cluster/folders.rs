@@ -1,5 +1,7 @@
 //! Folders that are sent along with jobs.
 
+mod workspaces;
+
 use std::fs;
 use std::path::Path;
 

@@ -397,6 +397,7 @@ impl Drop for Instance {
                 let _ = kill_process(pid, Signal::KILL);
             }
         }
+        crate::orphans::unmount_workspaces(&self.data);
         if self.keep || std::thread::panicking() {
             eprintln!("kept for inspection: {}\n{}", self.data.display(), self.logs());
             if let Some(directory) = self.directory.take() {

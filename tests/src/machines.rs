@@ -485,6 +485,7 @@ impl Drop for Machines {
                     let _ = kill_process(pid, Signal::KILL);
                 }
             }
+            crate::orphans::unmount_workspaces(&self.data(machine));
         }
     }
 }

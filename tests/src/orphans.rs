@@ -1,10 +1,18 @@
-//! Finding processes that belong to replicas.
+//! Finding the processes and mounts that belong to replicas.
 
 use std::fs;
 use std::path::Path;
 
 /// The environment variable that marks a test's replica processes. Its value is the data directory.
 pub const MARKER_ENV_VAR: &str = "MUSTER_TEST_MARK";
+
+/// Removes the overlays that an agent has left for the jobs that were running when it ended.
+pub(crate) fn unmount_workspaces(data: &Path) {
+    for folder in fs::read_dir(data.join("agent/folders")).into_iter().flatten().flatten() {
+        // Most copies are plain directories.
+        let _ = nix::mount::umount2(&folder.path().join("copy"), nix::mount::MntFlags::MNT_DETACH);
+    }
+}
 
 /// Returns the PIDs of the shims of the agent on this data directory, and of all processes that its
 /// replicas started, directly or indirectly.

@@ -5,7 +5,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_blobs::{Digest, Hasher};
 
@@ -22,6 +22,15 @@ const MAX_STAMP_DELAY_SECONDS: i64 = 2;
 pub struct Content {
     digests: Vec<Digest>,
     size: u64,
+}
+
+/// What kind of unpacked file has a stamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stamp {
+    /// One that a job may write to.
+    Copy,
+    /// One in a [base](crate::base), which is never written to.
+    Base,
 }
 
 /// A part of a file.
@@ -72,11 +81,11 @@ impl Content {
 
     /// Marks a new file as having this content, so that [`Self::is_in`] need not read it. The stamp
     /// is the fraction of a second in the modification time, which any write replaces.
-    pub(crate) fn stamp(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn stamp(&self, path: &Path, stamp: Stamp) -> io::Result<()> {
         let file = File::open(path)?;
         // The previous second keeps the time out of the future.
         let second = u64::try_from(file.metadata()?.ctime() - 1).unwrap_or_default();
-        file.set_modified(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds()))
+        file.set_modified(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds(stamp)))
     }
 
     /// Returns whether a file has this content.
@@ -87,16 +96,40 @@ impl Content {
         })
     }
 
+    /// Returns whether a file is as it was unpacked, given that it was so at `time`.
+    pub(crate) fn is_untouched_since(&self, file: &Metadata, time: SystemTime) -> bool {
+        let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        file.len() == self.size
+            && self.stamp_of(file).is_some()
+            && u64::try_from(file.ctime()).is_ok_and(|changed| changed < seconds)
+    }
+
     fn has_stamp(&self, file: &Metadata) -> bool {
-        file.mtime_nsec() == i64::from(self.stamp_nanoseconds())
-            && file.ctime().saturating_sub(file.mtime()) <= MAX_STAMP_DELAY_SECONDS
+        let is_prompt = |time: i64| time.saturating_sub(file.mtime()) <= MAX_STAMP_DELAY_SECONDS;
+        // A new link changes the status of a base's file. What a job can write to is a later copy.
+        let birth = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let birth = birth.and_then(|time| i64::try_from(time.as_secs()).ok());
+        match self.stamp_of(file) {
+            Some(Stamp::Copy) => is_prompt(file.ctime()),
+            Some(Stamp::Base) => is_prompt(birth.unwrap_or(file.ctime())),
+            None => false,
+        }
+    }
+
+    /// Returns the stamp in a file's modification time.
+    pub(crate) fn stamp_of(&self, file: &Metadata) -> Option<Stamp> {
+        let is_set = |stamp: &Stamp| file.mtime_nsec() == i64::from(self.stamp_nanoseconds(*stamp));
+        [Stamp::Copy, Stamp::Base].into_iter().find(is_set)
     }
 
     /// The result is odd, so that a file system with coarser times never shows a stamp.
-    fn stamp_nanoseconds(&self) -> u32 {
+    fn stamp_nanoseconds(&self, stamp: Stamp) -> u32 {
         let bytes = self.digests.iter().flat_map(|digest| digest.to_bytes());
         let hash = bytes.fold(0, |hash, byte| (hash * 257 + u64::from(byte)) % 1_000_000_000);
-        hash as u32 | 1
+        match stamp {
+            Stamp::Copy => hash as u32 | 1,
+            Stamp::Base => (hash as u32 | 1) ^ 2,
+        }
     }
 
     pub(crate) fn digests(&self) -> &[Digest] {

@@ -11,6 +11,7 @@ use std::thread;
 use muster_blobs::Digest;
 
 use crate::boot_stamp;
+use crate::content::Stamp;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
 use crate::store::{Store, files_below};
@@ -42,7 +43,7 @@ impl Store {
             }
             None => fs::create_dir(&new)
                 .map_err(Error::io(&new))
-                .and_then(|()| self.write(list.entries(), &new)),
+                .and_then(|()| self.write(list.entries(), &new, Stamp::Copy)),
         };
         let moved = written.and_then(|()| fs::rename(&new, to).map_err(Error::io(to)));
         moved.inspect_err(|_| drop(fs::remove_dir_all(&new)))
@@ -102,7 +103,7 @@ impl Store {
             }
         }
 
-        self.write(&changed, to)
+        self.write(&changed, to, Stamp::Copy)
     }
 
     /// Unpacks a spare copy ahead of time, for the next job that uses this folder or a similar one.
@@ -121,7 +122,7 @@ impl Store {
         }
         let new = self.temp_path();
         fs::create_dir(&new).map_err(Error::io(&new))?;
-        let written = self.write(list.entries(), &new);
+        let written = self.write(list.entries(), &new, Stamp::Copy);
         boot_stamp::set(&new);
         self.drop_copies();
         let moved = written.and_then(|()| fs::rename(&new, &ready).map_err(Error::io(&ready)));
@@ -162,7 +163,7 @@ impl Store {
     }
 
     /// Creates `entries` below `to`. Directories may already exist.
-    fn write(&self, entries: &[Entry], to: &Path) -> Result<(), Error> {
+    pub(crate) fn write(&self, entries: &[Entry], to: &Path, stamp: Stamp) -> Result<(), Error> {
         let mut files = Vec::new();
         for entry in entries {
             let path = to.join(&entry.path);
@@ -175,7 +176,7 @@ impl Store {
         let next = AtomicUsize::new(0);
         let work = || {
             while let Some(entry) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                self.copy(entry, &to.join(&entry.path))?;
+                self.copy(entry, &to.join(&entry.path), stamp)?;
             }
             Ok(())
         };
@@ -191,7 +192,7 @@ impl Store {
         })
     }
 
-    fn copy(&self, entry: &Entry, to: &Path) -> Result<(), Error> {
+    fn copy(&self, entry: &Entry, to: &Path, stamp: Stamp) -> Result<(), Error> {
         let EntryKind::File { content, mode } = &entry.kind else { return Ok(()) };
         let copied = match content.digests() {
             [part] => fs::copy(self.part_path(*part), to),
@@ -202,7 +203,7 @@ impl Store {
             return Err(Error::io(to)(io::Error::other("a part of it is missing")));
         }
         // A file without a stamp only takes longer to compare.
-        let _ = content.stamp(to);
+        let _ = content.stamp(to, stamp);
         fs::set_permissions(to, Permissions::from_mode(*mode)).map_err(Error::io(to))
     }
 

@@ -9,6 +9,7 @@
 mod archive;
 mod archive_end;
 mod arrivals;
+pub mod base;
 mod boot_stamp;
 mod cache;
 mod content;

@@ -1,6 +1,6 @@
 //! A script with its own checkpoints resumes on nodes that each have a copy of its folder.
 
-use muster_tests::TeamCluster;
+use muster_tests::{TeamCluster, until};
 
 use super::run;
 
@@ -54,6 +54,26 @@ fn all_ranks_resume_from_the_checkpoint_of_rank_0_after_a_kill() {
     for warning in ["not copied", "cannot be reached", "different version"] {
         assert!(!killed.stderr.contains(warning), "{killed:?}");
     }
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn ranks_on_overlays_of_a_large_folder_resume_from_the_checkpoint_of_rank_0() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    cluster.write("train.py", SCRIPT);
+    cluster.shell("head -c 17M /dev/zero >large").ok();
+    let options = "--restart-args=--resume --env DISTURB=7 --env HOW=kill --fetch ../killed";
+    run(&cluster, &train(options));
+    assert_results(&cluster, "../killed", 5);
+    cluster.shell("test ! -e ../killed/large").ok();
+
+    for node in TeamCluster::NODES {
+        let data = cluster.machines.data(node);
+        let script = format!("stat -c %h {}/agent/bases/*/*/large", data.display());
+        let is_linked = || cluster.shell_on(node, &script).stdout == "2\n";
+        until("the finished job holds only what it wrote", || is_linked().then_some(()));
+    }
+    cluster.shell("muster cp train:large back && cmp large back").ok();
 }
 
 #[test]

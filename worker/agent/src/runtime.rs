@@ -19,5 +19,6 @@ pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
 pub(crate) use process::{
     ACCOUNTS_DIR, CLAIMS, MERGE_REQUEST_PREFIX, MODELS_DIR, ORPHANS_DIR, highest_account,
+    release_copy,
 };
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};

@@ -156,7 +156,11 @@ impl Scan<'_> {
             None => false,
             Some(EntryKind::Directory) => metadata.is_dir(),
             Some(EntryKind::Link(_)) => sent.has(inside, absolute),
-            Some(EntryKind::File { content, .. }) => metadata.is_file() && content.is_in(absolute),
+            Some(EntryKind::File { content, .. }) => {
+                let is_untouched = |time| content.is_untouched_since(metadata, time);
+                metadata.is_file()
+                    && (records.verified.is_some_and(is_untouched) || content.is_in(absolute))
+            }
         }
     }
 }

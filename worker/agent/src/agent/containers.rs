@@ -52,6 +52,11 @@ impl Containers {
         Self { runtime, sockets, logins: login::file(variables), puller: None }
     }
 
+    /// Whether the socket of an engine exists.
+    pub(super) fn has_engine(&self) -> bool {
+        self.sockets.iter().any(|socket| socket.exists())
+    }
+
     /// Runs containers from the images of `images` when no engine is available, provided that this
     /// process may mount them.
     #[must_use]

@@ -159,6 +159,27 @@ impl Images for MappedImages {
         }
     }
 
+    fn with_folder(
+        &self,
+        spec: &LaunchSpec,
+        folder: &str,
+        work: &mut dyn FnMut(&muster_folders::Store, muster_folders::Digest),
+    ) -> Result<(), ImageError> {
+        let Some(folders) = &self.folders else { return Ok(()) };
+        folders.with_folder(spec, folder, work).map_err(|error| ImageError {
+            reason: error.to_string(),
+            permanent: error.is_permanent(),
+        })
+    }
+
+    fn folder_store(&self) -> Option<muster_folders::Store> {
+        self.folders.as_ref()?.store().ok()
+    }
+
+    fn has_engine(&self) -> bool {
+        self.containers.has_engine()
+    }
+
     fn sent_files(&self, folder: &str) -> Option<muster_folders::List> {
         self.folders.as_ref()?.list(folder)
     }

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use muster_blobs::{Digest, Peer, Source};
-use muster_folders::{Arrivals, FetchError, FolderSource, List, Store, fetch};
+use muster_folders::{Arrivals, CacheLock, FetchError, FolderSource, List, Store, fetch};
 use muster_model::LaunchSpec;
 use muster_proto::v1 as wire;
 use tonic::{Code, Status};
@@ -83,15 +83,7 @@ impl SentFolders {
         previous: Option<&str>,
         target: &Path,
     ) -> Result<(), Error> {
-        let Ok(folder @ Digest::Sha256(_)) = folder.parse::<Digest>() else {
-            return Err(Error::InvalidName);
-        };
-
-        let store = self.store()?;
-        // The parts must not be evicted between their arrival and the copy.
-        let lease = store.lease()?;
-        let fetching = async { fetch(&store, &self.arrivals, folder, &self.sources(spec)).await };
-        muster_service::block_on(fetching).map_err(Error::Runtime)??;
+        let (store, folder, lease) = self.fetch_for(spec, folder)?;
         match previous.map(str::parse) {
             Some(Ok(previous)) => store.update(previous, folder, target)?,
             // A power cut has torn the name, and perhaps the files that were written with it.
@@ -110,6 +102,42 @@ impl SentFolders {
         });
 
         Ok(())
+    }
+
+    /// Fetches the folder of a replica's job, and calls `work` while it is in the store. Blocks.
+    pub(super) fn with_folder(
+        &self,
+        spec: &LaunchSpec,
+        folder: &str,
+        work: &mut dyn FnMut(&Store, Digest),
+    ) -> Result<(), Error> {
+        let (store, folder, lease) = self.fetch_for(spec, folder)?;
+        work(&store, folder);
+
+        drop(lease);
+        let caches = self.caches.clone();
+        thread::spawn(move || {
+            let _ = rustix::process::setpriority_process(None, 19);
+            caches.enforce_budget(&[folder]);
+        });
+        Ok(())
+    }
+
+    /// Fetches a folder. Its parts are not evicted while the lease is held.
+    fn fetch_for(
+        &self,
+        spec: &LaunchSpec,
+        folder: &str,
+    ) -> Result<(Store, Digest, CacheLock), Error> {
+        let Ok(folder @ Digest::Sha256(_)) = folder.parse::<Digest>() else {
+            return Err(Error::InvalidName);
+        };
+
+        let store = self.store()?;
+        let lease = store.lease()?;
+        let fetching = async { fetch(&store, &self.arrivals, folder, &self.sources(spec)).await };
+        muster_service::block_on(fetching).map_err(Error::Runtime)??;
+        Ok((store, folder, lease))
     }
 
     /// Writes a tar archive of the trial folder that a replica starts from. Blocks.

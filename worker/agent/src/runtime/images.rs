@@ -45,6 +45,30 @@ pub trait Images: Send + Sync + 'static {
         Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
     }
 
+    /// Fetches the folder that was sent with a replica's job, and calls `work` while all of it is
+    /// in the store. It is called on a thread that may block.
+    ///
+    /// # Errors
+    /// When the folder cannot be fetched.
+    fn with_folder(
+        &self,
+        _spec: &LaunchSpec,
+        _folder: &str,
+        _work: &mut dyn FnMut(&muster_folders::Store, muster_folders::Digest),
+    ) -> Result<(), ImageError> {
+        Ok(())
+    }
+
+    /// Returns the store of the folders that were sent.
+    fn folder_store(&self) -> Option<muster_folders::Store> {
+        None
+    }
+
+    /// Whether a container engine may run replicas.
+    fn has_engine(&self) -> bool {
+        false
+    }
+
     /// Returns the files of a folder that was sent, if they are still known. It is called on a
     /// thread that may block.
     fn sent_files(&self, _folder: &str) -> Option<muster_folders::List> {

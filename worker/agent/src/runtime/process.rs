@@ -6,6 +6,7 @@
 
 mod account;
 mod adopt;
+mod bases;
 mod config;
 mod devices;
 mod directory;
@@ -53,6 +54,7 @@ use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
 use crate::machine::GpuOffer;
 pub use adopt::Error;
+pub(crate) use bases::release as release_copy;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
 pub(crate) use merge::MERGE_REQUEST_PREFIX;
@@ -81,6 +83,7 @@ impl ProcessRuntime {
         tasks: Tasks,
     ) -> Result<OpenedRuntime<Self>, Error> {
         let (shared, events) = Shared::open(config, images, tasks).await?;
+        bases::start(&shared).await;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
         orphans::start_expiry(&shared);

@@ -317,6 +317,7 @@ impl Layout {
             if is_in_use || self.has_outputs(&own) {
                 return Err(self.occupied());
             }
+            self.release_copy(job)?;
             self.trash(DataKind::Outputs).discard(&own)?;
         }
 

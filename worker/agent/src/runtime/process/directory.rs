@@ -12,6 +12,8 @@
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
 //! folders/<job uid>/tmp/<role>-<index>/
 //!                                 what a replica left in its `/tmp`; stays as long as its logs
+//! bases/<digest>-<uid>-<suffix>/  an unpacked folder that the copies of several jobs share
+//! base-users/<job uid>/           which base a job's copy uses, and how
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models
 //! module/                         the Python module, to whose files replicas have hard links
@@ -58,6 +60,11 @@ impl DataDirectory {
         fs::canonicalize(path).map(Self)
     }
 
+    /// Refers to a directory that is open already.
+    pub(super) fn at(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.0
     }
@@ -98,6 +105,14 @@ impl DataDirectory {
     /// The directory with a job's copy of its folder, and with what the job writes next to it.
     pub(super) fn copies_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("copy")
+    }
+
+    pub(super) fn bases(&self) -> PathBuf {
+        self.0.join("bases")
+    }
+
+    pub(super) fn base_users(&self) -> PathBuf {
+        self.0.join("base-users")
     }
 
     pub(super) fn trial_folder_of(&self, job: &Uid) -> PathBuf {

@@ -14,13 +14,32 @@ use muster_model::{Generation, LaunchSpec, Uid};
 use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
+use super::bases::{self, NewCopy};
 use super::directory::{self, DataDirectory};
 use super::shared::{Key, Shared};
 use super::sweep;
 use crate::runtime::contract::{EventKind, WorkingFolder};
+use crate::runtime::images::ImageError;
 
 /// The file that holds the name of the folder from which the copy was made.
 pub(super) const NAME_FILE: &str = "name";
+
+/// Makes the copy that an earlier start of the job has left writable again.
+pub(super) async fn reopen(shared: &Arc<Shared>, spec: &LaunchSpec) -> Result<(), Failure> {
+    if spec.role.pod.options().folder().is_none() {
+        return Ok(());
+    }
+    let guard = shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
+    let shared = Arc::clone(shared);
+    let job = spec.job_uid.clone();
+    let reopened = tokio::task::spawn_blocking(move || {
+        let _guard = guard;
+        bases::reopen(&shared, &job)
+    });
+    reopened.await.map_err(io::Error::other).flatten().map_err(|error| {
+        Failure::transient(format!("cannot make the job's folder writable again: {error}"))
+    })
+}
 
 /// If the job has a sent folder, creates or updates its copy and makes that the replica's submit
 /// directory. The copy belongs to `account`, if there is one. `is_merged` is whether it then gets
@@ -56,7 +75,8 @@ pub(super) async fn materialize(
         shared.report_progress(key, "fetching the folder that the job runs in".to_owned());
         let logs = shared.data.logs_of(&spec.job_uid);
         let task_spec = spec.clone();
-        let images = Arc::clone(&shared.images);
+        let shared = Arc::clone(shared);
+        let owner = account.cloned();
         let target = copy.clone();
 
         let handed_over = account.map(|_| copies.clone());
@@ -74,6 +94,7 @@ pub(super) async fn materialize(
                 if handed_over.is_none() || !target.is_symlink() { previous } else { None };
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
+                bases::release(shared.data.path(), &task_spec.job_uid).map_err(failed)?;
                 sweep::remove_directory(&folder).map_err(failed)?;
             }
 
@@ -81,12 +102,14 @@ pub(super) async fn materialize(
             directory::create_private(&logs)
                 .and_then(|()| directory::create_private(&folder))
                 .map_err(failed)?;
-            let result = images.materialize_folder(&task_spec, &name, previous.as_deref(), &target);
-            result.map_err(|error| Failure {
-                reason: error.reason,
-                permanent: error.permanent,
-                cause: None,
-            })?;
+            match previous.as_deref() {
+                None => create(&shared, &task_spec, &name, &target, owner.as_ref())?,
+                previous => {
+                    let updated =
+                        shared.images.materialize_folder(&task_spec, &name, previous, &target);
+                    updated.map_err(image_failure)?;
+                }
+            }
 
             fs::write(folder.join(NAME_FILE), name).map_err(failed)?;
             Ok::<_, Failure>(guard)
@@ -109,6 +132,34 @@ pub(super) async fn materialize(
 
     spec.submit_dir = Some(copy.to_string_lossy().into_owned());
     Ok(spec)
+}
+
+/// Creates the copy at `target` from the sent `folder`. Blocks.
+fn create(
+    shared: &Shared,
+    spec: &LaunchSpec,
+    folder: &str,
+    target: &Path,
+    account: Option<&Account>,
+) -> Result<(), Failure> {
+    let failed = |error| Failure::transient(format!("{}: {error}", target.display()));
+    let name = Path::new(target.file_name().unwrap_or_default());
+    let new = NewCopy { job: &spec.job_uid, name, account };
+
+    let mut mounted = Ok(false);
+    if bases::may_mount(shared) {
+        let mut mount = |store: &_, digest| mounted = bases::mount_new(shared, new, store, digest);
+        shared.images.with_folder(spec, folder, &mut mount).map_err(image_failure)?;
+    }
+    if !mounted.map_err(failed)? {
+        shared.images.materialize_folder(spec, folder, None, target).map_err(image_failure)?;
+        bases::add_plain(shared, new, folder).map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn image_failure(error: ImageError) -> Failure {
+    Failure { reason: error.reason, permanent: error.permanent, cause: None }
 }
 
 /// Returns the name of the folder from which a copy was made. `None` means that the copy is

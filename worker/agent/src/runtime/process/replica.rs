@@ -265,6 +265,7 @@ impl Replica {
             order = None;
         }
 
+        folder::reopen(&self.shared, &spec).await?;
         let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
         let spec =
             folder::materialize(&self.shared, self.key, spec, owner, order.is_some()).await?;

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::warn;
 
 use super::adopt::Error;
+use super::bases::{self, Bases};
 use super::config::Config;
 use super::devices::Devices;
 use super::directory::{self, DataDirectory};
@@ -102,6 +103,7 @@ pub(super) struct Shared {
     pub(super) cgroups: Cgroups,
     pub(super) images: Arc<dyn Images>,
     pub(super) image_locks: ImageLocks,
+    pub(super) bases: Bases,
     pub(super) fork_servers: ForkServers,
     pub(super) standbys: Standbys,
     /// `None` if it could not be written, for example on a full disk.
@@ -162,6 +164,7 @@ impl Shared {
             cgroups,
             images,
             image_locks: ImageLocks::default(),
+            bases: Bases::default(),
             fork_servers: ForkServers::default(),
             standbys: Standbys::from_environment(),
             tasks,
@@ -282,8 +285,12 @@ impl Shared {
         let _ = fs::remove_file(self.data.account_of(job));
         // Remove the logs last, so that the next agent repeats an interrupted removal.
         let folders = [self.data.folder_of(job), self.data.logs_of(job)];
+        let data = self.data.clone();
+        let job = job.clone();
         self.tasks.spawn(LOG_CLEANER, async move {
             let removed = tokio::task::spawn_blocking(move || {
+                bases::release(data.path(), &job)
+                    .map_err(|error| format!("cannot release the folder of job {job}: {error}"))?;
                 folders.iter().try_for_each(|folder| {
                     sweep::remove_directory(folder)
                         .map_err(|error| format!("cannot delete {}: {error}", folder.display()))
@@ -300,6 +307,7 @@ impl Shared {
         let moved = orphans::create_folder(&self.data, &job.0).and_then(|folder| {
             let files = self.data.folder_of(job);
             if files.exists() {
+                bases::remove_overlay(&self.data, job)?;
                 fs::rename(files, folder.join("files"))?;
             }
             // Move the logs last, so that the next session repeats an interrupted move.

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_disk::{FileSystem, human_size, sync_file_system};
-use muster_privileges::ownership;
+use muster_privileges::{Confinement, access_files, ownership};
 
 use super::copy::{FolderCopy, Inventory};
 use super::files::{self, INCOMING_DIR, Installation, REPLACED_DIR, Staged};
@@ -142,7 +142,7 @@ impl Merge<'_> {
     }
 
     /// Fetches the new files into a directory that the job cannot reach.
-    async fn fetch(
+    pub(super) async fn fetch(
         &self,
         changes: Vec<Change>,
         sources: &[Option<RemoteCopy>],
@@ -213,7 +213,7 @@ fn download_directory(copy: &FolderCopy) -> PathBuf {
 }
 
 /// Moves the fetched files to where the job's account can put them into place. Blocks.
-fn hand_over(copy: &FolderCopy) -> io::Result<()> {
+pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     let downloads = download_directory(copy);
     if let Some(account) = &copy.account {
         ownership::give(&downloads, account)?;
@@ -222,5 +222,34 @@ fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     sync_file_system(&downloads)?;
 
     copy.as_job(|root: &Path| remove_directory(&root.join(INCOMING_DIR)))?;
-    fs::rename(downloads, copy.root().join(INCOMING_DIR))
+    let incoming = copy.root().join(INCOMING_DIR);
+    match fs::rename(&downloads, &incoming) {
+        // The copy is an overlay.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+
+    let paths = vec![copy.root(), downloads.clone()];
+    let rights = copy.account.clone().map(|account| Confinement::new(account, paths));
+    access_files(rights.as_ref(), || move_files(&downloads, &incoming))??;
+    sync_file_system(&downloads)?;
+    remove_directory(&downloads)
+}
+
+/// Moves a tree of files to another file system, with their modes and modification times.
+fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        let metadata = entry.metadata()?;
+        if metadata.is_dir() {
+            move_files(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), &target)?;
+            fs::File::open(target)?.set_modified(metadata.modified()?)?;
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
