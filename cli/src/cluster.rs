@@ -7,3 +7,4 @@ pub(crate) mod folder;
 pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod submit;
+pub(crate) mod workspace;

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use muster_model::ErrorCode;
+use serde_json::Value;
 
 use crate::exit::Failure;
 
@@ -22,8 +23,20 @@ pub(crate) struct Manifest {
     pub(crate) bytes: Vec<u8>,
     /// The directory to which relative paths refer.
     pub(crate) directory: PathBuf,
-    /// The uploaded copy of that directory, as `sha256:DIGEST`, if the nodes do not share it.
+    /// The uploaded copy of that directory, as `sha256:DIGEST`, for a private workspace.
     pub(crate) folder: Option<String>,
+}
+
+impl Manifest {
+    /// Replaces the text with these documents.
+    pub(crate) fn set_documents(&mut self, documents: &[Value]) {
+        self.bytes = documents.iter().flat_map(|it| format!("{it}\n").into_bytes()).collect();
+    }
+}
+
+pub(crate) fn has_manifest_extension(file: &Path) -> bool {
+    let extension = file.extension().and_then(|extension| extension.to_str());
+    extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
 }
 
 /// Reads manifests from files, and from directories all `.yaml`, `.yml` and `.json` files, ordered
@@ -45,9 +58,7 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
         let mut found = Vec::new();
         for entry in entries {
             let file = entry.map_err(fail)?.path();
-            let extension = file.extension().and_then(|extension| extension.to_str());
-            if extension.is_some_and(|extension| EXTENSIONS.contains(&extension)) && file.is_file()
-            {
+            if has_manifest_extension(&file) && file.is_file() {
                 found.push(file);
             }
         }

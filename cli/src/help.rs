@@ -12,7 +12,7 @@ const UNGROUPED_TITLE: &str = "Other commands";
 
 /// The titles of the groups on the first page, with the names of their commands.
 const GROUPS: [(&str, &str); 9] = [
-    ("Start work", "run notebook pipeline experiment serve model apply examples"),
+    ("Start work", "run search notebook pipeline experiment serve model apply examples"),
     ("Inspect", "get describe logs curves explain wait top web tensorboard api-resources"),
     ("Control", "suspend resume stop delete scale extend cancel checkpoints"),
     ("Work inside a job or notebook", "exec cp ssh ssh-config stacks"),
@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn the_main_commands_have_examples() {
-        let main = "run notebook pipeline experiment serve apply get describe logs exec cp delete";
+        let main =
+            "run search notebook pipeline experiment serve apply get describe logs exec cp delete";
         for name in main.split(' ') {
             assert!(sections().any(|(path, _)| path == name), "{name}");
         }

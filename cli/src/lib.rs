@@ -30,6 +30,7 @@ mod login;
 mod output;
 mod own_team;
 mod program;
+mod project;
 mod resolve;
 mod runs;
 mod runtime;

@@ -1,4 +1,4 @@
-# Twenty trials look for the best way to read handwritten digits. `muster run examples/experiments/experiment.yaml`, then
+# Twenty trials look for the best way to read handwritten digits. `muster search examples/experiments/experiment.yaml`, then
 # `muster describe experiment digits` and `muster experiment plot digits`.
 apiVersion: kubeflow.org/v1beta1
 kind: Experiment

@@ -85,3 +85,4 @@ mod usage;
 mod volumes;
 mod warm;
 mod web;
+mod workspace_choice;

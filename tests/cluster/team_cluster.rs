@@ -3,6 +3,7 @@
 mod adapters;
 mod admission;
 mod amd_gpus;
+mod applied_folders;
 mod artifacts;
 mod browser;
 mod clocks;

@@ -172,7 +172,7 @@ pub const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
 pub struct Search {
     /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or
     /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
-    /// command or in --env.
+    /// command or in --env. Prefer `muster search`, whose trials never share their files.
     #[arg(
         long = "search",
         value_name = "NAME=VALUES",
@@ -212,4 +212,7 @@ pub struct Search {
     /// Stop trials that are worse than the median of the finished ones.
     #[arg(long, requires = "parameters")]
     pub stop_early: bool,
+    /// Whether these are the arguments of `muster search`, whose trials all keep their jobs.
+    #[arg(skip)]
+    pub is_command: bool,
 }

@@ -1,4 +1,4 @@
-//! `muster run --search`: an experiment whose trials are runs of a program.
+//! `muster search` and `muster run --search`: an experiment whose trials are runs of a program.
 
 mod parameter;
 
@@ -31,23 +31,25 @@ impl SearchSpec {
             return Ok(None);
         }
 
+        let option = if flags.is_command { "" } else { "--search " };
         let mut parameters = Vec::<Parameter>::new();
         let mut problems = Vec::new();
         for text in &flags.parameters {
             match Parameter::parse(text) {
                 Ok(new) if parameters.iter().any(|other| other.name == new.name) => {
-                    problems.push(format!("--search {text}: {} is searched twice", new.name));
+                    problems.push(format!("{option}{text}: {} is searched twice", new.name));
                 }
                 Ok(new) => parameters.push(new),
-                Err(problem) => problems.push(format!("--search {text}: {problem}")),
+                Err(problem) => problems.push(format!("{option}{text}: {problem}")),
             }
         }
 
         let metrics: Vec<&String> = metric_names(flags).collect();
         if flags.minimize.is_empty() && flags.maximize.is_empty() {
-            problems.push(
-                "--search needs a goal, such as --minimize loss or --maximize accuracy".into(),
-            );
+            let search = if flags.is_command { "the search" } else { "--search" };
+            problems.push(format!(
+                "{search} needs a goal, such as --minimize loss or --maximize accuracy"
+            ));
         }
 
         for (index, name) in metrics.iter().enumerate() {
@@ -138,6 +140,9 @@ impl SearchSpec {
                 "trialSpec": job,
             },
         });
+        if self.flags.is_command {
+            spec["trialTemplate"]["retain"] = true.into();
+        }
         if self.flags.stop_early {
             spec["earlyStopping"] = json!({"algorithmName": "medianstop"});
         }

@@ -1,4 +1,4 @@
-//! Uploads a job's working directory if the nodes do not share it.
+//! Uploads snapshots of folders.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,16 +11,11 @@ use muster_client::{Client, Error as ClientError, api};
 use muster_folders::{Additions, Digest, Error, Limits, Scan};
 use muster_launch::git;
 use muster_model::ErrorCode;
-use muster_model::annotations::{Folder, JobOptions, PACKAGES};
-use muster_shim::names_file_in;
-use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::nodes;
 use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::files::Manifest;
 use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, stderr_is_terminal};
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
@@ -70,72 +65,6 @@ pub(crate) async fn is_shared(
     }
 }
 
-/// Uploads the directory of each manifest that requests it. With `auto_detect`, also uploads
-/// directories that the nodes do not share, if the manifest refers to files in them.
-pub(crate) async fn attach(
-    client: &Client,
-    global: &Global,
-    manifests: &mut [Manifest],
-    auto_detect: bool,
-) -> Result<(), Failure> {
-    // Several manifests may be in the same directory.
-    let mut handled: Vec<(PathBuf, Option<String>)> = Vec::new();
-    for manifest in manifests {
-        // An unreadable manifest is refused later, when it is submitted.
-        let documents = muster_kinds::parse_documents(&manifest.bytes).unwrap_or_default();
-        let directory = manifest.directory.clone();
-        let options: Vec<_> = documents.iter().map(|doc| JobOptions::of(&doc.value)).collect();
-        let is_requested = options.iter().find_map(|job| job.folder) == Some(Folder::ToSend);
-        let is_needed = auto_detect
-            && options.iter().all(|job| job.folder.is_none() && job.submit_dir.is_none())
-            && documents.iter().any(|document| refers_to_files(&document.value, &directory));
-        if !is_requested && !is_needed {
-            continue;
-        }
-
-        if let Some((_, folder)) = handled.iter().find(|(path, _)| *path == directory) {
-            manifest.folder.clone_from(folder);
-            continue;
-        }
-
-        if !is_requested {
-            // If Muster has just started, wait for its node to join.
-            nodes::of(client).await?;
-        }
-
-        let is_sent = is_requested || !is_shared(client, &global.namespace, &directory).await?;
-        if is_sent {
-            manifest.folder = Some(send(client, global, &directory).await?);
-        }
-
-        handled.push((directory, manifest.folder.clone()));
-    }
-
-    Ok(())
-}
-
-/// Returns whether a command, an entrypoint, a package list or an initializer refers to a file in a
-/// directory.
-fn refers_to_files(manifest: &Value, directory: &Path) -> bool {
-    // Split into words, because an argument may be a shell command line.
-    let is_file = |text: &str| names_file_in(directory, text.split_whitespace());
-    match manifest {
-        Value::Object(fields) => fields.iter().any(|(name, value)| match (&**name, value) {
-            ("command" | "args", Value::Array(words)) => {
-                words.iter().filter_map(Value::as_str).any(is_file)
-            }
-            (PACKAGES | "entrypoint", Value::String(text)) => is_file(text),
-            ("initializer", Value::Object(sources)) => sources.values().any(|source| {
-                let path = source["storageUri"].as_str().and_then(|it| it.strip_prefix("file://"));
-                path.is_some_and(|path| Path::new(path).is_relative())
-            }),
-            _ => refers_to_files(value, directory),
-        }),
-        Value::Array(items) => items.iter().any(|item| refers_to_files(item, directory)),
-        _ => false,
-    }
-}
-
 fn home() -> Option<PathBuf> {
     std::fs::canonicalize(std::env::var_os("HOME")?).ok()
 }
@@ -170,17 +99,42 @@ pub(crate) async fn send_with(
     directory: &Path,
     files: BTreeMap<PathBuf, PathBuf>,
 ) -> Result<String, Failure> {
+    let additions = Additions { files, ..additions(directory)? };
+    send_additions(client, global, directory, additions, &[]).await
+}
+
+/// Returns what every snapshot of a directory has. Fails for a directory that is never sent.
+pub(crate) fn additions(directory: &Path) -> Result<Additions, Failure> {
     if is_withheld_home(directory) {
         let reason = format!(
-            "the nodes do not see {}, and it is not sent, because it may contain keys and \
+            "the job needs a copy of {}, and it is not sent, because it may contain keys and \
              passwords; put the program into a folder of its own",
             directory.display()
         );
         return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
     }
     let is_home = contains_home(directory);
-    let additions = Additions { tracked: git::tracked_files(directory), files, is_home };
-    scan_and_send(client, global, directory, directory, additions).await
+    Ok(Additions { tracked: git::tracked_files(directory), is_home, ..Additions::default() })
+}
+
+/// Returns the relative paths of the files and links that a snapshot would have.
+pub(crate) fn paths(directory: &Path, additions: &Additions) -> Result<Vec<PathBuf>, Failure> {
+    Scan::paths(directory, additions, FOLDER_LIMITS).map_err(|error| not_sent(&error))
+}
+
+pub(crate) fn not_sent(error: &Error) -> Failure {
+    Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string())
+}
+
+/// Like [`send`], with adapted [`additions`]. The summary gets the `remarks`.
+pub(crate) async fn send_additions(
+    client: &Client,
+    global: &Global,
+    directory: &Path,
+    additions: Additions,
+    remarks: &[String],
+) -> Result<String, Failure> {
+    scan_and_send(client, global, directory, directory, additions, remarks).await
 }
 
 /// Uploads a folder that has only [these files](Additions::files). Messages call it `origin`.
@@ -192,7 +146,7 @@ pub(crate) async fn send_files(
 ) -> Result<String, Failure> {
     let empty = tempfile::tempdir()?;
     let additions = Additions { files, ..Additions::default() };
-    scan_and_send(client, global, empty.path(), origin, additions).await
+    scan_and_send(client, global, empty.path(), origin, additions, &[]).await
 }
 
 async fn scan_and_send(
@@ -201,6 +155,7 @@ async fn scan_and_send(
     root: &Path,
     directory: &Path,
     additions: Additions,
+    remarks: &[String],
 ) -> Result<String, Failure> {
     let scan_cache = Digest::of(directory.as_os_str().as_encoded_bytes());
     let scan_cache = data_dir(global)?.join("folders").join(scan_cache.digits());
@@ -213,7 +168,7 @@ async fn scan_and_send(
                 format!("a file changes while it is sent ({error}); add it to .musterignore")
             }
             Ok(Upload::Complete { sent_bytes }) => {
-                print_summary(directory, &scan, sent_bytes);
+                print_summary(directory, &scan, sent_bytes, &additions.withheld, remarks);
                 return Ok(scan.digest.to_string());
             }
             Err(error) => match changed_file(&scan, &error.to_string()) {
@@ -244,7 +199,7 @@ async fn scan_folder(
     });
     let read = Spinner::show_during(&format!("reading {}", directory.display()), reading).await;
     let read = read.map_err(std::io::Error::other)?;
-    read.map_err(|error: Error| Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string()))
+    read.map_err(|error| not_sent(&error))
 }
 
 /// How an upload has ended.
@@ -327,8 +282,14 @@ fn changed_file<'s>(scan: &'s Scan, refusal: &str) -> Option<&'s Path> {
     refusal.split_whitespace().find_map(|word| scan.path(word.parse().ok()?))
 }
 
-/// Prints a summary of the uploaded folder.
-fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
+/// Prints a summary of the uploaded folder. The `remarks` explain the `withheld` paths.
+fn print_summary(
+    directory: &Path,
+    scan: &Scan,
+    sent: usize,
+    withheld: &[PathBuf],
+    remarks: &[String],
+) {
     let directory = directory.display();
     let transfer = if sent == 0 {
         "already uploaded".into()
@@ -338,17 +299,17 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
 
     let files = counted(scan.files, "file");
     let mut text = format!("folder: a copy of {directory}, {files}, {transfer}");
-    if !scan.left_out.is_empty() {
-        let more = match scan.left_out.len().saturating_sub(MAX_NAMES_SHOWN) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        let names =
-            scan.left_out.iter().take(MAX_NAMES_SHOWN).map(String::as_str).collect::<Vec<_>>();
+    for remark in remarks {
+        text.push_str(&format!("; {remark}"));
+    }
+
+    let mut ignored = scan.left_out.clone();
+    ignored.retain(|path| !withheld.iter().any(|other| other == Path::new(path)));
+    if !ignored.is_empty() {
         text.push_str(&format!(
-            "; without {}{more} (ignored paths and virtual environments; to send an ignored path, \
+            "; without {} (ignored paths and virtual environments; to send an ignored path, \
              add `!/PATH` to .musterignore)",
-            names.join(", ")
+            first_names(&ignored)
         ));
     }
 
@@ -365,6 +326,15 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
         print_message(format!(
             "warning: {link} links out of the folder; the link is sent, but not its target"
         ));
+    }
+}
+
+/// Lists the first few names for a message.
+pub(crate) fn first_names(names: &[String]) -> String {
+    let shown = names[..names.len().min(MAX_NAMES_SHOWN)].join(", ");
+    match names.len().saturating_sub(MAX_NAMES_SHOWN) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -7,10 +7,10 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
-use crate::cluster::folder;
 use crate::cluster::submit::{
     ApplyOptions, check_all, outcome_word, refused, show_warnings, submit,
 };
+use crate::cluster::workspace::{self, Submitter, WorkspaceOptions};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files;
@@ -26,6 +26,8 @@ pub(crate) struct Apply {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
+    pub(crate) workspace: WorkspaceOptions,
+    #[command(flatten)]
     pub(crate) output: Output,
 }
 
@@ -35,7 +37,8 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
     let mut manifests = files::read_all(&args.files)?;
     check_all(&client, &global.namespace, &manifests).await?;
     if !args.dry_run {
-        folder::attach(&client, global, &mut manifests, false).await?;
+        let request = args.workspace.request(Submitter::Apply);
+        Box::pin(workspace::manifests::attach(&client, global, &mut manifests, request)).await?;
     }
 
     for manifest in manifests {

@@ -6,9 +6,11 @@ mod bulk;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_kinds::experiments::EXPERIMENTS;
 use muster_model::ErrorCode;
 
 use self::args::{Cascade, Delete};
+use super::run::experiment;
 use crate::args::Global;
 use crate::cluster::deletion::{DeleteOptions, delete, wait_until_gone};
 use crate::cluster::submit::{ApplyOptions, refused, submit};
@@ -18,7 +20,7 @@ use crate::files;
 use crate::jobs::outputs;
 use crate::output::{line, print_message};
 use crate::resolve::{Family, Intent, resolve};
-use crate::target::{Target, is_job};
+use crate::target::{Target, is_job, is_type};
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
     let grace_seconds = args.grace_period.map(|grace| grace.as_secs()).or(args.force.then_some(0));
@@ -102,5 +104,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
 async fn warn_of_outputs(client: &Client, object: &api::Ref) {
     if object.kind.is_empty() || is_job(&object.kind) {
         outputs::warn_of_deletion(client, object).await;
+    } else if is_type(&object.kind, EXPERIMENTS) {
+        Box::pin(experiment::warn_of_deletion(client, object, None)).await;
     }
 }

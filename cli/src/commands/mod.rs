@@ -38,6 +38,7 @@ mod role;
 mod rsh;
 mod run;
 mod scale;
+mod search;
 mod serve;
 mod shell_env;
 mod ssh;
@@ -243,6 +244,11 @@ pub(crate) enum Command {
     ///
     /// The exit code is their result.
     Run(Box<Run>),
+    /// Search for the best hyper-parameters of a program.
+    ///
+    /// Each trial runs in its own copy of the working directory, and keeps its files, log and
+    /// curves.
+    Search(Box<search::SearchCommand>),
     /// Serve a model, and print its URL and a curl command that calls it.
     Serve(Box<Serve>),
     /// Keep numbered versions of models, and give them aliases.
@@ -408,6 +414,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Run(args) => client(run::run(&global, &args)),
+        Command::Search(args) => client(search::run(&global, *args)),
         Command::Serve(args) => client(serve::run(&global, &args)),
         Command::Model(command) => client(model::run(&global, command)),
         Command::Apply(args) => client(apply::run(&global, &args)),

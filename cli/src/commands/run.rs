@@ -38,8 +38,8 @@ use super::cp;
 use super::pipeline::start;
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
-use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
+use crate::cluster::workspace::{self, Submitter};
 use crate::connect::Reconnect;
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::files::{self, Manifest};
@@ -47,8 +47,13 @@ use crate::interrupts::Interrupts;
 use crate::jobs::follow::{Ended, Follower};
 use crate::jobs::training::{self, Aborted};
 use crate::output::{StatusBar, line, print_message, print_value, stderr_is_terminal};
+use crate::project::fetched;
 use crate::runs::history::RunHistory;
 use crate::target::Target;
+
+/// What the user is told about a job that runs in place, and may not start at once.
+const WAITING_NOTE: &str = "edits that you make before the job starts will affect it; \
+    `--workspace private` runs a copy from the time of the submission";
 
 pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure> {
     let manifests = args.manifests()?;
@@ -74,18 +79,9 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
 
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
-    let (cluster_nodes, known) =
-        known_names::with_nodes(&client, &global.namespace, &args.program).await?;
-
-    let training = match script::directory_to_send(&client, global, args).await? {
-        None => script::training(args, &cluster_nodes, &known, true)?,
-        Some(directory) => {
-            let training = script::training(args, &cluster_nodes, &known, false)?;
-            script::send(&client, global, training, &directory).await?
-        }
-    };
+    let (training, in_place) = Box::pin(script::prepare(&client, global, args)).await?;
     if let Some(search) = search {
-        return Box::pin(search::run(&search, &client, global, args, &training)).await;
+        return Box::pin(search::run(&search, &client, global, args, &training, in_place)).await;
     }
 
     let name = args.program.name.as_deref();
@@ -107,7 +103,8 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         Ok(jobs)
     };
 
-    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Program, submit)).await
+    let note = in_place.map(|_| WAITING_NOTE);
+    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Program, note, submit)).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -119,19 +116,28 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         }
     }
 
+    if args.submitter() == Submitter::Search {
+        experiment::prepare_search(&mut manifests)?;
+    }
+
+    let request = args.workspace_request();
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
         && args.resume.is_none()
         && start::is_pipeline(manifest)
     {
+        if request.workspace.is_some() || !request.share.is_empty() {
+            print_message("warning: --workspace and --share have no effect on a pipeline");
+        }
         return start::run_file(&client, global, manifest, args.detach, args.output).await;
     }
 
     check_all(&client, &global.namespace, &manifests).await?;
-    folder::attach(&client, global, &mut manifests, true).await?;
+    let attach = workspace::manifests::attach(&client, global, &mut manifests, request);
+    let in_place = Box::pin(attach).await?;
     if args.resume.is_none() && experiment::should_follow(&manifests) {
-        return Box::pin(experiment::run(&client, global, args, &manifests)).await;
+        return Box::pin(experiment::run(&client, global, args, &manifests, in_place)).await;
     }
 
     let submit = async {
@@ -145,7 +151,8 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         Ok(jobs)
     };
 
-    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Manifests, submit)).await
+    let note = in_place.map(|_| WAITING_NOTE);
+    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Manifests, note, submit)).await
 }
 
 async fn submit_and_follow(
@@ -153,6 +160,7 @@ async fn submit_and_follow(
     client: &Client,
     args: &Run,
     source: Source,
+    waiting_note: Option<&'static str>,
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
@@ -186,13 +194,19 @@ async fn submit_and_follow(
     }
 
     if args.detach {
+        // The user goes on working, and does not see whether the jobs wait.
+        if let Some(note) = waiting_note
+            && !jobs.is_empty()
+        {
+            print_message(note);
+        }
         for job in &jobs {
             line(format!("{}/{}", job.kind.to_lowercase(), job.name));
         }
         return Ok(ExitCode::SUCCESS);
     }
 
-    let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
+    let ended = follow(reconnect, &jobs, args, waiting_note, interrupts.clone()).await?;
     if matches!(source, Source::Program) {
         for (job, ended) in jobs.iter().zip(&ended) {
             let is_interrupted = matches!(ended, Ended::Interrupted);
@@ -226,28 +240,34 @@ async fn submit_and_follow(
 
     if let Some(to) = &args.fetch {
         for job in &jobs {
-            cp::fetch(client, job, to).await?;
+            fetched::remember(&reconnect.global, to, cp::fetch(client, job, to)).await?;
+            RunHistory::of(&reconnect.global, &job.namespace, &job.name)?.note_fetch(to)?;
         }
     }
 
     if args.rm {
-        for job in &jobs {
-            let history = RunHistory::of(&reconnect.global, &job.namespace, &job.name)?;
-            if let Err(failure) = history.save_record(client, job).await {
-                print_message(format!("warning: `muster get` will not show this run: {failure}"));
-            }
-            let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-            match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await
-            {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                _ => {}
-            }
-        }
+        delete_all(client, &reconnect.global, &jobs).await?;
     }
 
     report(&jobs, &ended, &aborted, args.output.output)?;
     let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
+}
+
+/// Carries out `--rm`.
+async fn delete_all(client: &Client, global: &Global, jobs: &[api::Ref]) -> Result<(), Failure> {
+    for job in jobs {
+        let history = RunHistory::of(global, &job.namespace, &job.name)?;
+        if let Err(failure) = history.save_record(client, job).await {
+            print_message(format!("warning: `muster get` will not show this run: {failure}"));
+        }
+        let target = Target { kind: job.kind.clone(), name: job.name.clone() };
+        match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Creates the jobs of a manifest. An existing job of the same name is replaced if it has ended,
@@ -343,6 +363,7 @@ async fn follow(
     reconnect: &Reconnect,
     jobs: &[api::Ref],
     args: &Run,
+    waiting_note: Option<&'static str>,
     interrupts: Interrupts,
 ) -> Result<Vec<Ended>, Failure> {
     let status_bar = Arc::new(Mutex::new(StatusBar::new()));
@@ -350,7 +371,7 @@ async fn follow(
     for (position, job) in jobs.iter().enumerate() {
         let follower =
             Follower::new(job.clone(), args.quiet, Arc::clone(&status_bar), interrupts.clone());
-        let mut follower = follower.with_deletion(args.rm);
+        let mut follower = follower.with_deletion(args.rm).with_waiting_note(waiting_note);
         if jobs.len() > 1 {
             follower = follower.with_prefix();
         }

@@ -58,6 +58,8 @@ pub(crate) struct Follower {
     printed: PrintedLines,
     summary: api::JobSummary,
     deletes_job: bool,
+    /// What is printed once if the job has to wait.
+    waiting_note: Option<&'static str>,
     /// Phase, generation and detail when the status was last printed.
     printed_status: (String, u32, String),
     /// The status as it was last printed.
@@ -101,6 +103,7 @@ impl Follower {
             printed: PrintedLines::default(),
             summary: api::JobSummary::default(),
             deletes_job: false,
+            waiting_note: None,
             printed_status: Default::default(),
             printed_line: String::new(),
             last_minor_update: None,
@@ -124,6 +127,10 @@ impl Follower {
     /// Sets whether the job is deleted once following ends, as with `--rm`.
     pub(crate) fn with_deletion(self, deletes_job: bool) -> Self {
         Self { deletes_job, ..self }
+    }
+
+    pub(crate) fn with_waiting_note(self, waiting_note: Option<&'static str>) -> Self {
+        Self { waiting_note, ..self }
     }
 
     pub(crate) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
@@ -326,6 +333,7 @@ impl Follower {
         let summary = &self.summary;
         let is_waiting = summary.gang_stage() == Some(GangStage::Waiting);
         let detail = if is_waiting { summary.detail.clone() } else { String::new() };
+        let has_reason_to_wait = !detail.is_empty();
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
         let now = Instant::now();
@@ -345,6 +353,9 @@ impl Follower {
         }
         if is_minor {
             self.last_minor_update = Some(now);
+        }
+        if has_reason_to_wait && let Some(note) = self.waiting_note.take() {
+            self.status_bar.lock().await.print_message(&format!("{}{note}", self.prefix));
         }
         self.next_update = None;
         (self.printed_status, self.printed_line) = (status, line);

@@ -1,17 +1,20 @@
 //! Finds the job and the replica in which a command reads logs or files, or runs a program.
 
 use muster_client::{Client, api};
+use muster_kinds::ResourceStatus as _;
+use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_kinds::notebooks::{self, NOTEBOOKS};
 use muster_model::ErrorCode;
 use muster_model::annotations::RANK;
 use serde_json::Value;
 
-use super::{Family, Intent, resolve};
+use super::{Family, Intent, find, rules_out};
 use crate::args::Global;
 use crate::cluster::objects::parse;
 use crate::exit::Failure;
 use crate::inference;
 use crate::json::decode;
+use crate::output::print_message;
 use crate::target::{Target, get_request};
 
 /// Where a program runs.
@@ -24,7 +27,8 @@ pub(crate) struct Replica {
     pub(crate) is_notebook: bool,
 }
 
-/// Resolves the name of a job, a notebook, a service with one replica, or a pod.
+/// Resolves the name of a job, a notebook, a service with one replica, or a pod. For
+/// [`Intent::Use`], an experiment stands for its best trial if nothing else has the name.
 pub(crate) async fn replica(
     client: &Client,
     global: &Global,
@@ -32,7 +36,39 @@ pub(crate) async fn replica(
     intent: Intent,
 ) -> Result<Replica, Failure> {
     let families = [Family::Job, Family::Service, Family::Notebook, Family::Replica];
-    replica_of(client, global, resolve(client, global, target, intent, &families).await?).await
+    let target = match find(client, global, &target, intent, &families).await? {
+        Some(found) => found,
+        None if intent == Intent::Use => {
+            best_trial(client, global, &target).await?.unwrap_or(target)
+        }
+        None => target,
+    };
+    replica_of(client, global, target).await
+}
+
+/// Returns the job of the best trial, if the target is an experiment.
+async fn best_trial(
+    client: &Client,
+    global: &Global,
+    target: &Target,
+) -> Result<Option<Target>, Failure> {
+    let name = &target.name;
+    if !target.kind.is_empty() && !Family::Experiment.includes(target) {
+        return Ok(None);
+    }
+    let experiment = match client.get(get_request(EXPERIMENTS, &global.namespace, name)).await {
+        Ok(experiment) => parse(&experiment)?,
+        Err(error) if rules_out(&error) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+
+    let status = ExperimentStatus::of(&experiment)?;
+    let Some(trial) = status.best_trial() else {
+        let message = format!("experiment {name} has no best trial yet; name one of its trials");
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    };
+    print_message(format!("the best trial of {name} is {trial}"));
+    Ok(Some(Target { kind: String::new(), name: trial.to_owned() }))
 }
 
 /// Like [`replica`], for a target that is resolved.

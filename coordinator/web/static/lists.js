@@ -245,5 +245,5 @@ export const experiments = ({ objects }) =>
     'experiment',
     EXPERIMENT_COLUMNS,
     objects,
-    'Start a search with `muster run --search NAME=RANGE --minimize METRIC -- COMMAND`.',
+    'Start a search with `muster search NAME=RANGE --minimize METRIC -- COMMAND`.',
   );

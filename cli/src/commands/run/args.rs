@@ -6,6 +6,7 @@ use clap::Args;
 use muster_launch::options::Program;
 
 use crate::args::Output;
+use crate::cluster::workspace::{Request, Submitter, WorkspaceOptions};
 
 /// `muster run`
 #[derive(Debug, Args)]
@@ -30,7 +31,7 @@ pub(crate) struct Run {
     #[arg(long, conflicts_with = "detach")]
     pub(crate) exit_code: bool,
     /// When the jobs have ended, copy the files that the ranks wrote into this directory. Applies
-    /// if the jobs' folder was sent to the nodes.
+    /// to a private workspace.
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
     pub(crate) fetch: Option<PathBuf>,
     /// Continue an earlier run from its latest checkpoint, with the present files and options.
@@ -42,7 +43,21 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,
     #[command(flatten)]
+    pub(crate) workspace: WorkspaceOptions,
+    #[command(flatten)]
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) program: Program,
+}
+
+impl Run {
+    pub(crate) fn submitter(&self) -> Submitter {
+        if self.program.search.is_command { Submitter::Search } else { Submitter::Run }
+    }
+
+    pub(crate) fn workspace_request(&self) -> Request<'_> {
+        // A resumed run may continue from files that were fetched.
+        let fetch = if self.resume.is_some() { None } else { self.fetch.as_deref() };
+        Request { fetch, ..self.workspace.request(self.submitter()) }
+    }
 }

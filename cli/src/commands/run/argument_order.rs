@@ -117,12 +117,13 @@ pub(crate) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
     let arguments: Vec<String> =
         arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let is_run = arguments.iter().any(|word| word == "run");
+    let is_search = arguments.first().is_some_and(|word| word == "search");
     let has_program = arguments.iter().any(|word| word == "--" || is_program(word));
     let option = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(option)) => option,
         _ => return None,
     };
-    if error.kind() != ErrorKind::UnknownArgument || !is_run || !has_program {
+    if error.kind() != ErrorKind::UnknownArgument || !(is_run || is_search) || !has_program {
         return None;
     }
 
@@ -141,13 +142,39 @@ pub(crate) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
         Some(ContextValue::String(other)) => format!(" (there is {other})"),
         _ => String::new(),
     };
+    let command = if is_search { "search" } else { "run" };
     let message = format!(
-        "{option} is not an option of `muster run`{suggestion}; options of your program come after \
-         it: {}\n",
+        "{option} is not an option of `muster {command}`{suggestion}; options of your program come \
+         after it: {}\n",
         reorder(&arguments)
     );
 
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
+}
+
+/// Returns the `muster search` command for the arguments of `muster run`.
+pub(super) fn as_search(mut arguments: impl Iterator<Item = String>) -> String {
+    let run = run_command();
+    let mut words = vec!["muster".to_owned()];
+    let mut has_command = false;
+    while let Some(word) = arguments.next() {
+        if word == "--" {
+            words.push(word);
+            words.extend(arguments.by_ref());
+        } else if word == "run" && !has_command {
+            has_command = true;
+            words.push("search".into());
+        } else if let Some(values) = word.strip_prefix("--search=") {
+            words.push(values.to_owned());
+        } else if word != "--search" {
+            let has_value = option(&run, &word).is_some_and(|it| takes_next_word(it, &word));
+            words.push(word);
+            if has_value {
+                words.extend(arguments.next());
+            }
+        }
+    }
+    shell_line(&words)
 }
 
 /// Whether a word names a program rather than a manifest.
@@ -247,6 +274,13 @@ mod tests {
         for option in ["-N2", "-e", "--nnodes=2", "--dry-run", "--mem"] {
             assert_eq!(first_option(&format!("run -d {option} job.yaml")).as_deref(), Some(option));
         }
+    }
+
+    #[test]
+    fn a_search_of_run_is_spelled_as_the_search_command() {
+        let line = "-n run run --search a=1,2 --search=b=3,4 --minimize c -- run --search d";
+        let expected = "muster -n run search a=1,2 b=3,4 --minimize c -- run --search d";
+        assert_eq!(as_search(line.split(' ').map(str::to_owned)), expected);
     }
 
     #[test]

@@ -3,8 +3,9 @@
 pub(crate) mod earlier;
 mod status;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
@@ -17,15 +18,19 @@ use serde_json::Value;
 use self::earlier::Earlier;
 use self::status::{has_ended, job_of};
 use super::args::Run;
+use super::argument_order;
 use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::commands::cp;
+use crate::commands::experiment::results::Results;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
+use crate::jobs::outputs;
 use crate::json::decode;
 use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
+use crate::project::{fetched, written};
 use crate::target::Target;
 use crate::target::is_job;
 
@@ -44,13 +49,74 @@ pub(super) fn should_follow(manifests: &[Manifest]) -> bool {
     kinds.iter().any(|kind| kind == "Experiment") && !kinds.iter().any(is_job)
 }
 
-/// Submits experiments and follows them.
+/// Checks the manifests of `muster search`, and makes all trials keep their jobs unless an
+/// experiment says otherwise.
+pub(super) fn prepare_search(manifests: &mut [Manifest]) -> Result<(), Failure> {
+    // An unreadable manifest is refused later, when it is submitted.
+    let are_readable = manifests.iter().all(|it| parse_documents(&it.bytes).is_ok());
+    if are_readable && !should_follow(manifests) {
+        return Err(Failure::usage(
+            "`muster search` takes manifests with a Katib Experiment, and without jobs; submit \
+             others with `muster run`",
+        ));
+    }
+
+    for manifest in manifests {
+        let documents = parse_documents(&manifest.bytes).unwrap_or_default();
+        let mut documents: Vec<Value> = documents.into_iter().map(|it| it.value).collect();
+        let mut is_changed = false;
+        for experiment in documents.iter_mut().filter(|it| it["kind"] == "Experiment") {
+            if let Some(Value::Object(template)) = experiment.pointer_mut("/spec/trialTemplate")
+                && !template.contains_key("retain")
+            {
+                template.insert("retain".into(), true.into());
+                is_changed = true;
+            }
+        }
+        if is_changed {
+            manifest.set_documents(&documents);
+        }
+    }
+    Ok(())
+}
+
+/// The user's folder, if all trials run in it although the user has not asked for that.
+pub(super) struct SharedFolder {
+    directory: PathBuf,
+    /// A time before the first trial has started.
+    since: SystemTime,
+    /// The command that gives each trial a copy.
+    pub(super) search_command: String,
+}
+
+impl SharedFolder {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        let search_command = argument_order::as_search(std::env::args().skip(1));
+        Self { directory, since: SystemTime::now(), search_command }
+    }
+
+    fn warn_if_written(&self) {
+        if let Some(file) = written::any_since(&self.directory, self.since) {
+            print_message(format!(
+                "warning: files such as {} were written in the folder that all trials share. They \
+                 may not be the best trial's, and if trials read them, this result may be wrong; \
+                 `{}` gives each trial a copy",
+                file.display(),
+                self.search_command
+            ));
+        }
+    }
+}
+
+/// Submits experiments and follows them. `in_place` is the directory that trials share by default.
 pub(super) async fn run(
     client: &Client,
     global: &Global,
     args: &Run,
     manifests: &[Manifest],
+    in_place: Option<PathBuf>,
 ) -> Result<ExitCode, Failure> {
+    let shared = in_place.map(SharedFolder::new);
     let mut experiments = Vec::new();
     for manifest in manifests {
         make_way(client, global, manifest).await?;
@@ -62,7 +128,7 @@ pub(super) async fn run(
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
         experiments.extend(applied.filter(|reference| reference.kind == "Experiment"));
     }
-    follow_all(client, args, &experiments).await
+    Box::pin(follow_all(client, global, args, &experiments, shared.as_ref())).await
 }
 
 /// Deletes the ended experiments that a manifest runs again.
@@ -109,8 +175,10 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
 /// Follows experiments one after the other, and prints their results.
 pub(super) async fn follow_all(
     client: &Client,
+    global: &Global,
     args: &Run,
     experiments: &[api::Ref],
+    shared: Option<&SharedFolder>,
 ) -> Result<ExitCode, Failure> {
     let mut results = Vec::new();
     let mut exit = ExitCode::SUCCESS;
@@ -144,7 +212,15 @@ pub(super) async fn follow_all(
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
 
-        clean_up(client, args, experiment, best_job.as_ref()).await?;
+        if let Some(shared) = shared
+            && status.best_trial().is_some()
+        {
+            shared.warn_if_written();
+        }
+        if args.rm {
+            warn_of_deletion(client, experiment, status.best_trial()).await;
+        }
+        clean_up(client, global, args, experiment, best_job.as_ref()).await?;
     }
 
     if !results.is_empty() {
@@ -153,15 +229,41 @@ pub(super) async fn follow_all(
     Ok(exit)
 }
 
+/// Names the files that are deleted with the trials of an experiment, `except` those of one trial.
+pub(crate) async fn warn_of_deletion(client: &Client, experiment: &api::Ref, except: Option<&str>) {
+    // If the experiment cannot be read, its deletion says why.
+    let Ok(Some(found)) = Earlier::fetch(client, &experiment.namespace, &experiment.name).await
+    else {
+        return;
+    };
+    if JobOptions::of(&found.object).folder.is_none() {
+        return;
+    }
+    let trials = match Results::fetch(client, &found.object).await {
+        Ok(results) => results.trials.iter().map(|trial| trial.name.clone()).collect::<Vec<_>>(),
+        Err(failure) => {
+            let name = &experiment.name;
+            return print_message(format!("warning: files may be deleted with {name}: {failure}"));
+        }
+    };
+
+    for trial in trials.iter().filter(|trial| except != Some(trial.as_str())) {
+        if let Some(job) = job_of(client, experiment, trial).await {
+            outputs::warn_of_deletion(client, &job).await;
+        }
+    }
+}
+
 /// Carries out `--fetch` for the best trial, and `--rm`.
 async fn clean_up(
     client: &Client,
+    global: &Global,
     args: &Run,
     experiment: &api::Ref,
     best_job: Option<&api::Ref>,
 ) -> Result<(), Failure> {
     match (best_job, &args.fetch) {
-        (Some(job), Some(to)) => cp::fetch(client, job, to).await?,
+        (Some(job), Some(to)) => fetched::remember(global, to, cp::fetch(client, job, to)).await?,
         (Some(job), None) => node_files::report(client, job, args.rm).await,
         (None, Some(_)) => print_message("nothing to fetch: there is no job of a best trial"),
         (None, None) => {}

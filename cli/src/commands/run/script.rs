@@ -1,5 +1,6 @@
 //! `muster run -- PROGRAM`: a job for a program, without a manifest.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
@@ -9,6 +10,7 @@ use muster_launch::scheduling::KnownNames;
 use muster_launch::search::SearchSpec;
 use muster_launch::training::{Cluster, Request, build};
 use muster_model::ErrorCode;
+use muster_model::annotations::{WORKSPACE, Workspace};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -18,46 +20,74 @@ use super::refusals::with_flags;
 use crate::args::{Format, Global};
 use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::cluster::workspace::{self, Placement};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::{print_message, print_value};
 
-/// Returns the program's working directory if it must be uploaded, because the nodes do not share
-/// it.
-pub(super) async fn directory_to_send(
+/// Builds the training, and gives it its workspace. Also returns its directory, if it runs there in
+/// place by default.
+pub(super) async fn prepare(
     client: &Client,
     global: &Global,
     args: &Run,
-) -> Result<Option<PathBuf>, Failure> {
-    let directory = std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")));
-    // A missing directory is reported later, together with all other problems.
-    let Ok(directory) = directory else { return Ok(None) };
-    let is_shared = folder::is_shared(client, &global.namespace, &directory).await?;
-    Ok((!is_shared).then_some(directory))
+) -> Result<(TrainingSpec, Option<PathBuf>), Failure> {
+    let (nodes, known) = known_names::with_nodes(client, &global.namespace, &args.program).await?;
+    let Ok(directory) = std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")))
+    else {
+        // This reports the missing directory, together with all other problems.
+        return Ok((training(args, &nodes, &known, true)?, None));
+    };
+
+    let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
+    if placement.workspace == Workspace::Private {
+        let mut training = training(args, &nodes, &known, placement.is_shared)?;
+        training.folder = send(client, global, args, &mut training, &placement).await?;
+        return Ok((training, None));
+    }
+
+    let training = training(args, &nodes, &known, true)?;
+    placement.announce_in_place();
+    Ok((training, placement.is_in_place_by_default().then_some(directory)))
 }
 
-/// Uploads the program's working directory, and adapts the training to it.
-pub(super) async fn send(
+/// Uploads the program's working directory, and adapts the training's paths to it. Returns the
+/// digest.
+async fn send(
     client: &Client,
     global: &Global,
-    mut training: TrainingSpec,
-    directory: &Path,
-) -> Result<TrainingSpec, Failure> {
-    // The folder has a different path on the nodes.
+    args: &Run,
+    training: &mut TrainingSpec,
+    placement: &Placement<'_>,
+) -> Result<Option<String>, Failure> {
+    // The folder has a different path on the nodes, and other folders beside it.
+    let directory = &placement.directory;
     let values = training.env.iter_mut().map(|(_, value)| value);
+    let mut texts = Vec::new();
     for word in training.command.iter_mut().chain(values) {
         *word = make_relative(word, &directory.to_string_lossy());
+        if placement.is_shared {
+            *word = make_parent_absolute(word, directory);
+        }
+        texts.push(word.clone());
     }
+    let program = &args.program;
+    texts.extend(program.restart_args.iter().chain(&program.search.parameters).cloned());
+    texts.extend(program.volume.iter().chain(&program.packages).cloned());
+
     let names_file = names_file_in(directory, &training.command);
     if folder::is_withheld_home(directory) && !names_file {
         print_message("the program starts in an empty directory: a home directory is not sent");
-        return Ok(training);
+        if !placement.is_shared {
+            return Ok(None);
+        }
+        return folder::send_files(client, global, directory, BTreeMap::new()).await.map(Some);
     }
 
     let scratch = tempfile::tempdir()?;
     let packages = training.local_packages.stage(scratch.path())?;
-    training.folder = match folder::send_with(client, global, directory, packages).await {
+    match placement.send(client, global, packages, &texts).await {
         // The home of a notebook may be full of data that the program does not name.
         Err(failure)
             if failure.code() == Some(ErrorCode::FOLDER_NOT_SENT)
@@ -66,11 +96,21 @@ pub(super) async fn send(
         {
             print_message(format!("warning: the program starts in an empty directory: {failure}"));
             let packages = training.local_packages.stage(scratch.path())?;
-            Some(folder::send_files(client, global, directory, packages).await?)
+            folder::send_files(client, global, directory, packages).await.map(Some)
         }
-        sent => Some(sent?),
-    };
-    Ok(training)
+        sent => sent.map(Some),
+    }
+}
+
+/// Makes `../PATH` and `NAME=../PATH` absolute if that path exists.
+fn make_parent_absolute(word: &str, directory: &Path) -> String {
+    let (name, path) = word.split_at(word.find('=').map_or(0, |at| at + 1));
+    let absolute = directory.join(path);
+    if path.starts_with("../") && absolute.exists() {
+        format!("{name}{}", absolute.display())
+    } else {
+        word.to_owned()
+    }
 }
 
 /// Makes the paths under `directory` in a word relative to that directory.
@@ -90,7 +130,7 @@ fn make_relative(word: &str, directory: &str) -> String {
 }
 
 /// Builds the training from the flags. `is_shared` is whether the nodes share this machine's files.
-pub(super) fn training(
+fn training(
     args: &Run,
     nodes: &[LabelledNode],
     known: &KnownNames,
@@ -125,12 +165,21 @@ pub(super) async fn print(
         ));
     }
 
-    let manifest = match search {
+    let mut manifest = match search {
         Some(search) => search.manifest(&SearchSpec::name(&args.program, &training), &training),
         None => training.manifest(),
     };
     if let Some(client) = client {
         check(&client, global, &manifest).await?;
+    }
+
+    let request = args.workspace_request();
+    let workspace = workspace::choose(request.submitter, request.workspace, true);
+    if request.workspace.is_some() || workspace == Workspace::Private {
+        manifest["metadata"]["annotations"][WORKSPACE] = workspace.to_string().into();
+    }
+    if !request.share.is_empty() {
+        print_message("the manifest does not record --share; give it again when you submit it");
     }
 
     let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };

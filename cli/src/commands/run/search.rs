@@ -1,5 +1,6 @@
-//! `muster run --search`: submits the experiment and follows it.
+//! `muster search` and `muster run --search`: submits the experiment and follows it.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::Client;
@@ -8,26 +9,37 @@ use muster_launch::search::SearchSpec;
 use muster_model::annotations::JobOptions;
 
 use super::args::Run;
+use super::experiment::SharedFolder;
 use super::experiment::earlier::Earlier;
 use super::refusals::with_flags;
 use super::{attachments, experiment, rerun};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::cluster::workspace::{Submitter, shared_trials_warning};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
 
 /// Creates the experiment and follows it. It replaces an ended search of the same program from
-/// the same directory.
+/// the same directory, unless all trials of that one have kept their jobs and `--name` is not
+/// given. `in_place` is the directory that the trials share by default.
 pub(super) async fn run(
     search: &SearchSpec,
     client: &Client,
     global: &Global,
     args: &Run,
     training: &TrainingSpec,
+    in_place: Option<PathBuf>,
 ) -> Result<ExitCode, Failure> {
     if args.detach && args.rm {
         print_message("warning: --rm has no effect on a search with --detach");
+    }
+
+    let shared = in_place.map(SharedFolder::new);
+    if let Some(shared) = &shared {
+        print_message(shared_trials_warning(&shared.search_command));
+    } else if training.folder.is_some() && args.submitter() == Submitter::Run {
+        print_message("only the best trial keeps its files and log; with `muster search`, all do");
     }
 
     let lock = rerun::lock_names(global).await?;
@@ -38,13 +50,16 @@ pub(super) async fn run(
     let mut number = 1;
     let earlier = loop {
         let earlier = Earlier::fetch(client, namespace, &name).await?;
-        let is_replaced = |earlier: &Earlier| {
+        let is_same_program = |earlier: &Earlier| {
             let options = JobOptions::of(&earlier.object);
             earlier.has_ended()
                 && options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
         };
-        if earlier.as_ref().is_none_or(is_replaced) {
+        let is_kept =
+            args.program.name.is_none() && earlier.as_ref().is_some_and(Earlier::retains_jobs);
+        let may_replace = earlier.as_ref().is_none_or(is_same_program);
+        if may_replace && !is_kept {
             break earlier;
         }
 
@@ -59,7 +74,11 @@ pub(super) async fn run(
             ));
         }
 
-        print_message(taken);
+        if !may_replace {
+            print_message(taken);
+        } else if number == 1 {
+            print_message(format!("the earlier search {name} is kept, with its trials' files"));
+        }
         number += 1;
         name = format!("{stem}-{number}");
     };
@@ -94,5 +113,5 @@ pub(super) async fn run(
 
     print_message(format!("{name}: {}", search.describe()));
 
-    experiment::follow_all(client, args, &[created]).await
+    Box::pin(experiment::follow_all(client, global, args, &[created], shared.as_ref())).await
 }

@@ -3,6 +3,7 @@
 use muster_client::{Client, api};
 use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
+use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
 use super::status::{has_ended, job_of};
@@ -47,6 +48,11 @@ impl Earlier {
         has_ended(&self.object["spec"], &self.status)
     }
 
+    /// Whether all trials keep their jobs, and with them their files and logs.
+    pub(crate) fn retains_jobs(&self) -> bool {
+        self.object["spec"]["trialTemplate"]["retain"] == true
+    }
+
     /// Whether a manifest raises the budget of this experiment, which then resumes.
     pub(crate) fn is_continued_by(&self, new: &Value) -> bool {
         let mut raised = self.object["spec"].clone();
@@ -60,8 +66,9 @@ impl Earlier {
         let api::Ref { namespace, name, .. } = &self.reference;
         let results = Results::fetch(client, &self.object).await?;
         let best = self.status.best_trial();
-        let retains = self.object["spec"]["trialTemplate"]["retain"] == true;
-        for trial in results.trials.iter().filter(|trial| retains || best == Some(&*trial.name)) {
+        // Trials without a result keep their jobs too.
+        let may_have_files = self.retains_jobs() || JobOptions::of(&self.object).folder.is_some();
+        for trial in results.trials.iter().filter(|it| may_have_files || best == Some(&*it.name)) {
             if let Some(job) = job_of(client, &self.reference, &trial.name).await {
                 node_files::save(client, global, &job).await?;
             }

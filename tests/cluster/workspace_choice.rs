@@ -1,0 +1,223 @@
+//! Which work runs in the user's folder, and which in a snapshot of it.
+
+use std::fs;
+use std::path::PathBuf;
+
+use muster_tests::{Instance, Job, Outcome};
+use serde_json::{Value, json};
+
+/// Saves its width, and reports the accuracy of what is saved once all three trials have saved.
+const TRAIN: &str = r#"width=${1#--width=}
+echo "$width" > best.txt
+touch "$MEETING/$width"
+until [ "$(ls "$MEETING" | wc -l)" = 3 ]; do sleep 0.05; done
+case $(cat best.txt) in 1) a=0.5;; 2) a=0.9;; 3) a=0.7;; esac
+echo "accuracy=$a"
+"#;
+
+/// A project folder that the node of an instance sees.
+struct Project {
+    instance: Instance,
+    folder: PathBuf,
+}
+
+impl Project {
+    fn new() -> Self {
+        let instance = Instance::up();
+        let folder = instance.data().join("project");
+        fs::create_dir(&folder).unwrap();
+        Self { instance, folder }
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let file = self.folder.join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(name)).unwrap()
+    }
+
+    fn muster(&self, line: &str) -> Outcome {
+        let mut command = self.instance.command(&line.split(' ').collect::<Vec<_>>());
+        Outcome::of(command.current_dir(&self.folder).output().unwrap())
+    }
+
+    /// Writes the script of a search, and returns the folder in which its trials meet.
+    fn write_search(&self) -> String {
+        self.write("train.sh", TRAIN);
+        let meeting = self.instance.data().join("meeting");
+        fs::create_dir(&meeting).unwrap();
+        meeting.display().to_string()
+    }
+
+    /// Returns the name, the width and the accuracy of each trial, ordered by width.
+    fn trials(&self, experiment: &str) -> Vec<[String; 3]> {
+        let csv = self.muster(&format!("experiment export {experiment}")).ok().stdout;
+        let rows = csv.lines().skip(1).map(|row| row.split(',').collect::<Vec<_>>());
+        let mut trials: Vec<_> =
+            rows.map(|row| [row[0], row[2], row[3]].map(String::from)).collect();
+        trials.sort_by(|one, other| one[1].cmp(&other[1]));
+        trials
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn trials_of_a_search_keep_their_own_files_logs_and_curves() {
+    let project = Project::new();
+    let options = format!("--no-install --cpus 0.1 -e MEETING={}", project.write_search());
+    let line =
+        format!("search width=1,2,3 --maximize accuracy {options} --fetch best -- sh train.sh");
+    project.muster(&line).ok();
+    assert_eq!(project.read("best/best.txt"), "2\n");
+    assert!(!project.folder.join("best.txt").exists());
+
+    // Another search leaves the first one's trials alone.
+    let second = project.muster(&line).ok();
+    assert!(second.stdout.starts_with("train-search-2-"), "{second:#?}");
+
+    let trials = project.trials("train-search");
+    assert_eq!(trials.iter().map(|it| &it[2]).collect::<Vec<_>>(), ["0.5", "0.9", "0.7"]);
+    for [name, width, accuracy] in &trials {
+        assert!(project.muster(&format!("logs {name}")).ok().stdout.contains(accuracy));
+        assert!(project.muster(&format!("curves {name}")).ok().stdout.contains("accuracy"));
+        project.muster(&format!("cp {name}:best.txt of-{width}")).ok();
+        assert_eq!(project.read(&format!("of-{width}")).trim(), width);
+    }
+
+    project.muster("cp train-search:best.txt later").ok();
+    assert_eq!(project.read("later"), "2\n");
+    let deleted = project.muster("delete experiment train-search").ok();
+    assert_eq!(deleted.stderr.matches("best.txt").count(), 3, "{deleted:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_search_of_run_stays_in_place_and_warns() {
+    let project = Project::new();
+    let options = format!("--no-install --cpus 0.1 -e MEETING={}", project.write_search());
+    let rest = format!("width=1,2,3 --maximize accuracy {options} -- sh train.sh");
+    let run = project.muster(&format!("run --search {rest}")).ok();
+
+    assert!(project.folder.join("best.txt").exists());
+    assert!(run.stderr.contains("files such as best.txt were written"), "{run:#?}");
+    assert_eq!(run.stderr.matches(&format!("`muster search {rest}`")).count(), 2, "{run:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_katib_manifest_is_private_only_under_search() {
+    let project = Project::new();
+    let variable = format!("MEETING={}", project.write_search());
+    let printed = format!(
+        "search width=1,2,3 --maximize accuracy --dry-run -o json --no-install --cpus 0.1 -e {variable} -- sh train.sh"
+    );
+    let mut manifest = project.muster(&printed).ok().json();
+    assert_eq!(manifest["metadata"]["annotations"]["muster.dev/workspace"], "private");
+    manifest["metadata"] = json!({"name": "tune"});
+    manifest["spec"]["trialTemplate"].as_object_mut().unwrap().remove("retain");
+    project.write("tune.json", &manifest.to_string());
+
+    project.muster("search tune.json").ok();
+    let trials = project.trials("tune");
+    assert_eq!(trials.iter().map(|it| &it[2]).collect::<Vec<_>>(), ["0.5", "0.9", "0.7"]);
+    assert!(!project.folder.join("best.txt").exists());
+
+    // The replacement saves the files of all trials.
+    let run = project.muster("run tune.json").ok();
+    assert_eq!(run.stderr.matches("wrote are now in").count(), 3, "{run:#?}");
+    assert_eq!(run.stderr.matches("`muster search tune.json`").count(), 2, "{run:#?}");
+    assert!(project.folder.join("best.txt").exists());
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_private_job_that_waits_runs_what_was_submitted() {
+    let project = Project::new();
+    project.write(".gitignore", "data\n");
+    project.write("data/set", "ignored data\n");
+    project.write("gate.sh", "until [ -e open ]; do sleep 0.05; done");
+    project.write("train.sh", "cat config data/set; echo changed > data/set");
+    project.write("config", "first\n");
+    project.muster("run -d --no-install --cpus 0.1 --name gate -- sh gate.sh").ok();
+
+    let options = "-d --no-install --cpus 0.1 --after gate";
+    project.muster(&format!("run {options} --name own --workspace private -- sh train.sh")).ok();
+    let shared = project.muster(&format!("run {options} --name live -- cat config")).ok();
+    assert!(shared.stderr.contains("project, in place\n"), "{shared:#?}");
+    assert!(shared.stderr.contains("`--workspace private`"), "{shared:#?}");
+    let annotated = Job::new("annotated", 0, &["cat", "config"])
+        .with("/metadata/annotations/muster.dev~1workspace", json!("private"))
+        .with("/metadata/annotations/muster.dev~1after", json!("gate"));
+    project.write("job.json", &annotated.manifest().to_string());
+    project.muster("apply -f job.json").ok();
+
+    project.write("config", "second\n");
+    project.muster("apply -f job.json").ok();
+    project.write("open", "");
+    project.instance.wait_for_logs("live", "second", 1);
+    project.instance.wait_for_logs("annotated", "first", 1);
+    let log = project.instance.wait_for_logs("own", "ignored data", 1);
+    assert!(log.contains("first"), "{log}");
+    project.instance.wait_for_phase("own", "Succeeded");
+    assert_eq!(project.read("data/set"), "ignored data\n");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn fetched_results_are_sent_again_only_if_something_names_them() {
+    let project = Project::new();
+    let line = "run --no-install --workspace private --fetch results -- sh train.sh";
+    project.write("train.sh", "ls; echo model > model.bin");
+    project.muster(line).ok();
+    let second = project.muster(line).ok();
+    assert!(!second.stdout.contains("results"), "{second:#?}");
+    assert!(second.stderr.contains("without results (fetched earlier"), "{second:#?}");
+
+    project.write("train.sh", "cat \"$(cat paths.yaml)\"");
+    project.write("paths.yaml", "results/model.bin");
+    assert!(project.muster(line).ok().stdout.contains("model"));
+
+    // The user's own directory is always sent.
+    project.write("train.sh", "ls");
+    project.write("mine/notes", "");
+    assert!(project.muster(&line.replace("results", "mine")).ok().stdout.contains("mine"));
+}
+
+#[test]
+#[ignore = "verify: installs kfp"]
+fn a_step_gets_the_code_that_it_imports_and_only_that_step_runs_again() {
+    let project = Project::new();
+    project.write("features.py", "def scale(x): return 2 * x\n");
+    // The SDK and the standard library win over the project's files.
+    project.write("colorsys.py", "raise SystemExit('hidden')\n");
+    project.write("flows/offsets.py", "OFFSET = 0\n");
+    project.write(
+        "flows/pipeline.py",
+        "from kfp import dsl
+@dsl.component(base_image='python')
+def first() -> int:
+    return 21
+@dsl.component(base_image='python')
+def second(x: int) -> int:
+    import colorsys, offsets
+    from features import scale
+    return scale(x) + offsets.OFFSET
+@dsl.pipeline
+def own() -> int:
+    return second(x=first().output).output
+",
+    );
+    let run = || -> (Value, Vec<Value>) {
+        let run = project.muster("pipeline run flows/pipeline.py -o json").ok();
+        let output = run.json()["outputs"]["parameters"]["Output"].clone();
+        (output, crate::pipeline_commands::states(&run))
+    };
+
+    assert_eq!(run().0, 42);
+    assert_eq!(run(), (json!(42), vec![json!("CACHED"), json!("CACHED")]));
+    project.write("features.py", "def scale(x): return 3 * x\n");
+    assert_eq!(run(), (json!(63), vec![json!("CACHED"), json!("SUCCEEDED")]));
+}
