@@ -155,6 +155,10 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_GPU_FRACTION",
                 "The fraction of a shared GPU that the replica has requested, such as `0.5`",
             ),
+            (
+                "MUSTER_PIPELINE_FOLDER",
+                "In a step with the project's code: the subfolder of the pipeline's file",
+            ),
             ("MUSTER_FOLDER_COPY", "The path of the node's copy of the folder that was sent"),
             ("MUSTER_SIGNAL", "The signal that announces the time limit, such as `USR1`"),
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),

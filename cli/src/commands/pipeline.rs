@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod artifacts;
+mod code;
 mod compile;
 mod fetch;
 mod follow;

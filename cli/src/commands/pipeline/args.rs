@@ -209,3 +209,9 @@ pub(crate) struct PipelineArtifacts {
     #[command(flatten)]
     pub(crate) output: Output,
 }
+
+impl PipelineFile {
+    pub(crate) fn is_python(&self) -> bool {
+        self.file.extension().is_some_and(|extension| extension == "py")
+    }
+}

@@ -7,6 +7,7 @@ use muster_pipelines::Schedule;
 use serde_json::json;
 
 use super::args::SchedulePipeline;
+use super::code;
 use super::start::{self, Prepared};
 use crate::args::Global;
 use crate::cluster::submit::ApplyOptions;
@@ -23,6 +24,9 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
         (None, every) => spec["intervalSeconds"] = every.unwrap_or_default().as_secs().into(),
     }
 
+    let client = start::connect(global).await?;
+    Box::pin(code::attach(&client, global, &args.pipeline, &mut spec)).await?;
+
     spec["historyLimit"] = args.history.into();
     spec["maxConcurrency"] = args.max_concurrency.into();
     spec["noCatchup"] = (!args.catch_up).into();
@@ -34,7 +38,6 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
         "spec": spec,
     });
 
-    let client = start::connect(global).await?;
     start::apply(&client, global, &manifest, &object, ApplyOptions::default()).await?;
     let request = get_request(RECURRING, &global.namespace, &name);
     print_one(&client.get(request).await?, args.output.output)?;

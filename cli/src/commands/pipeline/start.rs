@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::args::{PipelineFile, RunPipeline};
 use super::compile::compile;
-use super::follow;
+use super::{code, follow};
 use crate::args::{Format, Global};
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
@@ -28,8 +28,10 @@ pub(crate) fn is_pipeline(manifest: &Manifest) -> bool {
 
 pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode, Failure> {
     let manifest = read(global, &args.pipeline).await?;
-    let prepared = prepare(&manifest, &args.pipeline)?;
-    start(&connect(global).await?, global, args, &manifest, prepared).await
+    let mut prepared = prepare(&manifest, &args.pipeline)?;
+    let client = connect(global).await?;
+    Box::pin(code::attach(&client, global, &args.pipeline, &mut prepared.spec)).await?;
+    start(&client, global, args, &manifest, prepared).await
 }
 
 /// Connects to the coordinator, and starts one on this machine if there is none.
@@ -42,7 +44,7 @@ pub(crate) async fn connect(global: &Global) -> Result<Client, Failure> {
 /// Returns the compiled pipeline, after compiling or unpacking its file if necessary.
 pub(crate) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifest, Failure> {
     let name = args.file.display().to_string();
-    if args.file.extension().is_some_and(|extension| extension == "py") {
+    if args.is_python() {
         let global = global.clone();
         let file = args.file.clone();
         let function = args.function.clone();

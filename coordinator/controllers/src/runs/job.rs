@@ -95,6 +95,9 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
 fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError> {
     let mut program = step.program.clone();
     let annotations = python::adapt(&mut program);
+    if step.settings.metadata["annotations"][annotations::FOLDER].is_string() {
+        python::import_project(&mut program);
+    }
     shell::adapt(&mut program);
     check_size(&program, step)?;
 

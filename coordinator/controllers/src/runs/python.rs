@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 /// Replaces the second script. It starts faster, and joins arguments that were split.
 const RUNNER_SCRIPT: &str = include_str!("../../../../python/scripts/run_function.py");
+/// Comes before that for a step that has the project's code.
+const PROJECT_SCRIPT: &str = include_str!("../../../../python/scripts/import_project.py");
 /// The second script, with single blanks.
 const EXECUTOR_SCRIPT: &str = "program_path=$(mktemp -d) printf \"%s\" \"$0\" > \
     \"$program_path/ephemeral_component.py\" _KFP_RUNTIME=true python3 -m kfp.dsl.executor_main \
@@ -63,6 +65,13 @@ pub(super) fn adapt(program: &mut Program) -> Value {
     program.command.extend(["python3".into(), "-c".into(), RUNNER_SCRIPT.into(), source]);
     program.args = program.args.iter().flat_map(|argument| split(argument)).collect();
     annotations
+}
+
+/// Lets an [adapted](adapt) Python function import from the folder that was sent for it.
+pub(super) fn import_project(program: &mut Program) {
+    if let Some(script) = program.command.iter_mut().find(|word| *word == RUNNER_SCRIPT) {
+        script.insert_str(0, PROJECT_SCRIPT);
+    }
 }
 
 fn is_executor_script(script: &str) -> bool {
