@@ -81,6 +81,7 @@ nav:
       - guides/troubleshooting.md
   - Concepts:
       - concepts/jobs.md
+      - concepts/files.md
       - concepts/fault-tolerance.md
       - concepts/environments.md
       - concepts/scheduling.md

@@ -79,7 +79,7 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
         runs.flatten().map(read).collect::<Result<Vec<_>, _>>().expect("each run has its model")
     };
     let first = run("echo first > model.pt").ok();
-    assert!(first.stderr.contains("`muster cp train/master-0:model.pt .`"), "{first:#?}");
+    assert!(first.stderr.contains("`muster cp train:model.pt .`"), "{first:#?}");
 
     let second = run("true").ok();
     assert!(second.stderr.contains("wrote are now in"), "{second:#?}");

@@ -46,6 +46,7 @@ mod notebooks;
 mod notifications;
 mod operations;
 mod operator;
+mod outputs;
 mod packages;
 mod pipeline_commands;
 mod pipelines;

@@ -194,7 +194,7 @@ impl Machines {
     }
 
     /// Wraps `command` so that root runs it on a machine.
-    pub(crate) fn on(&self, machine: usize, command: &Command) -> Command {
+    pub fn on(&self, machine: usize, command: &Command) -> Command {
         match self.systems.get(machine) {
             Some(system) => system.wrap(Login::ROOT, command),
             None => self.net.on(machine, command),

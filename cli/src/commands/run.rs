@@ -84,6 +84,12 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return Box::pin(search::run(&search, &client, global, args, &training, in_place)).await;
     }
 
+    if args.detach && args.rm && training.folder.is_some() {
+        print_message(
+            "warning: --rm deletes the files that the job writes, ten seconds after its end",
+        );
+    }
+
     let name = args.program.name.as_deref();
     if args.program.pty {
         return pty::run(&client, global, training, name).await;
