@@ -80,8 +80,8 @@ class Session:
             self._start_copier(connection, timeout)
         if replicate and os.environ["MUSTER_GANG_SIZE"] == "1":
             self._warn(
-                f"checkpoints stay on {os.environ['MUSTER_NODE']}; to resume on another node after "
-                "a drain or a failure, give muster.init() a shared folder, or `upload`"
+                f"checkpoints stay on {os.environ['MUSTER_NODE']}; to resume after the loss of "
+                "that node, give muster.init() a shared folder, or `upload`"
             )
         hello = {
             "version": _PROTOCOL_VERSION,

@@ -20,6 +20,6 @@ pub use muster_trust::Credentials;
 pub use phases::JobPhases;
 pub use retry::{RetryCallback, RetryPolicy};
 pub use stream::{
-    BackupStream, CurveStream, ExecStream, FilesStream, ListStream, LogStream, PipelineRunStream,
-    ServerStream, WatchStream,
+    AddressStream, BackupStream, CurveStream, ExecStream, FilesStream, ListStream, LogStream,
+    PipelineRunStream, ServerStream, WatchStream,
 };

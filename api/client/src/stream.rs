@@ -28,6 +28,9 @@ pub type ExecStream = ServerStream<api::ExecOutput>;
 /// The chunks of a tar archive. If the stream breaks, the download must start over.
 pub type FilesStream = ServerStream<api::FilesPiece>;
 
+/// A tar archive of what an address names.
+pub type AddressStream = ServerStream<api::AddressPiece>;
+
 /// The points of a job's curves.
 pub type CurveStream = ServerStream<api::CurvesPiece>;
 /// The chunks of a backup. If the stream breaks, the backup must start over.

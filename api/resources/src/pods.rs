@@ -6,6 +6,7 @@ pub(crate) mod entries;
 mod env;
 mod gpu_share;
 pub(crate) mod merge;
+mod mounts;
 pub(crate) mod nodes;
 pub(crate) mod persistent_volume_claim;
 pub mod pod_default;
@@ -136,6 +137,7 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
         service: None,
     };
     pod.gpu_share = gpu_share::read(&metadata.field("annotations"), &pod, findings);
+    mounts::add(&metadata.field("annotations"), &mut pod, findings);
     pod
 }
 

@@ -6,6 +6,7 @@
 
 mod access;
 mod account;
+mod address;
 pub mod all_reduce;
 pub mod annotations;
 mod array_indexes;
@@ -37,6 +38,7 @@ mod merge;
 mod metrics;
 mod model_pin;
 mod model_source;
+mod mounts;
 mod names;
 mod node_fault;
 mod node_rules;
@@ -82,6 +84,9 @@ mod wait;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
 pub use account::{ISOLATION_LABEL, Identity, JobAccount, NAMESPACE_IDS, RunAs};
+pub use address::{
+    Address, MlflowVersion, ReplicaPath, StorageUri, StorageUriError, has_scheme, without_query,
+};
 pub use array_indexes::{ArrayIndexes, ArrayIndexesError, MAX_REPLICAS};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
@@ -116,13 +121,14 @@ pub use launch::{
     Watcher,
 };
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
-pub use merge::{MergeOrder, MergePeer, MergeTask};
+pub use merge::{MergeCheckpoints, MergeOrder, MergePeer, MergeTask};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use model_pin::ModelPin;
 pub use model_source::{
-    HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, MlflowVersion,
-    ModelLocation, ModelMount, ModelSource, StorageUri, StorageUriError, without_query,
+    HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,
+    ModelMount, ModelSource,
 };
+pub use mounts::{AddressMount, MountError, OutputsPeer, OutputsSource};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,
     is_dns1123_subdomain,

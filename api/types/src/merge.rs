@@ -14,6 +14,22 @@ pub struct MergeOrder {
     pub nodes: Vec<String>,
     /// This node's part.
     pub task: MergeTask,
+    /// Present if the job has checkpoints of the Python module.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoints: Option<MergeCheckpoints>,
+}
+
+/// The checkpoints of the Python module. It copies them between the nodes of a gang, so a merge
+/// only brings them from the nodes that the gang has left. Paths are relative to the parent of the
+/// copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeCheckpoints {
+    /// The folders that the module manages.
+    pub folders: Vec<String>,
+    /// The checkpoints that the job keeps there.
+    pub kept: Vec<String>,
+    /// The nodes outside the gang without which it cannot resume.
+    pub required_nodes: Vec<String>,
 }
 
 /// The part of one node in a merge.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
-use muster_model::is_dns1123_subdomain;
+use muster_model::annotations::MOUNTS;
+use muster_model::{AddressMount, StorageUri, has_scheme, is_dns1123_subdomain};
 use serde_json::{Value, json};
 
 use crate::options::Program;
@@ -34,6 +35,8 @@ struct Volume {
 enum Source {
     NodePath(String),
     Claim(String),
+    /// What the nodes fetch, and mount read-only.
+    Address(String),
 }
 
 impl Attachments {
@@ -75,12 +78,21 @@ impl Attachments {
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match &volume.source {
             Source::Claim(name) => Some(name.as_str()),
-            Source::NodePath(_) => None,
+            Source::NodePath(_) | Source::Address(_) => None,
         })
     }
 
-    /// Adds the volumes and secrets to the spec of a pod with one container.
-    pub(crate) fn add_to(&self, pod: &mut Value) {
+    /// Whether any files of a job are mounted.
+    pub fn mounts_job(&self, name: &str) -> bool {
+        self.volumes.iter().any(|volume| {
+            let Source::Address(address) = &volume.source else { return false };
+            matches!(StorageUri::parse(address), Ok(StorageUri::JobFile { job, .. }) if job == name)
+        })
+    }
+
+    /// Adds the volumes and secrets to the template of a pod with one container.
+    pub(crate) fn add_to(&self, template: &mut Value) {
+        let mut addresses = Vec::new();
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
         for (index, volume) in self.volumes.iter().enumerate() {
@@ -93,12 +105,21 @@ impl Attachments {
                 Source::Claim(claim) => {
                     json!({"name": name, "persistentVolumeClaim": {"claimName": claim}})
                 }
+                Source::Address(address) => {
+                    addresses.push(format!("{address}:{}", volume.target));
+                    continue;
+                }
             });
             let is_read_only = volume.is_read_only;
             mounts
                 .push(json!({"name": name, "mountPath": volume.target, "readOnly": is_read_only}));
         }
 
+        if !addresses.is_empty() {
+            template["metadata"]["annotations"][MOUNTS] = addresses.join(",").into();
+        }
+
+        let pod = &mut template["spec"];
         if !volumes.is_empty() {
             pod["volumes"] = volumes.into();
             pod["containers"][0]["volumeMounts"] = mounts.into();
@@ -118,6 +139,10 @@ impl Attachments {
 impl Volume {
     /// Parses `SOURCE[:TARGET][:ro|rw]`.
     fn parse(text: &str) -> Result<Self, String> {
+        if is_address(text) {
+            return Self::parse_address(text);
+        }
+
         let mut parts: Vec<&str> = text.split(':').collect();
         let mode = parts.pop_if(|last| matches!(*last, "ro" | "rw"));
         let (source, target) = match parts[..] {
@@ -144,6 +169,23 @@ impl Volume {
         };
         Ok(Self { source, target: target.to_owned(), is_read_only: mode == Some("ro") })
     }
+
+    fn parse_address(text: &str) -> Result<Self, String> {
+        if text.ends_with(":rw") {
+            return Err("an address can only be mounted read-only".into());
+        }
+        let mount = AddressMount::parse(text.strip_suffix(":ro").unwrap_or(text));
+        let AddressMount { address, target } = mount.map_err(|error| error.to_string())?;
+        let source = Source::Address(address.to_owned());
+        Ok(Self { source, target: target.to_owned(), is_read_only: true })
+    }
+}
+
+/// Tells an address from `sets://data`, which is a claim and a target with a doubled slash.
+fn is_address(text: &str) -> bool {
+    let without_mode = text.strip_suffix(":ro").or(text.strip_suffix(":rw")).unwrap_or(text);
+    let has_target = without_mode.matches(':').count() > 1;
+    has_scheme(text) && (has_target || StorageUri::parse(without_mode).is_ok())
 }
 
 #[cfg(test)]
@@ -159,6 +201,10 @@ mod tests {
         assert_eq!(Volume::parse("/mnt/a:/data:ro"), volume(path(), "/data", true));
         assert_eq!(Volume::parse("/mnt/a"), volume(path(), "/mnt/a", false));
         assert_eq!(Volume::parse("sets:/d:rw"), volume(Source::Claim("sets".into()), "/d", false));
+        let outputs = || Source::Address("job://prep/out".into());
+        assert_eq!(Volume::parse("job://prep/out:/in"), volume(outputs(), "/in", true));
+        assert_eq!(Volume::parse("job://prep/out:/in:ro"), volume(outputs(), "/in", true));
+        assert!(Volume::parse("job://prep").is_err() && Volume::parse("job://a:/in:rw").is_err());
         for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {
             assert!(Volume::parse(text).is_err(), "{text}");
         }

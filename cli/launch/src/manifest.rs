@@ -253,7 +253,7 @@ impl TrainingSpec {
         }
         template["spec"] = json!({"containers": [container]});
         self.selection.add_to(&mut template);
-        self.attachments.add_to(&mut template["spec"]);
+        self.attachments.add_to(&mut template);
         self.scheduling.add_to_template(&mut template);
         template
     }

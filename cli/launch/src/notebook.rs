@@ -108,7 +108,7 @@ impl NotebookSpec {
             add_variable(&mut pod["spec"], name, value);
         }
         selection.add_to(&mut pod);
-        attachments.add_to(&mut pod["spec"]);
+        attachments.add_to(&mut pod);
         scheduling.add_to_metadata(&mut pod["metadata"]);
         scheduling.add_to_template(&mut pod);
 

@@ -162,6 +162,12 @@ impl Scheduling {
         self.after.iter().any(|dependency| dependency.name.as_str() == name)
     }
 
+    /// Returns the names of the jobs that must end first.
+    pub fn awaited_jobs(&self) -> impl Iterator<Item = &str> {
+        let jobs = self.after.iter().filter(|dependency| dependency.object_resource().is_none());
+        jobs.map(|dependency| dependency.name.as_str())
+    }
+
     /// Adds the settings that belong to the job's own `metadata`.
     pub(crate) fn add_to_metadata(&self, metadata: &mut Value) {
         if let Some(queue) = &self.queue {

@@ -1,5 +1,6 @@
 //! `muster cp`: copies files between this machine and a notebook or a rank.
 
+mod addresses;
 mod archives;
 mod pack;
 mod progress;
@@ -18,8 +19,10 @@ use clap::Args;
 use muster_client::{Client, api};
 use muster_folders::outputs::{StagingDirectory, with_path};
 use muster_kinds::Resource;
+use muster_model::{ReplicaPath, StorageUri, has_scheme};
 use serde_json::json;
 
+use self::addresses::Source;
 pub(super) use self::archives::Archives;
 use self::progress::Counter;
 use self::remote::Remote;
@@ -38,7 +41,8 @@ use crate::target::{Target, get_request};
 pub(crate) struct Copy {
     /// A file or directory of this machine, or NAME:PATH for one of a notebook or a job, or
     /// JOB/RANK:PATH. PATH is relative to the notebook's home or the job's working directory, or is
-    /// the checkpoint folder of a trial of pbt.
+    /// the checkpoint folder of a trial of pbt. It may also be job://JOB for all outputs of a job,
+    /// MODEL@VERSION, or an address with checkpoint://, run://, s3://, gs://, hf:// or https://.
     #[arg(value_name = "FROM")]
     pub(crate) from: String,
     /// An existing directory, or the name of the copy. It is NAME:PATH if FROM is on this machine.
@@ -63,29 +67,22 @@ struct Location {
     path: String,
 }
 
+impl From<ReplicaPath<'_>> for Location {
+    fn from(ReplicaPath { kind, name, replica, path }: ReplicaPath<'_>) -> Self {
+        let path = if path.is_empty() { "." } else { path };
+        let [kind, job, replica, path] = [kind, name, replica, path].map(str::to_owned);
+        Self { kind, job, replica, path }
+    }
+}
+
+fn is_kind(word: &str) -> bool {
+    !Resource::named(word).is_empty()
+}
+
 impl Location {
     /// Returns `None` for a path of this machine. As for scp, `./` goes before one with a colon.
     fn parse(text: &str) -> Option<Self> {
-        let (place, path) = text.split_once(':')?;
-        if place.starts_with(['.', '/']) {
-            return None;
-        }
-
-        let words: Vec<&str> = place.split('/').collect();
-        let (kind, words) = match &*words {
-            [kind, rest @ ..] if !rest.is_empty() && !Resource::named(kind).is_empty() => {
-                (*kind, rest)
-            }
-            unqualified => ("", unqualified),
-        };
-        let (job, replica) = match words {
-            [job] => (*job, ""),
-            [job, replica] => (*job, *replica),
-            _ => return None,
-        };
-        let path = if path.is_empty() { "." } else { path };
-        let [kind, job, replica, path] = [kind, job, replica, path].map(str::to_owned);
-        (!job.is_empty()).then_some(Self { kind, job, replica, path })
+        ReplicaPath::parse(text, is_kind).map(Self::from)
     }
 
     async fn resolve(
@@ -131,21 +128,33 @@ struct Resolved {
 pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failure> {
     let remote_destination = args.to.to_str().and_then(Location::parse);
     let mut destination = args.to.display().to_string();
-    let whole_job = args.from.strip_prefix("job://").map(|job| job.trim_end_matches('/'));
-    let copied = match (Location::parse(&args.from), remote_destination) {
-        _ if whole_job.is_some_and(|job| !job.contains('/')) => {
-            download_outputs(global, whole_job.unwrap_or_default(), &args.to).await?
-        }
-        (Some(source), remote_destination) => {
-            if remote_destination.is_some() {
-                print_message(format!("warning: {destination} is taken as a path of this machine"));
-            }
-            let to = local_destination(&source, &args.to)?;
+    let source = Source::parse(&args.from, remote_destination.is_some())?;
+    if remote_destination.is_some() && !matches!(source, Source::Local) {
+        print_message(format!("warning: {destination} is taken as a path of this machine"));
+    }
+
+    let copied = match (source, remote_destination) {
+        (Source::Outputs(job), _) => download_outputs(global, job, &args.to).await?,
+        (Source::InReplica(source), _) => {
+            let to = local_destination(&source.path, &source.job, &args.to)?;
             destination = to.display().to_string();
             download(global, &source, &to).await?
         }
-        (None, Some(to)) => upload(global, Path::new(&args.from), &to).await?,
-        (None, None) => {
+        (Source::Stored(address), _) => {
+            let to = local_destination(address.path(), address.title(), &args.to)?;
+            destination = to.display().to_string();
+            until_interrupted(address.download(global, &to)).await?
+        }
+        (Source::Local, _)
+            if has_scheme(&destination) && StorageUri::parse(&destination).is_ok() =>
+        {
+            return Err(Failure::usage(format!(
+                "{destination} can only be read; files are copied to NAME:PATH, and `muster model \
+                 add` stores a version"
+            )));
+        }
+        (Source::Local, Some(to)) => upload(global, Path::new(&args.from), &to).await?,
+        (Source::Local, None) => {
             return Err(Failure::usage(format!(
                 "neither {:?} nor {destination:?} names a notebook or a job; write NAME:PATH, or \
                  JOB/RANK:PATH",
@@ -165,9 +174,9 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
 }
 
 /// As with cp, the copy goes into `to` if that is a directory, and otherwise gets it as its name.
-fn local_destination(source: &Location, to: &Path) -> Result<PathBuf, Failure> {
-    let name = Path::new(&source.path).file_name().filter(|name| *name != "~");
-    let name = name.unwrap_or(OsStr::new(&source.job));
+fn local_destination(source: &str, title: &str, to: &Path) -> Result<PathBuf, Failure> {
+    let name = Path::new(source).file_name().filter(|name| *name != "~");
+    let name = name.unwrap_or(OsStr::new(title));
     let path = std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() })?;
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => Ok(parent.join(name)),

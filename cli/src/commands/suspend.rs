@@ -186,9 +186,11 @@ async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Resu
         None if keeps_results.load(Ordering::Relaxed) => {
             format!("{} runs those indexes again that have not succeeded", job.name)
         }
-        None => {
-            format!("{} has no checkpoint that Muster knows, so its program starts anew", job.name)
-        }
+        None => format!(
+            "{} has no checkpoint that Muster knows, so its program starts again, with the files \
+             that it has written; `muster run --resume` also takes changes to its code",
+            job.name
+        ),
     });
     Ok(true)
 }

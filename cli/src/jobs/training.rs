@@ -35,6 +35,11 @@ pub(crate) struct TrainingStatus {
 }
 
 impl TrainingStatus {
+    /// Whether the job has called `muster.init`, which reports its folder.
+    pub(crate) fn uses_module(&self) -> bool {
+        self.folder.is_absolute()
+    }
+
     /// Whether the last generation is known not to have asked for a checkpoint to resume from.
     pub(crate) fn has_ignored_checkpoints(&self) -> bool {
         // Generations are recorded from the first call of `muster.init`.

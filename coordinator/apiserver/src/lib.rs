@@ -42,5 +42,6 @@ pub use rest::{
 };
 pub use write::{
     Change, Deletion, ExtensionError, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal,
-    UnknownFields, Write, WriteError, WriteOptions, WriteSummary, Writer, WrittenObject, object_at,
+    UnknownFields, Uploads, Write, WriteError, WriteOptions, WriteSummary, Writer, WrittenObject,
+    object_at,
 };

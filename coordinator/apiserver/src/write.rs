@@ -11,6 +11,7 @@ mod existing;
 mod gpu_models;
 mod indexes;
 mod managers;
+mod mounts;
 mod owner;
 mod plan;
 mod queues;
@@ -18,6 +19,7 @@ mod refusal;
 mod request;
 mod teams;
 mod time_limit;
+mod uploads;
 mod virtual_environment;
 
 use std::collections::BTreeMap;
@@ -48,6 +50,7 @@ pub use request::{
     WrittenObject,
 };
 pub use time_limit::ExtensionError;
+pub use uploads::Uploads;
 
 /// Maximum number of attempts for a write that conflicts with concurrent writes.
 const MAX_ATTEMPTS: usize = 5;
@@ -58,13 +61,19 @@ pub struct Writer {
     driver: Driver,
     hub: Arc<Hub>,
     cluster: String,
+    uploads: Uploads,
     scheduler_config: Arc<Mutex<ConfigCache>>,
 }
 
 impl Writer {
     /// Creates a writer for the named cluster.
-    pub fn new(driver: Driver, hub: Arc<Hub>, cluster: String) -> Self {
-        Self { driver, hub, cluster, scheduler_config: Arc::default() }
+    pub fn new(driver: Driver, hub: Arc<Hub>, cluster: String, uploads: Uploads) -> Self {
+        Self { driver, hub, cluster, uploads, scheduler_config: Arc::default() }
+    }
+
+    /// Returns the record of who has sent which folders.
+    pub fn uploads(&self) -> &Uploads {
+        &self.uploads
     }
 
     /// Returns the name of the cluster.
@@ -165,6 +174,13 @@ impl Writer {
         suffixes: &[String],
     ) -> Result<Vec<Planned>, BTreeMap<usize, Refusal>> {
         let planned = plan(state, &self.cluster, writes, options, suffixes)?;
+        if let Some(caller) = &options.caller {
+            let refusals = self.uploads.review(state, caller, &planned);
+            if !refusals.is_empty() {
+                return Err(refusals);
+            }
+        }
+
         let config = self.scheduler_config.lock().get(state);
         queues::review(state, config, planned)
     }

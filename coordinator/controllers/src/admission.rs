@@ -20,6 +20,8 @@ pub(crate) enum AdmissionError {
     Rejected(#[from] Rejection),
     #[error("{kind} is not a kind of job")]
     NotAJob { kind: String },
+    #[error(transparent)]
+    Mount(#[from] crate::MountRefusal),
 }
 
 /// Formats a rejection for the message of a status.

@@ -53,7 +53,8 @@ pub use maintenance::MaintenanceWindows;
 pub use manager::{Concern, Manager, Task};
 pub use models::versions as model_versions;
 pub use models::{
-    ModelAddress, ModelError, ModelOutput, ModelRequest, OutputFiles, find_output, resolve_model,
+    ModelAddress, ModelError, ModelOutput, ModelRequest, MountRefusal, OutputFiles, find_output,
+    locate_mounts, resolve_model,
 };
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};

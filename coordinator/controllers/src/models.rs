@@ -1,6 +1,7 @@
 //! Resolves the address of a model to the place of its files and the Secret that opens it.
 
 mod credentials;
+mod mounts;
 mod origin;
 mod outputs;
 pub mod versions;
@@ -14,6 +15,7 @@ use muster_model::{
 use muster_state::State;
 use serde_json::Value;
 
+pub use self::mounts::{MountRefusal, locate_mounts};
 pub use self::origin::{ModelOutput, OutputFiles, find_output};
 
 /// What a manifest says about one model.
@@ -59,6 +61,8 @@ pub enum ModelError {
     NoCheckpoint { job: String, pin: Option<String> },
     #[error("job {0} has not run on a node that is still in the cluster")]
     NoNode(String),
+    #[error("job {0} runs as the Unix account of another user, who alone may use its files")]
+    ForeignAccount(String),
     #[error("job {0} had no working directory that outlives it; write the model to a volume")]
     NoDirectory(String),
     #[error(
@@ -161,13 +165,7 @@ pub fn resolve_model(
                 }
             };
 
-            let is_output = matches!(
-                parsed,
-                StorageUri::Checkpoint { .. }
-                    | StorageUri::JobFile { .. }
-                    | StorageUri::Artifact { .. }
-            );
-
+            let is_output = parsed.is_in_cluster() && !matches!(parsed, StorageUri::Version { .. });
             (uri.to_owned(), place, is_output)
         }
     };

@@ -115,6 +115,8 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
     manifest["metadata"]["namespace"] = trial.namespace.as_str().into();
     manifest["metadata"]["ownerReferences"] = view.owner_references(API_VERSION, "Trial");
     let mut admitted = admit_job(view, &manifest)?;
+    let owner = view.object.owner.as_ref();
+    crate::locate_mounts(view.state, &admitted.key.namespace, owner, &mut admitted.gang)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for role in admitted.gang.all_roles_mut() {
         role.pod.labels.insert(TRIAL_LABEL.into(), trial.name.clone());

@@ -203,6 +203,7 @@ impl Request<'_> {
         self.require(resource, verb, namespace, name)?;
         let options = WriteOptions {
             user: self.caller.user_name(),
+            caller: Some(self.caller.clone()),
             manager: "kfp".into(),
             dry_run: false,
             unknown_fields: UnknownFields::Ignore,

@@ -7,8 +7,8 @@ use muster_model::ArrayIndexes;
 use muster_model::annotations::ARRAY;
 use muster_model::steps::RESTART_ATTEMPT;
 use muster_model::{
-    AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, StoreAccess, Template, VolumeSource,
-    Watcher,
+    AfterStop, EnvTemplate, Fence, GangSpec, OutputsSource, Rank, Recovery, StoreAccess, Template,
+    VolumeSource, Watcher,
 };
 use muster_model::{
     GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ReplicaId,
@@ -346,6 +346,8 @@ impl State {
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
         launch_role.env.extend(self.restore_variable(id.job));
         self.adapt_to_restart(job, replica, &mut launch_role);
+        let sources = self.sources_of_mounts(job, &role.pod);
+        OutputsSource::set(&sources, &mut launch_role.pod.annotations);
         for volume in &mut launch_role.pod.volumes {
             // Admission does not know the uid of the job that downloads a model for itself.
             if let VolumeSource::Model(model) = &mut volume.source

@@ -2,13 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::{Attempt, MergeOrder, MergePeer, MergeTask, NodeId, Rank, ReplicaId};
+use muster_model::{
+    Attempt, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, NodeId, Rank, ReplicaId, Timestamp,
+};
 
+use crate::Policy;
+use crate::draft::Draft;
 use crate::level::Level;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Job, Node, NodePhase, Replica};
 use crate::state::State;
-use crate::training::Training;
+use crate::training::LocalCheckpoints;
+
+impl Job {
+    /// Returns an absolute path of a node relative to the parent of its copy of the job's folder,
+    /// if it is in there.
+    pub fn path_in_copies<'p>(&self, path: &'p str) -> Option<&'p str> {
+        Some(path.split_once(&format!("/folders/{}/copy/", self.uid))?.1)
+    }
+}
 
 impl State {
     /// Returns what a replica's node does with its copy of the folder, or `None` if it has no copy,
@@ -17,11 +29,8 @@ impl State {
         let has_copy =
             |replica: &Replica| job.gang.role(replica.role).pod.options().folder().is_some();
         let own = self.node(replica.node)?;
-        let training = self.tables().trainings.get(&job.id);
-        // The module brings its checkpoints to the nodes by itself.
-        let has_checkpoints = training.and_then(Training::last_with_checkpoints).is_some();
         let is_gang = replica.index.is_none() && !job.gang.is_service() && !takes_turns(job);
-        if !has_copy(replica) || has_checkpoints || !is_gang || !knows_merges(own) {
+        if !has_copy(replica) || !is_gang || !knows_merges(own) {
             return None;
         }
 
@@ -36,35 +45,92 @@ impl State {
             }
         }
 
+        let mut checkpoints = self.checkpoints_in_copies(job);
+        // An older agent would merge the module's folders too, and so damage its checkpoints.
+        if checkpoints.is_some() && !nodes.iter().all(|node| node.lists_outputs()) {
+            return None;
+        }
+
         let first = *nodes.first()?;
         let task = if self.earlier_starts(job).is_none() {
             MergeTask::Record
         } else if let Some(reason) = obstacle(&nodes, has_survivors) {
-            // One warning is enough.
+            // One warning is enough, and the module resumes without a merge.
             let speaker = nodes.iter().find(|node| knows_merges(node))?;
-            if speaker.name == own.name { MergeTask::Warn { reason } } else { MergeTask::Record }
+            let warns = speaker.name == own.name && checkpoints.is_none();
+            if warns { MergeTask::Warn { reason } } else { MergeTask::Record }
         } else if first.name == own.name {
             let members = nodes[1..].iter().copied().map(peer).collect();
             let may_have_moved = replica.fence.attempt > Attempt(1) && !has_survivors;
-            let others = if may_have_moved { self.peers_outside(&node_ids) } else { Vec::new() };
+            let mut others = Vec::new();
+            if may_have_moved {
+                others = self.peers_outside(job, &node_ids);
+                if let Some(checkpoints) = &mut checkpoints {
+                    checkpoints.required_nodes = self.nodes_to_hand_over(job, &node_ids);
+                }
+            }
             MergeTask::Collect { members, others }
         } else {
             MergeTask::Receive(peer(first))
         };
-        Some(MergeOrder { nodes: nodes.iter().map(|node| node.name.to_string()).collect(), task })
+
+        let nodes = nodes.iter().map(|node| node.name.to_string()).collect();
+        Some(MergeOrder { nodes, task, checkpoints })
     }
 
-    /// Returns the reachable nodes outside a gang. The state does not record where a job has run.
-    fn peers_outside(&self, gang: &BTreeSet<NodeId>) -> Vec<MergePeer> {
-        let mut peers = Vec::new();
-        for (id, node) in self.tables().nodes.iter() {
-            let is_reachable = !matches!(node.phase, NodePhase::Unreachable { .. });
-            let can_answer = is_reachable && knows_merges(node) && !node.peer_address.is_empty();
-            if can_answer && !gang.contains(id) {
-                peers.push(peer(node));
+    /// Returns `None` unless the job has checkpoints of the module, wherever they are.
+    fn checkpoints_in_copies(&self, job: &Job) -> Option<MergeCheckpoints> {
+        let training = self.tables().trainings.get(&job.id)?;
+        training.last_with_checkpoints()?;
+
+        let others = training.others().iter().map(|other| (&other.settings, &other.kept));
+        let mut checkpoints = MergeCheckpoints::default();
+        for (settings, kept) in others.chain([(&training.settings, &training.kept)]) {
+            let Some(folder) = job.path_in_copies(&settings.folder) else { continue };
+            checkpoints.folders.push(folder.to_owned());
+            if settings.replicate {
+                checkpoints.kept.extend(kept.iter().map(|kept| format!("{folder}/{}", kept.id)));
             }
         }
-        peers
+        Some(checkpoints)
+    }
+
+    /// Returns the names of the nodes outside a gang whose checkpoints it needs.
+    fn nodes_to_hand_over(&self, job: &Job, gang: &BTreeSet<NodeId>) -> Vec<String> {
+        let policy = Policy::default();
+        let draft = Draft::new(self, &policy, Timestamp::default());
+        let needed = LocalCheckpoints::of(&draft, job.id).map(|found| found.needed_besides(gang));
+
+        let mut names = Vec::new();
+        for id in needed.into_iter().flatten().map(|id| self.node_with_files(job, id)) {
+            if !gang.contains(&id)
+                && let Some(node) = self.node(id)
+            {
+                names.push(node.name.to_string());
+            }
+        }
+        names
+    }
+
+    /// Returns the reachable nodes outside a gang that may have files of its job.
+    fn peers_outside(&self, job: &Job, gang: &BTreeSet<NodeId>) -> Vec<MergePeer> {
+        let mut candidates: BTreeSet<NodeId> = match self.holders_of_outputs(job.id) {
+            Some(holders) if holders.is_complete => {
+                holders.nodes.iter().map(|holder| holder.node).collect()
+            }
+            _ => self.tables().nodes.iter().map(|(id, _)| *id).collect(),
+        };
+        candidates.retain(|id| !gang.contains(id));
+
+        let nodes = candidates.into_iter().filter_map(|id| self.node(id));
+        nodes.filter(|node| node.answers_agents() && knows_merges(node)).map(peer).collect()
+    }
+}
+
+impl Node {
+    /// Whether other agents can reach its agent, as far as the coordinator knows.
+    pub(crate) fn answers_agents(&self) -> bool {
+        !matches!(self.phase, NodePhase::Unreachable { .. }) && !self.peer_address.is_empty()
     }
 }
 

@@ -39,6 +39,7 @@ mod manifest;
 mod messages;
 mod metrics;
 mod model_pins;
+mod mounted_outputs;
 mod notifications;
 mod outputs;
 mod own_checkpoints;

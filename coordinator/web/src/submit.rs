@@ -49,6 +49,7 @@ pub(super) enum Outcome {
 pub(super) fn options(caller: &Caller, dry_run: bool) -> WriteOptions {
     WriteOptions {
         user: caller.user_name(),
+        caller: Some(caller.clone()),
         manager: MUSTER_MANAGER.to_owned(),
         dry_run,
         unknown_fields: UnknownFields::RefuseTypos,

@@ -10,6 +10,7 @@ mod hub;
 mod mlflow;
 mod web;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -19,12 +20,14 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use muster_disk::human_size;
+use muster_disk::{FileSystem, human_size};
 use serde_json::{Value, json};
 
+use crate::child::TaskError;
 use crate::content::{Content, Extent, Files, MAX_FILES};
 use crate::inspect::{self, inspect_by};
-use crate::task::{Report, Task};
+use crate::settings::Settings;
+use crate::task::{Destination, Remote, Report, Task};
 pub(crate) use archive::is_archive;
 use folder::Folder;
 
@@ -110,6 +113,28 @@ pub fn run() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     }
+}
+
+/// Downloads a remote address into an empty directory, in this process. `variables` hold the
+/// credentials. A single archive is unpacked.
+///
+/// # Errors
+/// If the address cannot be fetched, or the disk is too small.
+pub async fn download_to(
+    uri: &str,
+    variables: BTreeMap<String, String>,
+    folder: PathBuf,
+) -> Result<(), TaskError> {
+    // This fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let settings = Settings::from_layers(uri, [variables]);
+    let remote =
+        Remote { uri: uri.to_owned(), settings, is_for_transformers: false, resolved: None };
+
+    let max_bytes = FileSystem::of(&folder)?.spare();
+    let folder = Folder::new(Destination { folder, max_bytes });
+    let downloaded = Box::pin(download::download(&remote, &folder, None)).await;
+    downloaded.map(drop).map_err(|error| TaskError::Failed(error.to_string()))
 }
 
 fn read_task() -> Result<Task, Error> {

@@ -27,7 +27,7 @@ mod task;
 mod versions;
 
 pub use child::TaskError;
-pub use fetcher::run;
+pub use fetcher::{download_to, run};
 pub use inspect::companions;
 pub use provide::{Error, InPlaceModel, Node, Provided, is_needed, provide};
 pub use settings::{is_fetch_setting, node_variables};

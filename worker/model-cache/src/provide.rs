@@ -12,8 +12,8 @@ use muster_blobs::{Digest, Source};
 use muster_disk::{FileSystem, human_size};
 use muster_model::annotations::PIN_MODEL;
 use muster_model::{
-    HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, PodSpec, Uid, VolumeSource,
-    without_query,
+    HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, OutputsSource, PodSpec,
+    StorageUri, Uid, VolumeSource, without_query,
 };
 use muster_privileges::{Account, Confinement, ownership};
 
@@ -33,6 +33,10 @@ const ROLL_OUT_ADVICE: &str = "To roll out what is there now, run `muster serve`
 /// Fetches the sent folder with a digest, and writes it to an empty directory.
 type UnpackFolder<'a> = dyn Fn(&LaunchSpec, &str, &Path) -> Result<(), String> + 'a;
 
+/// Copies a path in the copies of a job's folder from all its nodes to an empty directory, and
+/// returns warnings.
+type Gather<'a> = dyn Fn(&OutputsSource, &str, &Path) -> Result<Vec<String>, TaskError> + 'a;
+
 /// What the node offers for the models of one replica.
 pub struct Node<'a> {
     pub store: &'a Store,
@@ -42,6 +46,9 @@ pub struct Node<'a> {
     pub claims: &'a Path,
     /// Returns the directory with a job's copy of its folder.
     pub copies_of: &'a dyn Fn(&Uid) -> PathBuf,
+    /// The jobs whose outputs are gathered, instead of read from this node's copy.
+    pub outputs: &'a [OutputsSource],
+    pub gather: &'a Gather<'a>,
     /// See [`crate::node_variables`].
     pub variables: &'a [(String, String)],
     /// Whether downloads run under temporary accounts.
@@ -77,6 +84,13 @@ pub enum Error {
     Remote { uri: String, server: String, credentials: String, source: TaskError },
     #[error("the model {uri} cannot be read at {}: {source}", path.display())]
     Local { uri: String, path: PathBuf, source: TaskError },
+    #[error("{uri} cannot be mounted: {source}")]
+    Outputs { uri: String, source: TaskError },
+    #[error(
+        "{0} can be mounted only by jobs and trials; a service names it in storageUri, and a \
+         notebook fetches it with `muster cp`"
+    )]
+    NotLocated(String),
     #[error(
         "the model {} has changed: this revision serves {pinned} with {}, but the source has \
          {found} with {}. {ROLL_OUT_ADVICE}",
@@ -226,6 +240,11 @@ impl<'a> Provider<'a> {
         is_for_transformers: bool,
     ) -> Result<Located, Error> {
         match &model.location {
+            ModelLocation::Remote { uri, .. }
+                if StorageUri::parse(uri).is_ok_and(StorageUri::is_in_cluster) =>
+            {
+                Err(Error::NotLocated(uri.clone()))
+            }
             ModelLocation::Remote { .. } => self.fetch(spec, model, is_for_transformers),
             _ => self.locate(spec, model),
         }

@@ -132,7 +132,7 @@ impl Settings {
         Self::from_layers(uri, layers)
     }
 
-    fn from_layers(uri: &str, layers: impl IntoIterator<Item = Layer>) -> Self {
+    pub(crate) fn from_layers(uri: &str, layers: impl IntoIterator<Item = Layer>) -> Self {
         let scheme = uri.split(':').next().unwrap_or_default();
         let known: &[&[&str]] = match scheme {
             "hf" => &HUB_SETTINGS,

@@ -311,6 +311,14 @@ keys! {
             directory from the time of the submission. `shared`: it runs in the directory itself, \
             and nothing is sent.",
     }
+    MOUNTS = "muster.dev/mounts" {
+        scopes: POD,
+        value_type: ValueType::List("mounts of the form ADDRESS:TARGET"),
+        default: "",
+        description: "What the containers of a job see read-only at each target, such as the \
+            outputs of an earlier job (`job://prep:/in`) or a model (`model://churn@3:/model`). \
+            See [addresses](addresses.md).",
+    }
     SUBMIT_DIR = "muster.dev/submit-dir" {
         scopes: SUBMITTED,
         value_type: ValueType::Path,

@@ -163,13 +163,23 @@ async fn unpack(
     counter: &Counter,
 ) -> Result<io::Result<Copied>, muster_client::Error> {
     let mut stream = client.files(request).await?;
+    unpack_pieces(async || stream.next().await, to, max_bytes, counter).await
+}
+
+/// Unpacks the archive whose pieces `next` returns into an empty directory.
+pub(super) async fn unpack_pieces(
+    mut next: impl AsyncFnMut() -> Result<Option<api::FilesPiece>, muster_client::Error>,
+    to: &Path,
+    max_bytes: u64,
+    counter: &Counter,
+) -> Result<io::Result<Copied>, muster_client::Error> {
     let (sender, pieces) = mpsc::channel(CHANNEL_CAPACITY);
     let input = counter.wrap(PieceReader { pieces, current: Default::default(), offset: 0 });
     let to = to.to_owned();
     let consuming =
         tokio::task::spawn_blocking(move || staging::unpack_up_to(input, &to, max_bytes));
     let ended = loop {
-        match stream.next().await {
+        match next().await {
             Ok(Some(piece)) => {
                 // The consumer has returned; its result says why.
                 if sender.send(piece).await.is_err() {

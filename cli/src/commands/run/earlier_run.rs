@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
-use muster_model::annotations::JobOptions;
+use muster_model::annotations::{JobOptions, RESTART_ARGS};
 use serde_json::Value;
 
 use super::configuration::{Configuration, RESUME_FROM_VARIABLE};
@@ -14,6 +14,7 @@ use super::existing::fetch_existing;
 use super::node_files;
 use crate::args::Global;
 use crate::exit::Failure;
+use crate::jobs::outputs::{self, Known};
 use crate::jobs::training::{self, Checkpoint};
 use crate::jobs::{reopen, suspension};
 use crate::json::decode;
@@ -89,15 +90,44 @@ impl EarlierRun {
         Ok(runs)
     }
 
-    /// Puts the run with the newest checkpoint first.
+    /// Puts the run with the newest checkpoint first, and of those without one the newest.
     pub(super) fn sort_by_checkpoint(runs: &mut [Self]) {
-        runs.sort_by_key(|run| Reverse(run.latest.as_ref().map(|latest| latest.committed.clone())));
+        runs.sort_by_key(|run| {
+            let committed = run.latest.as_ref().map(|latest| latest.committed.clone());
+            Reverse((committed, run.summary.created_ms))
+        });
     }
 
     /// Whether the run has stopped before its end, and can continue from a checkpoint.
     pub(super) fn is_unfinished(&self) -> bool {
-        self.latest.is_some()
-            && matches!(self.summary.phase(), Some(JobPhase::Failed | JobPhase::Suspended))
+        self.latest.is_some() && self.has_stopped_early()
+    }
+
+    fn has_stopped_early(&self) -> bool {
+        matches!(self.summary.phase(), Some(JobPhase::Failed | JobPhase::Suspended))
+    }
+
+    /// Names the files from which a program with its own checkpoints could continue, and which a
+    /// new run would not see.
+    pub(super) async fn unfinished_files(&self, client: &Client) -> Option<String> {
+        if self.latest.is_some() || !self.has_sent_folder() || !self.has_stopped_early() {
+            return None;
+        }
+        let Known::Listed(listing) = outputs::known(client, &self.job).await else { return None };
+        let has_files = listing.files().next().is_some();
+        has_files.then(|| listing.summary())
+    }
+
+    /// Whether the run has failed through no fault of its program, as at its time limit, or has
+    /// said that it resumes by itself.
+    pub(super) fn is_meant_to_continue(&self) -> bool {
+        self.summary.phase() == Some(JobPhase::Failed) && self.summary.exit_code == 0
+            || self.has_restart_arguments()
+    }
+
+    fn has_restart_arguments(&self) -> bool {
+        let path = "/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations";
+        self.manifest.pointer(path).is_some_and(|all| all[RESTART_ARGS].is_string())
     }
 
     /// The working directory.
@@ -126,7 +156,7 @@ impl EarlierRun {
         exist.then(|| (RESUME_FROM_VARIABLE.to_owned(), value.to_owned()))
     }
 
-    /// Waits until the ranks have stopped, and checks that there is a checkpoint.
+    /// Waits until the ranks have stopped, and checks that there is something to continue from.
     pub(super) async fn prepare(client: &Client, job: api::Ref) -> Result<Self, Failure> {
         let name = job.name.clone();
         let missing = || {
@@ -145,7 +175,12 @@ impl EarlierRun {
             return Err(still_running(&run.job));
         }
 
-        if !run.has_checkpoint() {
+        // Any other program may find checkpoints of its own among the job's files.
+        if !run.has_checkpoint()
+            && !run.has_sent_folder()
+            && !run.has_restart_arguments()
+            && training::status(client, &run.job).await?.is_some_and(|it| it.uses_module())
+        {
             let message = format!(
                 "{name} has no checkpoint to resume from; a program saves them with \
                  muster.checkpoint(), and a run without --resume starts from the beginning"
@@ -197,6 +232,12 @@ impl EarlierRun {
         }
         if let Some(Checkpoint { step, .. }) = &self.latest {
             print_message(format!("resuming {} from step {step}", job.name));
+        } else if !self.has_checkpoint() {
+            print_message(format!(
+                "resuming {} with the files that it has written; Muster knows no checkpoint, so \
+                 the program has to find its own",
+                job.name
+            ));
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{Spinner, print_message};
 use crate::runs::history::RunHistory;
+use crate::target::get_request;
 
 /// The job that already has the name that a new run wants.
 enum NameHolder {
@@ -86,6 +87,7 @@ pub(super) async fn create_as(
             } else if number > 1 {
                 print_message(format!("this run is {}", training.name));
             }
+            mention_awaited_files(client, global, &training).await;
             reply.applied.iter().for_each(show_warnings);
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
             return Ok(job.unwrap_or_default());
@@ -98,11 +100,18 @@ pub(super) async fn create_as(
             NameHolder::Gone => continue,
             NameHolder::Ended(..) if training.scheduling.depends_on(&job.name) => {}
             NameHolder::Ended(run, _)
-                if explicit_name.is_none() && must_stay(global, &run, start)? =>
+                if explicit_name.is_none() && must_stay(client, global, &run, start).await? =>
             {
                 kept.push(*run);
             }
             NameHolder::Ended(run, object) => {
+                if let Some(files) = run.unfinished_files(client).await {
+                    print_message(format!(
+                        "this run starts without the files that {} wrote ({files}); only `muster \
+                         run --resume` keeps them in a job's folder",
+                        job.name
+                    ));
+                }
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {
                         save_output(client, global, &job, &object).await?;
@@ -138,9 +147,14 @@ pub(super) async fn create_as(
     }
 }
 
-/// Whether a run that has stopped may be needed again: it can continue from a checkpoint, somebody
-/// has suspended it on purpose, or the new run starts from its files.
-fn must_stay(global: &Global, run: &EarlierRun, start: Start<'_>) -> Result<bool, Failure> {
+/// Whether a run that has stopped may be needed again: it can continue from a checkpoint or from
+/// its own files, somebody has suspended it on purpose, or the new run starts from its files.
+async fn must_stay(
+    client: &Client,
+    global: &Global,
+    run: &EarlierRun,
+    start: Start<'_>,
+) -> Result<bool, Failure> {
     if let Start::Checkpoint { source: Some(source) } = start
         && source.name == run.job.name
     {
@@ -151,6 +165,16 @@ fn must_stay(global: &Global, run: &EarlierRun, start: Start<'_>) -> Result<bool
     }
 
     let name = &run.job.name;
+    if run.is_meant_to_continue()
+        && let Some(files) = run.unfinished_files(client).await
+    {
+        print_message(format!(
+            "this run starts without the files that {name} wrote ({files}); `--resume {name}` \
+             continues with them"
+        ));
+        return Ok(true);
+    }
+
     let is_on_hold = run.summary.is_suspended()
         && !Notes::of(global, &run.job)?.was_interrupted(&run.manifest, &run.summary);
     if is_on_hold {
@@ -187,6 +211,25 @@ fn mention_checkpoint(mut kept: Vec<EarlierRun>, training: &TrainingSpec) {
          `--resume {name}` continues from it",
         checkpoint.step
     ));
+}
+
+/// Tells the user how to read the files of the jobs that a new run waits for, if it would not see
+/// them.
+async fn mention_awaited_files(client: &Client, global: &Global, training: &TrainingSpec) {
+    let awaited = training.scheduling.awaited_jobs();
+    for name in awaited.filter(|name| !training.attachments.mounts_job(name)) {
+        let Ok(object) = client.get(get_request("", &global.namespace, name)).await else {
+            continue;
+        };
+        let manifest: Value = decode(&object.json).unwrap_or_default();
+        if training.folder.is_some() || JobOptions::of(&manifest).sent_folder().is_some() {
+            print_message(format!(
+                "{} does not see the files that {name} writes; `--volume job://{name}:/in` mounts \
+                 them",
+                training.name
+            ));
+        }
+    }
 }
 
 /// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one

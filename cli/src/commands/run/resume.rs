@@ -164,18 +164,24 @@ fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
 
 /// Tells the user how to continue a run that has just failed or was interrupted.
 pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
-    let Ok(Some(Checkpoint { step, .. })) = training::latest_checkpoint(client, job).await else {
-        return;
-    };
+    let Ok(Some(run)) = EarlierRun::fetch(client, job.clone()).await else { return };
     let name = &job.name;
     let option = match source {
         Source::Program => format!("--resume {name}"),
         Source::Manifests => "--resume".to_owned(),
     };
-    print_message(format!(
-        "{name} has a checkpoint of step {step}; to continue from it, repeat the command with \
-         `muster run {option}`"
-    ));
+
+    if let Some(Checkpoint { step, .. }) = run.latest {
+        print_message(format!(
+            "{name} has a checkpoint of step {step}; to continue from it, repeat the command with \
+             `muster run {option}`"
+        ));
+    } else if run.unfinished_files(client).await.is_some() {
+        print_message(format!(
+            "if the program can continue from the files that {name} wrote, repeat the command with \
+             `muster run {option}`; a new run starts without them"
+        ));
+    }
 }
 
 /// Warns if a resumed job has succeeded without asking for its checkpoint.

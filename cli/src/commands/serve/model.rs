@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_client::Client;
 use muster_kinds::models::ModelVersion;
 use muster_kinds::serving::ObservedVersion;
-use muster_model::{ErrorCode, StorageUri, is_dns1035_label, without_query};
+use muster_model::{Address, ErrorCode, StorageUri, has_scheme, is_dns1035_label, without_query};
 
 use crate::args::Global;
 use crate::cluster::folder;
@@ -62,27 +62,26 @@ impl Model {
         let path = Path::new(text);
         let is_like_file = text.contains('/')
             || path.extension().is_some_and(|found| MODEL_ENDINGS.iter().any(|end| found == *end));
-        let uri = match text.split_once(':') {
-            Some((_, rest)) if rest.starts_with("//") => text.to_owned(),
-            _ if path.exists() => return Ok(Self::Local(fs::canonicalize(path)?)),
-            Some(("models" | "runs" | "mlflow-artifacts", rest)) if rest.starts_with('/') => {
-                text.to_owned()
-            }
-            _ if is_version(text) => format!("model://{text}"),
-            Some((job, file)) => format!("job://{job}/{file}"),
-            None if is_like_file => {
+        if !has_scheme(text) && path.exists() {
+            return Ok(Self::Local(fs::canonicalize(path)?));
+        }
+
+        let invalid = |error| Failure::usage(format!("{}: {error}", without_query(text)));
+        let uri = match Address::parse(text, |_| false).map_err(invalid)? {
+            Address::Uri(_) if has_scheme(text) => text.to_owned(),
+            Address::Uri(_) => format!("model://{text}"),
+            Address::InReplica(_) => format!("job://{}", text.replacen(':', "/", 1)),
+            Address::Path(_) if is_like_file => {
                 let message = format!(
                     "{text} does not exist; for a file that a job wrote on its node, write \
                      JOB:{text}"
                 );
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }
-            None => format!("checkpoint://{text}"),
+            Address::Path(job) => format!("checkpoint://{job}"),
         };
-        match StorageUri::parse(&uri) {
-            Ok(_) => Ok(Self::Address(uri)),
-            Err(error) => Err(Failure::usage(format!("{}: {error}", without_query(text)))),
-        }
+        StorageUri::parse(&uri).map_err(invalid)?;
+        Ok(Self::Address(uri))
     }
 
     /// The word after which the service is named.
@@ -110,14 +109,7 @@ impl Model {
     /// Whether the nodes download it with the service's credentials.
     pub(super) fn is_remote(&self) -> bool {
         let Self::Address(uri) = self else { return false };
-        matches!(
-            StorageUri::parse(uri),
-            Ok(StorageUri::S3
-                | StorageUri::Gcs
-                | StorageUri::Http { .. }
-                | StorageUri::HuggingFace { .. }
-                | StorageUri::Mlflow { .. })
-        )
+        StorageUri::parse(uri).is_ok_and(StorageUri::is_remote)
     }
 
     /// The location if nothing is sent.
@@ -210,11 +202,6 @@ pub(super) async fn are_current(
         }
     }
     Ok(true)
-}
-
-/// Whether a word has the form `NAME@VERSION[/PATH]`.
-fn is_version(text: &str) -> bool {
-    text.split_once('@').is_some_and(|(name, _)| !name.contains(['/', ':']))
 }
 
 /// Returns the files of a local model and those that it needs, by their paths beside it. Returns

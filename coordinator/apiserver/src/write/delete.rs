@@ -168,6 +168,7 @@ impl Writer {
 
         let options = WriteOptions {
             user: None,
+            caller: None,
             manager: "garbage-collector".into(),
             dry_run: false,
             unknown_fields: UnknownFields::Ignore,

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::command::Accepted;
 use super::existing::{self, Existing};
 use super::managers::{Managers, take_managers};
+use super::mounts;
 use super::refusal::Refusal;
 use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
 use super::virtual_environment;
@@ -104,11 +105,12 @@ impl Planner<'_> {
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
 
         let managed = managers.take(&mut new);
-        let admission = resource.admit(&new, context)?;
+        let mut admission = resource.admit(&new, context)?;
         self.check_owners(admission.manifest())?;
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
-        if let Admission::Job(job) = &admission {
+        if let Admission::Job(job) = &mut admission {
+            warnings.extend(mounts::locate(self.state, self.options.user.as_ref(), job)?);
             warnings.extend(self.gpu_warning(job, resource));
             warnings.extend(self.state.claim_warnings(&job.key.namespace, &job.gang));
         }
@@ -185,7 +187,7 @@ impl Planner<'_> {
         }
 
         let managed = managers.take(&mut new);
-        let (admission, outcome) =
+        let (mut admission, outcome) =
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
                 Some(admission) => (admission, Outcome::Configured),
                 None if managed == old.managed => {
@@ -221,6 +223,12 @@ impl Planner<'_> {
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
         let user = self.options.user.clone();
+        if let Admission::Job(job) = &mut admission
+            && !resource.keeps_gang(&old.manifest, &job.manifest)
+        {
+            warnings.extend(mounts::locate(self.state, user.as_ref(), job)?);
+        }
+
         let changes_inputs = super::owner::changes_inputs(
             &old.manifest,
             admission.manifest(),

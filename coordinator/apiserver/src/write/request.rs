@@ -71,6 +71,8 @@ pub enum Patch {
 pub struct WriteOptions {
     /// The authenticated caller, who owns what the request creates. `None` for Muster's own writes.
     pub user: Option<UserName>,
+    /// Decides which sent folders the objects may name. `None` for Muster's own writes.
+    pub caller: Option<crate::access::Caller>,
     /// The field manager that is recorded for changed fields.
     pub manager: String,
     /// Runs all checks without changing anything.

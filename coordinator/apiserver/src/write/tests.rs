@@ -36,6 +36,7 @@ fn job(metadata: Value) -> Value {
 fn as_manager(manager: &str) -> WriteOptions {
     WriteOptions {
         user: Some(muster_model::UserName(manager.into())),
+        caller: None,
         manager: manager.into(),
         dry_run: false,
         unknown_fields: UnknownFields::Warn,

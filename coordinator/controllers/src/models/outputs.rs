@@ -92,25 +92,36 @@ pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Pl
 }
 
 fn in_working_directory(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
-    let pod = &job.gang.main_gang().roles[0].pod;
-    let start = pod.main_container().working_dir.as_deref().unwrap_or(".");
-    if start.starts_with('/') {
-        return locate(scope, job, &join(start, path));
+    if let Some(path) = working_path_in_copies(job, path) {
+        return in_sent_folder(scope, job, path);
+    }
+    let path = join(working_directory(job), path);
+    if path.starts_with('/') {
+        return locate(scope, job, &path);
     }
     let submitted = job.submit_dir.as_deref();
-    let path = join(start, path);
-    if pod.options().folder().is_some() {
-        // The node's copy has the name of the original.
-        let copy = submitted.and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
-        return in_sent_folder(scope, job, join(copy.unwrap_or("folder"), &path));
-    }
     let submitted = submitted.ok_or_else(|| ModelError::NoDirectory(job.key.name.to_string()))?;
     Ok(ModelLocation::Path(join(submitted, &path)).into())
 }
 
+fn working_directory(job: &Job) -> &str {
+    job.gang.main_gang().roles[0].pod.main_container().working_dir.as_deref().unwrap_or(".")
+}
+
+/// Translates a path in a job's working directory, if that is in the nodes' copies of its folder.
+pub(super) fn working_path_in_copies(job: &Job, path: &str) -> Option<String> {
+    job.gang.main_gang().roles[0].pod.options().folder()?;
+    let start = Some(working_directory(job)).filter(|start| !start.starts_with('/'))?;
+
+    // The node's copy has the name of the original.
+    let submitted = job.submit_dir.as_deref();
+    let copy = submitted.and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
+    Some(join(copy.unwrap_or("folder"), &join(start, path)))
+}
+
 /// Translates a path that rank 0 of a job sees.
 pub(super) fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
-    if let Some((_, inside)) = path.split_once(&format!("/folders/{}/copy/", job.uid)) {
+    if let Some(inside) = job.path_in_copies(path) {
         return in_sent_folder(scope, job, inside.to_owned());
     }
     let pod = &job.gang.main_gang().roles[0].pod;

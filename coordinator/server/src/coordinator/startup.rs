@@ -4,7 +4,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use muster_apiserver::audit::AuditLog;
-use muster_apiserver::{Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Writer};
+use muster_apiserver::{
+    Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Uploads, Writer,
+};
 use muster_controllers::{Notebooks, Runs};
 use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
 use muster_folders::{Arrivals, Store as FolderStore};
@@ -426,10 +428,11 @@ impl Coordinator {
         let guard =
             Guard::new(self.token.clone(), authorities.clone(), activity.clone(), audit_log);
 
+        let uploads = Uploads::new(self.config.data.join("uploads"));
         Ok(RestContext {
             driver: driver.clone(),
             feed: Arc::clone(&shared.feed),
-            writer: Writer::new(driver.clone(), Arc::clone(hub), cluster.clone()),
+            writer: Writer::new(driver.clone(), Arc::clone(hub), cluster.clone(), uploads),
             hub: Arc::clone(hub),
             calls: Arc::clone(&shared.calls),
             guard: Arc::new(guard),

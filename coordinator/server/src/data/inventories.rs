@@ -234,7 +234,8 @@ impl Items<'_> {
         data.namespace = key.map(|key| key.namespace.to_string()).unwrap_or_default();
 
         let has_model = |job: &muster_state::Job| {
-            job.gang.roles.iter().any(|role| role.pod.models().next().is_some())
+            let mut models = job.gang.roles.iter().flat_map(|role| role.pod.models());
+            job.gang.is_service() && models.next().is_some()
         };
         if data.kind != DataKind::Logs && job.is_some_and(has_model) {
             data.kind = DataKind::Model;

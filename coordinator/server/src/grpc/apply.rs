@@ -38,6 +38,7 @@ pub(super) async fn apply(
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
         user: caller.user_name(),
+        caller: Some(caller.clone()),
         manager: MUSTER_MANAGER.to_owned(),
         dry_run: request.dry_run,
         unknown_fields: UnknownFields::RefuseTypos,

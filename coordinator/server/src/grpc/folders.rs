@@ -1,5 +1,8 @@
 //! The `Folders` gRPC service: receives the working directories that clients upload with jobs.
 
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_apiserver::{audit, caller, status_of};
@@ -78,7 +81,29 @@ impl Folders for FoldersApi {
 
         // This read redirects the upload to the leader, which is where agents fetch folders first.
         self.context.read(|_| ()).await?;
-        receive(&self.store, parts, |_| {}).await.map_err(error_status)??;
+        let has_list = Arc::new(AtomicBool::new(false));
+        let arrived = Arc::clone(&has_list);
+        let on_part = move |part| {
+            arrived.fetch_or(part == folder, Ordering::Relaxed);
+        };
+        receive(&self.store, parts, on_part).await.map_err(error_status)??;
+
+        // Only who has the list has more than the digest, so each namespace sends it once.
+        let uploads = self.context.writer.uploads().clone();
+        let name = folder.to_string();
+        if !uploads.has(&name, namespace.as_str()) {
+            if !has_list.load(Ordering::Relaxed) && !caller.has_role(AccessRole::Viewer, None) {
+                let missing = vec![folder.to_bytes()];
+                return Ok(Response::new(wire::SendFolderReply { missing }));
+            }
+            let recorded = tokio::task::spawn_blocking(move || uploads.record(&name, &namespace));
+            recorded.await.map_err(io::Error::from).flatten().map_err(|error| {
+                Status::resource_exhausted(format!(
+                    "the coordinator cannot store the folder: {error}"
+                ))
+            })?;
+        }
+
         // Protect this folder from eviction: no job refers to it yet, and its upload takes
         // several calls.
         self.evictor.shrink(Some(folder)).await.map_err(eviction_status)?;

@@ -1,5 +1,7 @@
 //! The `Models` gRPC service: adds and removes the versions of models, and moves their aliases.
 
+mod read;
+
 use std::sync::Arc;
 
 use muster_apimachinery::StatusReason;
@@ -86,6 +88,16 @@ impl Models for ModelsApi {
             None => return Err(Status::invalid_argument("the request names no change")),
         };
         Ok(Response::new(reply))
+    }
+
+    type ReadAddressStream = read::Pieces;
+
+    async fn read_address(
+        &self,
+        request: Request<wire::ReadAddressRequest>,
+    ) -> Result<Response<read::Pieces>, Status> {
+        let caller = caller(&request)?;
+        Box::pin(self.read(&caller, request.into_inner())).await.map(Response::new)
     }
 }
 
@@ -201,6 +213,13 @@ impl Call<'_> {
             let Ok(folder @ Digest::Sha256(_)) = add.folder.parse() else {
                 return Err(Status::invalid_argument("a folder is named by sha256:DIGEST"));
             };
+            let uploads = self.api.context.writer.uploads();
+            let access =
+                uploads.check(state, &self.caller, self.namespace.as_str(), &folder.to_string());
+            access.map_err(|refusal| {
+                with_code(Code::PermissionDenied, ErrorCode::PERMISSION_DENIED, refusal.to_string())
+            })?;
+
             let origin = VersionOrigin { source: add.source.clone(), ..VersionOrigin::default() };
             return Ok((importer.sent_folder(folder).await.map_err(failed)?, origin));
         }

@@ -13,6 +13,7 @@ use muster_apimachinery::ApiStatus;
 use muster_apiserver::{Caller, RestContext};
 use muster_controllers::{ModelOutput, OutputFiles};
 use muster_disk::{FileSystem, human_size};
+use muster_folders::outputs::Rivals;
 use muster_folders::{Digest, EntryKind, FolderWriter, Store};
 use muster_kinds::models::VersionOrigin;
 use muster_model::{JobId, ModelLocation, Namespace, Shards};
@@ -119,6 +120,13 @@ impl<'a> Importer<'a> {
         Ok(Self { context, state, store, allowance, receiver })
     }
 
+    /// Lifts the limit for models, for files that are stored only while a client reads them.
+    pub(crate) fn without_limit(mut self) -> Result<Self, ImportError> {
+        self.allowance = FileSystem::of(self.store.root())?.spare();
+        self.receiver.max_bytes = self.allowance;
+        Ok(self)
+    }
+
     /// Takes the files of a folder that a client has sent.
     pub(crate) async fn sent_folder(self, folder: Digest) -> Result<Imported, ImportError> {
         let store = self.store.clone();
@@ -148,10 +156,7 @@ impl<'a> Importer<'a> {
         output: ModelOutput,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
         let files = match &output.files {
-            OutputFiles::JobFile { job, location } => {
-                let source = self.sources(*job, location, "")?.into_iter().next();
-                self.read(source.ok_or(ImportError::OutOfReach)?).await?
-            }
+            OutputFiles::JobFile { job, location } => self.job_file(*job, location).await?,
             OutputFiles::Checkpoint { job, folders, shards, path } => {
                 self.checkpoint(*job, folders, *shards, path).await?
             }
@@ -175,6 +180,23 @@ impl<'a> Importer<'a> {
         }
         let files = files.into_iter().map(|(path, file)| (path, (file.content, file.mode)));
         Ok((self.finish(files.collect()).await?, origin))
+    }
+
+    /// Reads a file or folder from all nodes that have a part of it.
+    async fn job_file(&self, job: JobId, location: &ModelLocation) -> Result<Files, ImportError> {
+        let first = self.sources(job, location, "")?.into_iter().next();
+        let first = first.ok_or(ImportError::OutOfReach)?;
+        let nodes = self.context.calls.nodes_with_outputs(self.state, job, None);
+        // All nodes see any other location alike, and older agents only send archives.
+        let (ModelLocation::JobFolder { .. }, Ok(nodes)) = (location, nodes) else {
+            return self.read(first).await;
+        };
+
+        let path = first.request.files.map(|files| files.path).unwrap_or_default();
+        let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
+        listing.require_complete().map_err(io::Error::other)?;
+        let archive = listing.into_archive("model".into(), Rivals::Skip);
+        self.receiver.archive(file_name(&path), archive).await
     }
 
     /// Whether the files are known to have the weights of a checkpoint. They are not if no node has

@@ -1,8 +1,9 @@
 //! Sends a gang back to the nodes on whose own disks its checkpoints are.
 //!
-//! Only a replica can serve a node's files to the others. So a gang is placed on all of these
-//! nodes that it may use. If it could not resume there, it also waits for those that an operator
-//! has taken away, for example by a drain. It never waits for a node that is lost.
+//! A gang is placed on all of these nodes that it may use. A node that an operator has taken away,
+//! for example by a drain, hands its checkpoints over when the gang's copies of its folder are
+//! merged. The gang waits for such a node only if that is impossible, and it could not resume
+//! without. It never waits for a node that is lost.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Edit, Training};
 use crate::draft::Draft;
+use crate::own_checkpoints::takes_turns;
+use crate::record::{Node, Survivor};
 
 /// The latest placement that has written or fetched a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +88,8 @@ pub(crate) struct LocalCheckpoints<'d> {
     /// The node of each rank.
     nodes: &'d [NodeId],
     redundancy: Redundancy,
+    /// Whether the checkpoints are in the nodes' copies of the job's folder.
+    is_in_copies: bool,
 }
 
 impl<'d> LocalCheckpoints<'d> {
@@ -96,7 +101,8 @@ impl<'d> LocalCheckpoints<'d> {
         if spec.step() != spec.main_step() {
             return None;
         }
-        let (_, kept) = training.last_with_checkpoints()?;
+        let (settings, kept) = training.last_with_checkpoints()?;
+        let is_in_copies = draft.job(job)?.path_in_copies(&settings.folder).is_some();
         let mut intact = kept.iter().filter(|checkpoint| checkpoint.damage.is_none());
         let redundancy = if kept.last()?.id.generation != holders.generation {
             Redundancy::EveryNode
@@ -105,7 +111,7 @@ impl<'d> LocalCheckpoints<'d> {
         } else {
             Redundancy::None
         };
-        Some(Self { draft, job, nodes: &holders.nodes, redundancy })
+        Some(Self { draft, job, nodes: &holders.nodes, redundancy, is_in_copies })
     }
 
     /// Whether a gang that keeps only these nodes would leave behind shards that it needs and can
@@ -113,7 +119,16 @@ impl<'d> LocalCheckpoints<'d> {
     pub(crate) fn would_be_left_behind(&self, kept: &BTreeSet<NodeId>) -> bool {
         let mut others = self.holders(Availability::Usable);
         others.extend(self.holders(Availability::Withheld));
-        !self.can_resume_on(kept) && !others.is_subset(kept)
+        let reachable = kept | &self.handing_over();
+        !self.can_resume_on(&reachable) && !others.is_subset(&reachable)
+    }
+
+    /// Returns the withheld nodes whose checkpoints a gang on these nodes has to be given.
+    pub(crate) fn needed_besides(&self, gang: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        if self.can_resume_on(gang) {
+            return BTreeSet::new();
+        }
+        &self.holders(Availability::Withheld) - gang
     }
 
     /// Returns the names of the nodes that the gang needs, and may not use at present.
@@ -150,10 +165,32 @@ impl<'d> LocalCheckpoints<'d> {
     }
 
     fn awaited_nodes(&self) -> BTreeSet<NodeId> {
-        if self.can_resume_on(&self.holders(Availability::Usable)) {
+        self.needed_besides(&(&self.holders(Availability::Usable) | &self.handing_over()))
+    }
+
+    /// Returns the withheld nodes from which the gang gets its checkpoints, wherever it is placed.
+    fn handing_over(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.holders(Availability::Withheld);
+        if nodes.is_empty() || !self.is_merged() {
             return BTreeSet::new();
         }
-        self.holders(Availability::Withheld)
+
+        let state = self.draft.base;
+        let job = self.draft.expect_job(self.job);
+        let source = |id: &NodeId| self.draft.node(state.node_with_files(job, *id));
+        nodes.retain(|id| source(id).is_some_and(Node::answers_agents));
+        nodes
+    }
+
+    /// Whether the gang's next start merges the folder with its checkpoints.
+    fn is_merged(&self) -> bool {
+        let ids = self.draft.replica_ids(self.job).into_iter();
+        let mut replicas = ids.filter_map(|id| self.draft.replica(id));
+        let mut nodes = self.draft.base.tables().nodes.iter();
+        self.is_in_copies
+            && !takes_turns(self.draft.expect_job(self.job))
+            && replicas.all(|replica| replica.survivor == Survivor::No)
+            && nodes.all(|(_, node)| node.lists_outputs() && !node.peer_address.is_empty())
     }
 
     /// Whether these nodes have all shards of some checkpoint.

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
-use muster_model::{LaunchSpec, ModelLocation, ModelSource};
-use muster_privileges::{Confinement, access_files};
+use muster_model::{LaunchSpec, ModelLocation, ModelSource, OutputsSource};
+use muster_privileges::{Confinement, access_files, ownership};
 use serde_json::json;
 
 use super::{Error, Located, Provider, digest};
@@ -100,6 +100,14 @@ impl Provider<'_> {
                     return Ok(lease.into());
                 }
 
+                if let ModelLocation::JobFolder { job, path } = &model.location
+                    && let Some(source) = provider.node.outputs.iter().find(|it| it.job == *job)
+                {
+                    let gathered = provider.gather(model, source, path, key);
+                    let failed = |source| Error::Outputs { uri: model.uri.clone(), source };
+                    return Ok(gathered.map_err(failed)?.into());
+                }
+
                 found.map_err(|error| failed(error.into()))?;
                 Ok(provider.copy(model, &path, rights, key).map_err(failed)?.into())
             });
@@ -107,6 +115,36 @@ impl Provider<'_> {
 
         let is_file = found.map_err(|error| failed(error.into()))?.is_file();
         Ok(Located { path, is_file, is_cached: false, rights })
+    }
+
+    /// Brings a path of a job's outputs from all its nodes into the cache.
+    fn gather(
+        &mut self,
+        model: &ModelSource,
+        source: &OutputsSource,
+        path: &str,
+        key: Digest,
+    ) -> Result<CacheLock, TaskError> {
+        let archive = Path::new(path).file_name().filter(|name| is_archive(Path::new(name)));
+        let staged_key = if archive.is_some() { digest(json!([key, "archive"])) } else { key };
+        let staging = self.node.store.stage(staged_key)?;
+        let folder = staging.empty_folder()?;
+
+        (self.node.progress)(format!("fetching {}", model.uri));
+        for warning in (self.node.gather)(source, path, &folder)? {
+            self.provided.notices.push(format!("{}: {warning}", model.uri));
+        }
+        if self.node.isolates_users {
+            ownership::publish(&folder)?;
+        }
+
+        if let Some(name) = archive {
+            let file = Some(folder.join(name)).filter(|file| file.is_file());
+            let rights = self.rights_with(Some(folder.clone()));
+            return self.copy(model, &file.unwrap_or(folder), rights, key);
+        }
+        self.provided.has_grown = true;
+        Ok(self.node.store.commit(&staging, key)?)
     }
 
     fn copy(

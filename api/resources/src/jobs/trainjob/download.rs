@@ -6,9 +6,8 @@
 
 use muster_model::annotations::RuntimeChoice;
 use muster_model::{
-    ContainerSpec, EnvSource, EnvVar, FieldPath, HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR,
-    ModelLocation, ModelSource, PodSpec, StorageUri, StorageUriError, Volume, VolumeMount,
-    VolumeSource, without_query,
+    ContainerSpec, EnvSource, EnvVar, FieldPath, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, ModelSource,
+    PodSpec, StorageUri, StorageUriError, Volume, VolumeMount, VolumeSource, without_query,
 };
 use serde_json::{Value, json};
 
@@ -22,7 +21,6 @@ const CONTENTS: [&str; 2] = ["dataset", "model"];
 const IMAGES: &str = "ghcr.io/kubeflow/trainer";
 const WORKSPACE: &str = "/workspace";
 const CLAIM: &str = "initializer";
-const SCHEMES: [&str; 7] = ["hf", "s3", "gs", "http", "https", "file", "pvc"];
 /// A claim outlives its job. Files of two models in one folder would load as either of them, and
 /// a file that has left a data set would still be trained on. `.source` therefore has the address,
 /// followed by the files that came from it.
@@ -84,12 +82,13 @@ pub(super) fn add_initializers(
     let mut dependencies = Vec::new();
     for content in contents {
         let uri = initializer.field(content).field("storageUri");
-        match uri.nonempty().map(|text| text.split_once("://")) {
+        match uri.nonempty() {
             None => findings.required(uri.path(), "name what to download, such as hf://OWNER/NAME"),
-            Some(Some((scheme, _))) if !SCHEMES.contains(&scheme) => {
-                findings.not_supported(uri.path(), scheme, &SCHEMES);
+            Some(text) => {
+                if let Some(error) = unsupported_scheme(text) {
+                    findings.invalid(uri.path(), without_query(text), error.to_string());
+                }
             }
-            Some(_) => {}
         }
 
         let name = format!("{content}-initializer");
@@ -121,7 +120,7 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
     let Some((content, written)) = content_of(container).zip(storage_uri(container)) else {
         return;
     };
-    let is_known = written.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme));
+    let is_known = written.contains("://") && unsupported_scheme(&written).is_none();
     if findings.is_on_kubernetes() || wants_image || !is_known {
         return;
     }
@@ -133,8 +132,9 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
         }
         _ => written,
     };
-    let location = match locate(&uri, content) {
-        Ok(location) => location,
+    let hub_content = if content == "dataset" { HUB_DATASET } else { HUB_WEIGHTS };
+    let source = match ModelSource::of_address(&uri, hub_content) {
+        Ok(source) => source,
         Err(error) => {
             let path = FieldPath::root().field("spec").field("initializer");
             let path = path.field(content).field("storageUri");
@@ -166,22 +166,13 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
         read_only: true,
         ..VolumeMount::default()
     });
-    let source = ModelSource { uri, location, revision: String::new(), is_copied: false };
     pod.volumes.push(Volume { name: volume, source: VolumeSource::Model(Box::new(source)) });
 }
 
-fn locate(uri: &str, content: &str) -> Result<ModelLocation, StorageUriError> {
-    Ok(match StorageUri::parse(uri)? {
-        StorageUri::Path(path) => ModelLocation::Path(path.to_owned()),
-        StorageUri::Claim { name, path } => {
-            ModelLocation::Claim { name: name.to_owned(), path: path.to_owned(), of_job: false }
-        }
-        _ => {
-            let wanted = if content == "dataset" { HUB_DATASET } else { HUB_WEIGHTS };
-            let settings = [(HUB_CONTENT.to_owned(), wanted.to_owned())].into();
-            ModelLocation::Remote { uri: uri.to_owned(), secret: None, secret_key: None, settings }
-        }
-    })
+fn unsupported_scheme(uri: &str) -> Option<StorageUriError> {
+    use StorageUriError::{KubeflowRegistry, Reserved, Scheme};
+    let error = StorageUri::parse(uri).err()?;
+    matches!(error, Scheme(_) | Reserved | KubeflowRegistry).then_some(error)
 }
 
 /// Returns what a container downloads, if it runs one of upstream's initializers.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -149,13 +150,26 @@ impl NodeData {
     }
 }
 
+/// Returns what a job's folder occupies. The jobs that link to a file of a base divide its size.
+fn share_of(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        let own = metadata.blocks() * 512;
+        let jobs = metadata.nlink().saturating_sub(1).max(1);
+        Some(if metadata.is_dir() { own + share_of(&entry.path()) } else { own / jobs })
+    });
+    sizes.sum()
+}
+
 impl Layout {
     fn size_of(&self, directory: &Directory) -> Size {
         let is_unchanged =
             directory.kind == DataKind::Outputs && !self.has_outputs(&directory.path);
         let kind = if is_unchanged { DataKind::Folders } else { directory.kind };
+        let usage = if directory.kind == DataKind::Outputs { share_of } else { muster_disk::usage };
         // Empty files occupy nothing.
-        let bytes = muster_disk::usage(&directory.path).max(u64::from(!is_empty(&directory.path)));
+        let bytes = usage(&directory.path).max(u64::from(!is_empty(&directory.path)));
         Size { bytes, kind, was_active: directory.is_active }
     }
 

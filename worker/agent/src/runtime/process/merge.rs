@@ -4,8 +4,10 @@
 //! The gang's first node collects the files of the others, which then take over its result. A
 //! replica is not ready before its node has done so, and no rank starts before all are ready.
 
+mod checkpoints;
 mod copy;
 mod files;
+pub(super) mod mounted;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -19,8 +21,8 @@ use std::sync::Arc;
 use muster_disk::human_size;
 use muster_folders::outputs::CopyRecords;
 use muster_folders::tree;
-use muster_model::{Fence, LaunchSpec, MergeOrder, MergePeer, MergeTask, Uid};
-use muster_outputs::versions::{self, Absorbed, Choice, Versions, absorb};
+use muster_model::{Fence, LaunchSpec, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, Uid};
+use muster_outputs::versions::{self, Absorbed, Choice, Kind, Versions, absorb};
 use muster_privileges::ownership;
 use muster_shim::Failure;
 use tokio::task::JoinSet;
@@ -37,6 +39,8 @@ use peers::{Question, RemoteCopy};
 
 /// Limit for the nodes outside the gang that are asked at the same time.
 const MAX_CONCURRENT_QUESTIONS: usize = 64;
+/// A job that resumes through the module on the same nodes waits for no more than this.
+const MAX_QUICK_MERGE_BYTES: u64 = 64 << 20;
 
 /// Why a copy was not merged.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +58,11 @@ enum Error {
         human_size(*.spare)
     )]
     NoRoom { needed: u64, spare: u64 },
+    #[error(
+        "it cannot resume without the checkpoints on node {node}, which has not handed them over: \
+         {reason}. To run it there instead, use `muster nodes uncordon {node}`"
+    )]
+    NoCheckpoints { node: String, reason: String },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -66,6 +75,7 @@ struct Merge<'a> {
     spec: &'a LaunchSpec,
     /// The names of the gang's nodes.
     gang: &'a [String],
+    checkpoints: Option<&'a MergeCheckpoints>,
     /// Whether earlier starts may have left files that belong to root.
     allows_root: bool,
 }
@@ -100,6 +110,7 @@ pub(super) async fn run(
         key: (spec.id, spec.fence),
         spec,
         gang: &order.nodes,
+        checkpoints: order.checkpoints.as_ref(),
         allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
     };
 
@@ -146,7 +157,7 @@ impl Merge<'_> {
         let is_merged = match result {
             // A cluster has TLS on all nodes or on none, so all of them get here.
             Err(error @ Error::NotServed) => {
-                if matches!(task, MergeTask::Collect { .. }) {
+                if matches!(task, MergeTask::Collect { .. }) && self.checkpoints.is_none() {
                     self.warn(&error.to_string()).await;
                 }
                 false
@@ -194,8 +205,17 @@ impl Merge<'_> {
         let fence = self.spec.fence;
         // The first merge of a placement has already taken what earlier nodes have.
         let has_moved = starts.last_fence().is_none_or(|last| last.attempt != fence.attempt);
+        let required = self.checkpoints.filter(|it| !it.required_nodes.is_empty());
+        if let Some(checkpoints) = required {
+            // The job may do without the other files, but not without these.
+            self.bring_checkpoints(checkpoints, others).await?;
+        }
+
         let mut found = self.ask_members(members).await?;
         if has_moved && !has_previous_gang(&self.last_starts(&starts, &found), fence) {
+            if let (Some(checkpoints), None) = (self.checkpoints, required) {
+                self.bring_checkpoints(checkpoints, others).await?;
+            }
             found.extend(self.ask_others(others).await);
         }
         // The ranks that wrote the files decide a tie, not those of the new placement.
@@ -204,7 +224,7 @@ impl Merge<'_> {
         });
 
         let last_starts = self.last_starts(&starts, &found);
-        if let Some(text) = loss_notice(&last_starts) {
+        if let Some(text) = loss_notice(&last_starts, self.checkpoints.is_some()) {
             self.notify(text).await;
         }
         if found.is_empty() {
@@ -212,7 +232,15 @@ impl Merge<'_> {
         }
 
         self.open_to_peers(starts).await?;
-        let own = self.copy.blocking(FolderCopy::inventory).await?;
+        let mut own = self.copy.blocking(FolderCopy::inventory).await?;
+        if let Some(checkpoints) = self.checkpoints {
+            let others = found.iter_mut().map(|(_, inventory)| inventory);
+            let mut inventories: Vec<_> = others.chain([&mut own]).collect();
+            if !self.select_beside_checkpoints(checkpoints, &mut inventories).await {
+                return Ok(false);
+            }
+        }
+
         let warning = own
             .warning
             .clone()
@@ -238,6 +266,38 @@ impl Merge<'_> {
         self.update(&own, choices, &sources).await?;
         self.record_absorbed(absorbed).await?;
         Ok(true)
+    }
+
+    /// Leaves the module's folders out of the merge. Returns whether the rest is merged now.
+    async fn select_beside_checkpoints(
+        &self,
+        checkpoints: &MergeCheckpoints,
+        inventories: &mut [&mut Inventory],
+    ) -> bool {
+        let mut new_bytes = 0;
+        let mut has_same_nodes = true;
+        for Inventory { versions, last, .. } in inventories.iter_mut().map(|it| &mut **it) {
+            versions.0.retain(|path, _| !checkpoints.folders.iter().any(|it| path.starts_with(it)));
+
+            has_same_nodes &= last.as_ref().is_some_and(|start| start.nodes == self.gang);
+            let last_fence = last.as_ref().map(|start| start.fence);
+            for version in versions.0.values().filter(|version| version.fence == last_fence) {
+                if let Kind::File { size } = version.kind {
+                    new_bytes += size;
+                }
+            }
+        }
+
+        let is_too_slow = has_same_nodes && new_bytes > MAX_QUICK_MERGE_BYTES;
+        if is_too_slow {
+            let text = format!(
+                "the {} that the job has written beside its checkpoints stay on the nodes that \
+                 wrote them, so that it resumes without delay",
+                human_size(new_bytes)
+            );
+            self.notify(text).await;
+        }
+        !is_too_slow
     }
 
     /// Returns the latest start of this node, and of each node that has answered.
@@ -382,7 +442,7 @@ fn has_previous_gang(last_starts: &BTreeMap<String, Option<Start>>, fence: Fence
 }
 
 /// Says which nodes' files are missing, given the latest start of each node that has answered.
-fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>) -> Option<String> {
+fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>, uses_module: bool) -> Option<String> {
     let Some(latest) = last_starts.values().flatten().max_by_key(|start| start.fence) else {
         return Some(
             "no node with a record of the job's earlier starts can be reached, so all ranks may \
@@ -397,10 +457,14 @@ fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>) -> Option<String> 
         return None;
     }
     let has_lost_first = latest.nodes.first().is_some_and(|first| first == lost[0]);
+    let consequence = if uses_module {
+        "The job resumes from the newest checkpoint of which the other nodes have all shards"
+    } else {
+        "All ranks start with the same remaining files, so a script with its own checkpoints goes \
+         back to an earlier one, or finds none"
+    };
     Some(format!(
-        "what the job wrote in its folder on {} in generation {} cannot be reached{}. All ranks \
-         start with the same remaining files, so a script with its own checkpoints goes back to an \
-         earlier one, or finds none",
+        "what the job wrote in its folder on {} in generation {} cannot be reached{}. {consequence}",
         lost.join(", "),
         latest.fence.generation,
         if has_lost_first { ", including the files of rank 0" } else { "" }

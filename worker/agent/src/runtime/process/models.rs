@@ -1,13 +1,17 @@
 //! The models of a replica, which are fetched before its environment is chosen.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use muster_model::{LaunchSpec, Uid};
-use muster_models::{CacheLock, InPlaceModel, Node, Store};
+use muster_model::{LaunchSpec, OutputsSource, Uid};
+use muster_models::{CacheLock, InPlaceModel, Node, Store, TaskError};
 use muster_shim::Failure;
+use tokio::runtime::Handle;
 
 use super::account::ReplicaAccount;
+use super::merge::mounted;
 use super::shared::{Key, Shared};
 use super::{directory, isolation};
 use crate::runtime::contract::EventKind;
@@ -15,6 +19,7 @@ use crate::runtime::images::ImageLock;
 
 /// The directory of the cache, in the data directory.
 pub(crate) const MODELS_DIR: &str = "models";
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Replaces the pod's model volumes with paths of this node, and lets its account reach them. The
 /// leases must be kept until the replica's directory exists. The models that the replica reads in
@@ -29,6 +34,10 @@ pub(super) async fn provide(
     if !muster_models::is_needed(&spec.role.pod) {
         return Ok((spec, Vec::new()));
     }
+
+    let sources = OutputsSource::take_from(&mut spec.role.pod.annotations).map_err(|error| {
+        Failure::permanent(format!("the sources of the job's mounts are invalid: {error}"))
+    })?;
 
     // The download continues as long as any replica of the revision waits for it.
     let revisions: String = spec.role.pod.models().map(|model| model.revision.as_str()).collect();
@@ -49,7 +58,24 @@ pub(super) async fn provide(
         let _guard = guard;
         let data = &shared.data;
         let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
+        let gather = |source: &OutputsSource, path: &str, folder: &Path| {
+            let gathering = Box::pin(mounted::gather(&shared, source, path, folder));
+            let cancelled = async {
+                while !cancel.is_cancelled() {
+                    tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
+                }
+            };
+            let failed = |error: mounted::Error| TaskError::Failed(error.to_string());
+            Handle::current().block_on(async {
+                tokio::select! {
+                    result = gathering => result.map_err(failed),
+                    () = cancelled => Err(TaskError::Cancelled),
+                }
+            })
+        };
         let node = Node {
+            outputs: &sources,
+            gather: &gather,
             store: &Store::new(data.path().join(MODELS_DIR)),
             replica: &data.replica(&directory::name(&spec)),
             claims: &shared.config.claims,

@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use super::Error;
 use super::copy::{FolderCopy, Inventory};
+use super::{Error, checkpoints, mounted};
 use crate::runtime::process::directory::is_safe_component;
 use crate::runtime::process::shared::Shared;
 
@@ -57,6 +57,10 @@ pub(super) enum Question {
     Digests(Vec<OsString>),
     /// A tree with the files, which are named by their positions.
     Files(Vec<OsString>),
+    /// The files in these checkpoints of the module, or `None` if the node has no copy.
+    Checkpoints(Vec<String>),
+    /// An encoded `OutputsQuestion` of a job that mounts these outputs.
+    Outputs(Vec<u8>),
 }
 
 /// This node's copies, as a source for other agents.
@@ -76,6 +80,10 @@ impl Source for CopySource {
                 let paths = paths.iter().map(Path::new);
                 copy.as_job(|root| sender.write_files(File::open(root)?.as_fd(), paths))
             }));
+        }
+
+        if let Question::Outputs(question) = question {
+            return Ok(mounted::answer(copy, question));
         }
 
         let json = copy.blocking(move |copy| answer(copy, &question)).await;
@@ -101,6 +109,10 @@ fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
     let starts = copy.starts()?;
     let inventory = match question {
         Question::Digests(paths) => return Ok(serde_json::to_vec(&copy.digests(paths)?)?),
+        Question::Checkpoints(kept) if copy.exists() => {
+            let versions = copy.as_job(|root| checkpoints::scan(root, kept))?;
+            Some(Inventory { versions, ..Inventory::default() })
+        }
         Question::MemberInventory(fence) if starts.unpacked == Some(*fence) => {
             Some(copy.inventory()?)
         }
@@ -130,6 +142,11 @@ impl RemoteCopy {
         Ok(Self { node: peer.node.clone(), source, job: own.job.clone(), name: own.name.clone() })
     }
 
+    /// Reads the copy of another job through any source, which may be this node's own.
+    pub(super) fn of_job(node: String, source: Arc<dyn Source>, job: Uid, name: PathBuf) -> Self {
+        Self { node, source, job, name }
+    }
+
     /// Repeats a question until the node has an answer. The coordinator stops the replica if the
     /// node is lost meanwhile.
     pub(super) async fn wait_for(&self, question: Question) -> Result<Inventory, Error> {
@@ -155,6 +172,12 @@ impl RemoteCopy {
     /// Returns the inventory of a node outside the gang, if it has a copy.
     pub(super) async fn inventory(&self) -> Result<Option<Inventory>, Error> {
         self.ask(Question::AnyInventory, SEARCH_TIMEOUT).await.map_err(|error| self.failure(error))
+    }
+
+    /// Returns the files in checkpoints of the module, if the node has a copy.
+    pub(super) async fn checkpoints(&self, kept: Vec<String>) -> Result<Option<Inventory>, Error> {
+        let answer = self.ask(Question::Checkpoints(kept), SEARCH_TIMEOUT).await;
+        answer.map_err(|error| self.failure(error))
     }
 
     pub(super) async fn digests(&self, paths: Vec<OsString>) -> Result<Vec<String>, Error> {
@@ -192,7 +215,11 @@ impl RemoteCopy {
         serde_json::from_slice(&json).map_err(|_| tree::Error::Incomplete)
     }
 
-    async fn get(&self, question: Question, limit: Duration) -> Result<Chunks, tree::Error> {
+    pub(super) async fn get(
+        &self,
+        question: Question,
+        limit: Duration,
+    ) -> Result<Chunks, tree::Error> {
         let request = Request { job: self.job.clone(), name: self.name.clone(), question };
         let json = serde_json::to_string(&request)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;

@@ -278,12 +278,12 @@ fn the_nodes_of_the_latest_start_that_do_not_answer_are_named() {
     let has_run = |node: &str| (node.to_owned(), Some(start.clone()));
     let is_new = |node: &str| (node.to_owned(), None);
 
-    assert_eq!(loss_notice(&[has_run("a"), has_run("b"), is_new("c")].into()), None);
-    let notice = loss_notice(&[has_run("b"), is_new("c")].into()).unwrap();
+    assert_eq!(loss_notice(&[has_run("a"), has_run("b"), is_new("c")].into(), false), None);
+    let notice = loss_notice(&[has_run("b"), is_new("c")].into(), false).unwrap();
     assert!(notice.contains("on a in generation 3") && notice.contains("rank 0"), "{notice}");
-    let notice = loss_notice(&[has_run("a")].into()).unwrap();
+    let notice = loss_notice(&[has_run("a")].into(), false).unwrap();
     assert!(notice.contains("on b in generation 3") && !notice.contains("rank 0"), "{notice}");
-    assert!(loss_notice(&[is_new("c")].into()).is_some());
+    assert!(loss_notice(&[is_new("c")].into(), false).is_some());
 
     let complete = [has_run("a"), has_run("b")].into();
     assert!(has_previous_gang(&complete, fence(Generation(4))));

@@ -1,0 +1,174 @@
+//! Tells what the source of a copy names, and downloads what is not in a job or a notebook.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use muster_client::api;
+use muster_folders::outputs::StagingDirectory;
+use muster_model::{Address, ErrorCode, ReplicaPath, StorageUri, StorageUriError, without_query};
+
+use super::progress::Counter;
+use super::{Copied, Location, archives, is_kind};
+use crate::args::Global;
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::Spinner;
+
+/// What `muster cp` copies from.
+pub(super) enum Source<'a> {
+    Local,
+    InReplica(Location),
+    /// All that a job has written.
+    Outputs(&'a str),
+    Stored(Stored<'a>),
+}
+
+/// A version, a checkpoint, an artifact, or files on another server.
+pub(super) struct Stored<'a> {
+    text: &'a str,
+    uri: StorageUri<'a>,
+}
+
+impl<'a> Source<'a> {
+    /// `is_upload` is whether the destination names a job or a notebook.
+    pub(super) fn parse(text: &'a str, is_upload: bool) -> Result<Self, Failure> {
+        let in_replica = ReplicaPath::parse(text, is_kind);
+        if is_upload && in_replica.is_none() {
+            return Ok(Self::Local);
+        }
+
+        let uri = match (Address::parse(text, is_kind), in_replica) {
+            (Ok(Address::Path(_)), _) => return Ok(Self::Local),
+            (Ok(Address::InReplica(path)), _) => return Ok(Self::InReplica(path.into())),
+            // Without a known scheme, `NAME://PATH` is an absolute path in a notebook.
+            (Err(StorageUriError::Scheme(_)), Some(path)) => {
+                return Ok(Self::InReplica(path.into()));
+            }
+            // A notebook or a job may also be called `models` or `runs`.
+            (Err(_), Some(path)) if !path.path.starts_with("//") => {
+                return Ok(Self::InReplica(path.into()));
+            }
+            (Ok(Address::Uri(uri)), _) => uri,
+            (Err(error), _) => {
+                return Err(Failure::usage(format!("{}: {error}", without_query(text))));
+            }
+        };
+
+        match uri {
+            StorageUri::JobFile { job, path: "" } => Ok(Self::Outputs(job)),
+            StorageUri::JobFile { job: name, path } => {
+                Ok(Self::InReplica(ReplicaPath { kind: "", name, replica: "", path }.into()))
+            }
+            StorageUri::Path(path) => {
+                Err(Failure::usage(format!("{text} is on this machine; write {path} instead")))
+            }
+            StorageUri::Claim { name, .. } => Err(Failure::usage(format!(
+                "only jobs and notebooks read a claim; copy from a notebook that mounts it, as \
+                 with `--volume {name}:/data`, and `muster cp NOTEBOOK:/data .`"
+            ))),
+            uri => Ok(Self::Stored(Stored { text, uri })),
+        }
+    }
+}
+
+impl Stored<'_> {
+    /// The path whose last part names the copy. It is empty if [`Self::title`] does.
+    pub(super) fn path(&self) -> &str {
+        match self.uri {
+            StorageUri::Checkpoint { path, .. } | StorageUri::Version { path, .. } => path,
+            StorageUri::HuggingFace { repository, .. } => repository,
+            StorageUri::Mlflow { .. } => "",
+            _ => without_query(self.text),
+        }
+    }
+
+    pub(super) fn title(&self) -> &str {
+        match self.uri {
+            StorageUri::Checkpoint { job: name, .. }
+            | StorageUri::Version { model: name, .. }
+            | StorageUri::Mlflow { name, .. } => name,
+            _ => "files",
+        }
+    }
+
+    pub(super) async fn download(&self, global: &Global, to: &Path) -> Result<Copied, Failure> {
+        let staging = StagingDirectory::new(to)?;
+        let message = format!("copying to {}", to.display());
+        let copied = if self.uri.is_remote() {
+            Spinner::show_during(&message, self.read_from_server(staging.path())).await?
+        } else {
+            let counter = Counter::default();
+            let reading = self.read_from_cluster(global, staging.path(), &counter);
+            counter.show_during(&message, reading).await?
+        };
+        staging.commit(to)?;
+        Ok(copied)
+    }
+
+    async fn read_from_cluster(
+        &self,
+        global: &Global,
+        staging: &Path,
+        counter: &Counter,
+    ) -> Result<Copied, Failure> {
+        let scheme = if muster_model::has_scheme(self.text) { "" } else { "model://" };
+        let address = format!("{scheme}{}", self.text);
+        let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
+        let mut pieces = match connect(global)?.read_address(request).await {
+            Err(error) if error.is_unimplemented() => {
+                let message = format!(
+                    "{} can be copied only from version 0.5 on; upgrade the coordinator",
+                    self.text
+                );
+                return Err(Failure::usage(message));
+            }
+            pieces => pieces?,
+        };
+
+        let next = async || {
+            let piece = pieces.next().await?;
+            Ok(piece.map(|piece| api::FilesPiece { data: piece.data.into() }))
+        };
+        Ok(archives::unpack_pieces(next, staging, u64::MAX, counter).await??)
+    }
+
+    /// Uses the credentials in the variables of this shell.
+    async fn read_from_server(&self, staging: &Path) -> Result<Copied, Failure> {
+        let folder = staging.join("folder");
+        fs::create_dir(&folder)?;
+        let mut variables = std::collections::BTreeMap::new();
+        for (name, value) in std::env::vars_os() {
+            variables.extend(name.into_string().ok().zip(value.into_string().ok()));
+        }
+
+        let downloaded = muster_models::download_to(self.text, variables, folder.clone()).await;
+        downloaded.map_err(|error| {
+            let message = format!("{} cannot be fetched: {error}", without_query(self.text));
+            Failure::refused(ErrorCode::NOT_FOUND, message)
+        })?;
+
+        let mut copied = Copied::default();
+        count(&folder, &mut copied)?;
+        // An address that names one file is copied as that file.
+        let file = folder.join(Path::new(self.path()).file_name().unwrap_or_default());
+        if copied.files == 1 && file.is_file() {
+            fs::rename(file, staging.join("file"))?;
+            fs::remove_dir_all(folder)?;
+        }
+        Ok(copied)
+    }
+}
+
+fn count(directory: &Path, copied: &mut Copied) -> io::Result<()> {
+    for entry in muster_disk::entries(directory)? {
+        let metadata = entry.metadata()?;
+        if metadata.is_dir() {
+            count(&entry.path(), copied)?;
+        } else {
+            copied.files += 1;
+            copied.bytes += metadata.len();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Locates what a job's mounts and initializers name within the cluster.
+
+use muster_model::{
+    GangSpec, MODEL_DIR, ModelLocation, Namespace, StorageUri, UserName, VolumeSource,
+};
+use muster_state::State;
+
+use super::{ModelAddress, ModelError, ModelRequest, Place, Scope, outputs, resolve_model};
+
+/// An address that a job cannot use.
+#[derive(Debug, thiserror::Error)]
+#[error("{address} cannot be mounted: {source}")]
+pub struct MountRefusal {
+    pub address: String,
+    pub source: Box<ModelError>,
+}
+
+/// Replaces the addresses of jobs, checkpoints, artifacts and versions in the gang of a new job by
+/// what they name now. `user` owns the job. Returns the names of the mounted jobs that have not
+/// ended.
+///
+/// # Errors
+/// If the namespace has no such object, or the user may not read it.
+pub fn locate_mounts(
+    state: &State,
+    namespace: &Namespace,
+    user: Option<&UserName>,
+    gang: &mut GangSpec,
+) -> Result<Vec<String>, MountRefusal> {
+    let scope = Scope { state, namespace };
+    let mut unfinished = Vec::new();
+    for role in gang.all_roles_mut() {
+        let mut nodes = Vec::new();
+        for volume in &mut role.pod.volumes {
+            let VolumeSource::Model(model) = &mut volume.source else { continue };
+            let Ok(parsed) = StorageUri::parse(&model.uri) else { continue };
+            if !parsed.is_in_cluster() {
+                continue;
+            }
+
+            let refusal =
+                |source| MountRefusal { address: model.uri.clone(), source: Box::new(source) };
+            let place = locate(scope, user, &model.uri).map_err(refusal)?;
+            if let StorageUri::JobFile { job, .. } = parsed
+                && !has_ended(scope, job)
+            {
+                unfinished.push(job.to_owned());
+            }
+
+            // Any node can gather the outputs of a job.
+            model.is_copied = matches!(place.location, ModelLocation::JobFolder { .. });
+            if !model.is_copied {
+                nodes.extend(place.node);
+            }
+            model.location = place.location;
+        }
+        for node in nodes {
+            role.pod.require_node(&node);
+        }
+    }
+
+    unfinished.sort();
+    unfinished.dedup();
+    Ok(unfinished)
+}
+
+fn has_ended(scope: Scope<'_>, name: &str) -> bool {
+    let status = outputs::find_job(scope, name).ok().and_then(|job| scope.state.status(job.id));
+    status.is_some_and(|status| status.phase.is_final())
+}
+
+fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place, ModelError> {
+    let parsed = StorageUri::parse(uri)?;
+    if let StorageUri::JobFile { job: name, .. } | StorageUri::Checkpoint { job: name, .. } = parsed
+    {
+        let job = outputs::find_job(scope, name)?;
+        if job.runs_as_owner && job.owner.as_ref() != user {
+            return Err(ModelError::ForeignAccount(name.to_owned()));
+        }
+
+        // Such a job need not have a node yet.
+        if let StorageUri::JobFile { path, .. } = parsed
+            && let Some(path) = outputs::working_path_in_copies(job, path)
+        {
+            return Ok(ModelLocation::JobFolder { job: job.uid.clone(), path }.into());
+        }
+    }
+
+    let request = ModelRequest {
+        address: ModelAddress::Uri(uri),
+        mount_path: MODEL_DIR,
+        service_account: None,
+        secret: None,
+        revision: "",
+    };
+    let mount = resolve_model(scope.state, scope.namespace, &request)?;
+    Ok(Place { location: mount.source.location, node: mount.node })
+}

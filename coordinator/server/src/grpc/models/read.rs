@@ -1,0 +1,134 @@
+//! The `ReadAddress` call: streams the files of a version, a checkpoint or an artifact.
+
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use muster_apiserver::{Caller, audit, require_own_account, status_of, with_code};
+use muster_controllers::model_versions::Model;
+use muster_controllers::{OutputFiles, find_output};
+use muster_folders::Digest;
+use muster_kinds::models::MODELS;
+use muster_model::{AccessRole, ErrorCode, Namespace, StorageUri};
+use muster_proto::v1 as wire;
+use muster_state::State;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+use super::{ModelsApi, refused, source_status, version_status};
+use crate::grpc::apply::namespace;
+use crate::models::{ImportError, Imported, Importer};
+
+const PIECE_BYTES: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 4;
+
+pub(super) type Pieces = ReceiverStream<Result<wire::AddressPiece, Status>>;
+
+/// A file or directory in the store.
+struct Stored {
+    folder: Digest,
+    path: PathBuf,
+    /// Keeps files that belong to no version.
+    imported: Option<Imported>,
+}
+
+impl ModelsApi {
+    pub(super) async fn read(
+        &self,
+        caller: &Caller,
+        request: wire::ReadAddressRequest,
+    ) -> Result<Pieces, Status> {
+        let namespace = namespace(&request.namespace)?;
+        let address = request.address;
+        audit::object(MODELS, namespace.as_str(), muster_model::without_query(&address));
+        caller.require(AccessRole::Editor, Some(&namespace), "read files of models and jobs")?;
+
+        let state = self.context.driver.snapshot().await.map_err(|error| status_of(&error))?;
+        let parsed = StorageUri::parse(&address);
+        let stored = match parsed.map_err(|error| Status::invalid_argument(error.to_string()))? {
+            StorageUri::Version { model, version, path } => {
+                let model = Model::read(&state, namespace.as_str(), model);
+                let model = model.map_err(version_status)?;
+                let folder = model.version(version).map_err(version_status)?.digest.parse();
+                let folder = folder.map_err(|_| Status::data_loss("the version has no digest"))?;
+                Stored { folder, path: path.into(), imported: None }
+            }
+            _ => self.import(&state, caller, &namespace, &address).await?,
+        };
+        self.stream(stored, &address).await
+    }
+
+    /// Collects an output as for a new version, which verifies the shards of a checkpoint.
+    async fn import(
+        &self,
+        state: &State,
+        caller: &Caller,
+        namespace: &Namespace,
+        address: &str,
+    ) -> Result<Stored, Status> {
+        let output = find_output(state, namespace, address).map_err(source_status)?;
+        if let OutputFiles::JobFile { job, .. } | OutputFiles::Checkpoint { job, .. } = output.files
+            && let Some(job) = state.job(job)
+        {
+            require_own_account(caller, job)?;
+        }
+        let name = match &output.files {
+            OutputFiles::Artifact { uri, .. } => uri.rsplit('/').next(),
+            _ => address.rsplit('/').next(),
+        };
+        let name = name.map(str::to_owned);
+
+        let failed = |error: ImportError| refused(format!("{address} is not copied: {error}"));
+        let importer = Importer::new(&self.context, state, &self.store);
+        let importer = importer.and_then(Importer::without_limit).map_err(failed)?;
+        let importing = Box::pin(importer.output(caller, namespace, output));
+        let (imported, _) = importing.await.map_err(failed)?;
+
+        let file = imported.file.clone().filter(|file| Some(file) == name.as_ref());
+        let path = file.unwrap_or_default().into();
+        Ok(Stored { folder: imported.digest, path, imported: Some(imported) })
+    }
+
+    async fn stream(&self, stored: Stored, address: &str) -> Result<Pieces, Status> {
+        let Stored { folder, path, imported } = stored;
+        let store = self.store.clone();
+        let list = spawn_blocking(move || store.list(folder)).await;
+        let list = list.map_err(|error| Status::internal(error.to_string()))?.map_err(refused)?;
+        let Some(list) = list else {
+            return Err(refused(format!(
+                "the coordinator does not have the files of {address} at present; try again later"
+            )));
+        };
+        if !path.as_os_str().is_empty() && list.get(&path).is_none() {
+            let message = format!("{address} does not exist: the version has no such path");
+            return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
+        }
+
+        let (sender, pieces) = mpsc::channel(CHANNEL_CAPACITY);
+        let store = self.store.clone();
+        spawn_blocking(move || {
+            let _imported = imported;
+            let output = BufWriter::with_capacity(PIECE_BYTES, PieceWriter(sender.clone()));
+            if let Err(error) = store.write_archive(&list, &path, Path::new("data"), output) {
+                let _ = sender.blocking_send(Err(Status::data_loss(error.to_string())));
+            }
+        });
+        Ok(ReceiverStream::new(pieces))
+    }
+}
+
+struct PieceWriter(mpsc::Sender<Result<wire::AddressPiece, Status>>);
+
+impl Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(PIECE_BYTES);
+        let piece = wire::AddressPiece { data: bytes[..length].to_vec().into() };
+        self.0.blocking_send(Ok(piece)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

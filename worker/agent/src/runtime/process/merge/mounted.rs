@@ -1,0 +1,178 @@
+//! Gathers the outputs of another job from its nodes, for a replica that mounts them.
+
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use muster_blobs::{BlobChunk, Chunks, Source};
+use muster_disk::{FileSystem, human_size};
+use muster_folders::outputs::{self, Answer, Download, Holder, JobNodes, Node, Rivals, Workspace};
+use muster_model::{OutputsPeer, OutputsSource};
+use muster_outputs::Output;
+use muster_outputs::versions::Kind;
+use muster_proto::v1 as wire;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::copy::FolderCopy;
+use super::peers::{CopySource, Question, RemoteCopy};
+use crate::runtime::process::shared::Shared;
+
+const CHUNK_BYTES: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 4;
+/// How long a node may take to accept a question. The reader limits the time for its answer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why the outputs of a job were not gathered.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::runtime::process) enum Error {
+    #[error("its job has been deleted, or has not run on a node that is still in the cluster")]
+    NoNodes,
+    #[error("it needs {}, and the node's disk has {} to spare", human_size(*.needed), human_size(*.spare))]
+    NoRoom { needed: u64, spare: u64 },
+    #[error(transparent)]
+    Outputs(#[from] outputs::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Copies `path`, which is relative to the parent of a job's copies, into the empty directory
+/// `folder`. A single file keeps its name there. Returns warnings.
+pub(in crate::runtime::process) async fn gather(
+    shared: &Arc<Shared>,
+    source: &OutputsSource,
+    path: &str,
+    folder: &Path,
+) -> Result<Vec<String>, Error> {
+    if source.nodes.is_empty() {
+        return Err(Error::NoNodes);
+    }
+    let (name, inside) = path.split_once('/').unwrap_or((path, "."));
+    let inside: PathBuf = Path::new(".").join(inside).components().collect();
+    let inside = inside.strip_prefix(".").ok().filter(|rest| *rest != "").unwrap_or(&inside);
+
+    let nodes = source.nodes.iter().map(|peer| node(shared, source, name, peer)).collect();
+    let job = JobNodes { nodes, has_copies: true, removed_nodes: source.removed_nodes };
+    let listing = job.list_path(inside).await?;
+    listing.require_complete()?;
+
+    let needed = listing.outputs.iter().map(Output::size).sum();
+    let spare = FileSystem::of(folder)?.spare();
+    if needed > spare {
+        return Err(Error::NoRoom { needed, spare });
+    }
+
+    let is_directory = listing.outputs.first().is_some_and(|top| top.kind == Kind::Directory);
+    let to = match inside.file_name() {
+        Some(name) if !is_directory => folder.join(name),
+        _ => folder.to_owned(),
+    };
+    let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes: Arc::new(drop) };
+    let downloaded = download.run(listing).await?;
+    if !downloaded.gaps.is_empty() {
+        return Err(outputs::Error::Incomplete(downloaded.gaps).into());
+    }
+
+    let mut warnings = Vec::new();
+    if !downloaded.contested.is_empty() {
+        let names = crate::runtime::process::set_aside::some_names(&downloaded.contested);
+        warnings.push(format!(
+            "several nodes have different versions of {names}, and the first rank's is mounted"
+        ));
+    }
+    if source.removed_nodes > 0 {
+        warnings.push(
+            "its job has also run on nodes that the cluster no longer has, whose files are missing"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
+}
+
+fn node(shared: &Arc<Shared>, source: &OutputsSource, name: &str, peer: &OutputsPeer) -> Node {
+    let agent: Option<Arc<dyn Source>> = if peer.node == shared.config.node.name {
+        Some(Arc::new(CopySource(Arc::clone(shared))))
+    } else {
+        peer.address.as_deref().and_then(|address| shared.images.peer(address))
+    };
+    let copy = agent
+        .map(|agent| RemoteCopy::of_job(peer.node.clone(), agent, source.job.clone(), name.into()));
+
+    let record = wire::OutputsNode {
+        name: peer.node.clone(),
+        replica: peer.replica.clone(),
+        generation: peer.generation.0,
+        must_have_copy: true,
+    };
+    Node { record, holder: Arc::new(Peer(copy)) }
+}
+
+/// A node with outputs, or `None` if it cannot be asked.
+struct Peer(Option<RemoteCopy>);
+
+impl Holder for Peer {
+    fn ask(&self, question: wire::OutputsQuestion) -> Answer {
+        let copy = self.0.clone();
+        let opening = async move {
+            let copy = copy.ok_or_else(|| {
+                io::Error::other("its agent is unreachable, serves no files, or is older than 0.5")
+            })?;
+            let chunks = copy.get(Question::Outputs(question.encode_to_vec()), CONNECT_TIMEOUT);
+            let chunks = chunks.await.map_err(io::Error::other)?;
+            let failed = |status: Status| io::Error::other(status.message().to_owned());
+            Ok::<_, io::Error>(chunks.map_ok(|chunk| chunk.data).map_err(failed))
+        };
+        stream::once(opening).try_flatten().boxed()
+    }
+}
+
+/// Answers the encoded question of a node that gathers the outputs in a copy.
+pub(super) fn answer(copy: Arc<FolderCopy>, question: Vec<u8>) -> Chunks {
+    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
+    tokio::task::spawn_blocking(move || {
+        let mut output = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
+        if let Err(error) = write_answer(&copy, &question, &mut output) {
+            let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
+        }
+    });
+    Box::pin(ReceiverStream::new(chunks))
+}
+
+/// Blocks.
+fn write_answer(
+    copy: &FolderCopy,
+    question: &[u8],
+    output: &mut (impl Write + Send),
+) -> io::Result<()> {
+    let question = wire::OutputsQuestion::decode(question)?;
+    if !copy.exists() {
+        let nowhere = Workspace { folder: "/dev/null".into(), copy: None, tmp: None };
+        return outputs::answer(&nowhere, question, output);
+    }
+
+    let folder = copy.root().join(copy.name.file_name().unwrap_or_default());
+    let records = super::copy_records(&copy.shared, &copy.job, &folder)?;
+    let workspace = Workspace { folder, copy: Some(records), tmp: None };
+    copy.as_job(|_| outputs::answer(&workspace, question, output))
+}
+
+struct ChunkWriter(mpsc::Sender<Result<BlobChunk, Status>>);
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let data = Bytes::copy_from_slice(&bytes[..bytes.len().min(CHUNK_BYTES)]);
+        let length = data.len();
+        let chunk = BlobChunk { data, ..BlobChunk::default() };
+        self.0.blocking_send(Ok(chunk)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
