@@ -164,6 +164,7 @@ nav:
       - reference/kubernetes-operator.md
       - reference/helm-chart.md
       - reference/object-names.md
+      - reference/addresses.md
       - reference/annotations.md
       - reference/environment-variables.md
       - Error codes: reference/errors/README.md

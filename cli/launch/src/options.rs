@@ -68,7 +68,8 @@ pub struct Program {
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub node_selector: Vec<String>,
     /// Mount a path of the nodes, or a claim, which is created if it is missing:
-    /// /mnt/sets:/data:ro, results:/out.
+    /// /mnt/sets:/data:ro, results:/out. An address is mounted read-only, such as the outputs of
+    /// an earlier job: job://prep:/in.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub volume: Vec<String>,
     /// The job's name. [default: that of the script]

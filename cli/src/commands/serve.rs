@@ -16,9 +16,9 @@ use muster_kinds::ResourceStatus;
 use muster_kinds::serving::{
     ConditionStatus, ConditionType, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
-use muster_model::ErrorCode;
 use muster_model::routes::notebook::GATEWAY_VARIABLE;
 use muster_model::routes::route_url;
+use muster_model::{ErrorCode, StorageUri};
 use serde_json::{Value, json};
 
 use self::args::Serve;
@@ -102,6 +102,10 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     apply(&client, global, &service.manifest(&subject.in_place()), true).await?;
     let location = Box::pin(subject.locate(&client, global)).await?;
 
+    if args.canary.is_some() {
+        warn_if_stable_is_replaced(&client, global, &service.name, &location).await;
+    }
+
     // The service needs its Secrets at once, and can own them only when it exists itself.
     for secret in service.own_secrets(None) {
         apply(&client, global, &secret, false).await?;
@@ -117,6 +121,33 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let status = follow(&client, &global.namespace, &service.name, args.detach).await?;
     report(&client, global, args, &service.name, &status).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Warns if a canary is read in place from where the service has read its model so far.
+async fn warn_if_stable_is_replaced(
+    client: &Client,
+    global: &Global,
+    name: &str,
+    location: &Location,
+) {
+    let is_in_place = matches!(
+        StorageUri::parse(&location.uri),
+        Ok(StorageUri::Path(_) | StorageUri::Claim { .. })
+    );
+    if location.is_sent || !is_in_place {
+        return;
+    }
+    let Ok(stored) = client.get(get_request("isvc", &global.namespace, name)).await else { return };
+
+    let service: Value = decode(&stored.json).unwrap_or_default();
+    if service["spec"]["predictor"]["model"]["storageUri"] == *location.uri {
+        print_message(format!(
+            "warning: {name} already reads {} in place. If the files have changed, the stable \
+             revision cannot start another replica, and the canary then gets all requests; write \
+             each model to a folder of its own, or store it with `muster model add`",
+            location.uri
+        ));
+    }
 }
 
 /// Prints what the service serves, and how to call it.
