@@ -3,7 +3,7 @@
 
 use muster_model::annotations::{
     FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
-    TORCHRUN_ENV, WARM,
+    TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
 use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -33,6 +33,8 @@ pub struct TrainingSpec {
     pub directory: String,
     /// The digest of the uploaded working directory, if the nodes do not share it.
     pub folder: Option<String>,
+    /// The user's choice, if any.
+    pub workspace: Option<Workspace>,
     pub command: Vec<String>,
     /// Whether the command starts the processes of a node itself, as torchrun does.
     pub is_launcher: bool,
@@ -67,6 +69,9 @@ impl TrainingSpec {
         annotations.insert(SUBMIT_DIR.to_owned(), self.directory.as_str().into());
         if let Some(folder) = &self.folder {
             annotations.insert(FOLDER.to_owned(), folder.as_str().into());
+        }
+        if let Some(workspace) = self.workspace {
+            annotations.insert(WORKSPACE.to_owned(), workspace.to_string().into());
         }
         let mut metadata = json!({"name": self.name, "annotations": annotations});
         self.scheduling.add_to_metadata(&mut metadata);

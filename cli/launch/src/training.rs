@@ -131,6 +131,7 @@ pub fn build(
         name,
         directory: directory.to_string_lossy().into_owned(),
         folder: None,
+        workspace: None,
         command: program.command,
         is_launcher,
         is_ray_driver: flags.ray,

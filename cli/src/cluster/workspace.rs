@@ -80,6 +80,21 @@ pub(crate) struct Request<'a> {
     pub(crate) fetch: Option<&'a Path>,
 }
 
+impl Request<'_> {
+    /// Falls back on the annotation of a manifest.
+    fn or_annotated(self, annotated: Option<Workspace>) -> Self {
+        Self { workspace: self.workspace.or(annotated), ..self }
+    }
+
+    /// Returns the workspace that the work gets whatever the nodes see, if there is one. The job
+    /// records it, because nodes also give such a private job its own `/tmp`.
+    pub(crate) fn chosen(self) -> Option<Workspace> {
+        let on_shared_folder = choose(self.submitter, self.workspace, true);
+        (on_shared_folder == choose(self.submitter, self.workspace, false))
+            .then_some(on_shared_folder)
+    }
+}
+
 /// The directory of a submission, and how its work sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct Placement<'a> {

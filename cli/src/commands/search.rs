@@ -17,7 +17,9 @@ const HIDDEN_OPTIONS: [&str; 6] = ["files", "array", "pty", "ray", "resume", "ex
 #[command(
     override_usage = "muster search [OPTIONS] NAME=VALUES... -- PROGRAM [ARG]...\n       muster \
                       search [OPTIONS] FILE...",
-    mut_args = adapt
+    mut_args = adapt,
+    // This also moves the program behind the values, as clap requires.
+    mut_arg("command", |argument| argument.help_heading(None)),
 )]
 pub(crate) struct SearchCommand {
     #[command(flatten)]
@@ -30,12 +32,11 @@ fn adapt(argument: Arg) -> Arg {
     let argument = if is_hidden { argument.hide(true) } else { argument };
     match argument.get_id().as_str() {
         "files" => argument.long("filename").short('f'),
-        "parameters" => argument.long(None).index(1).help_heading(None).help(
+        "parameters" => argument.long(None).help_heading(None).help(
             "The values to try for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 \
              or optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} \
              in the command or in --env. Or a file with a Katib experiment",
         ),
-        "command" => argument.index(2).help_heading(None),
         "detach" => argument.help("Submit the search and exit"),
         "quiet" => argument.help("Print fewer messages"),
         "rm" => argument.help("Delete the search and its trials when it has ended"),

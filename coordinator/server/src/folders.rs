@@ -16,7 +16,9 @@ use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, FolderCache, Store, fetch};
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::MODELS;
+use muster_kinds::pipelines::{RECURRING, RUNS, RunState};
 use muster_kinds::serving::SERVICES;
+use muster_model::ModelLocation;
 use muster_sessions::PeerDialer;
 use muster_state::{Job, Object, Owned, State};
 use tokio::task::spawn_blocking;
@@ -29,12 +31,20 @@ pub(crate) use take_back::take_back;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the folders of jobs that may still start ranks, of experiments that may still start
-/// trials, of services, and of the versions of models.
+/// trials, of pipelines that may still start steps, of services, and of the versions of models.
 pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     let of_jobs = unfinished_jobs(state).flat_map(of_job);
     let of_experiments = Experiments::folders(state).filter_map(|folder| folder.parse().ok());
     let of_services = state.objects_of(SERVICES).flat_map(|(_, service)| of_object(service));
-    of_jobs.chain(of_experiments).chain(of_services).chain(of_models(state)).collect()
+    let of_work = of_jobs.chain(of_experiments).chain(of_pipelines(state));
+    of_work.chain(of_services).chain(of_models(state)).collect()
+}
+
+fn of_pipelines(state: &State) -> impl Iterator<Item = Digest> {
+    let has_ended = |run: &Object| RunState::named(&run.phase).is_some_and(RunState::is_final);
+    let runs = state.objects_of(RUNS).filter(move |(_, run)| !has_ended(run));
+    let all = runs.chain(state.objects_of(RECURRING));
+    all.flat_map(|(_, run)| after_key(&run.json, muster_model::annotations::FOLDER))
 }
 
 pub(crate) fn of_models(state: &State) -> impl Iterator<Item = Digest> {
@@ -53,8 +63,15 @@ fn unfinished_jobs(state: &State) -> impl Iterator<Item = &Job> {
     jobs.filter(|job| state.status(job.id).is_some_and(|status| !status.phase.is_final()))
 }
 
+/// Returns the folder that a job runs in, and those of the versions that it mounts.
 fn of_job(job: &Job) -> impl Iterator<Item = Digest> {
-    job.gang.roles.iter().filter_map(|role| role.pod.options().folder()?.parse().ok())
+    let sent = job.gang.roles.iter().filter_map(|role| role.pod.options().folder());
+    let roles = job.gang.gangs().flat_map(|gang| &gang.roles);
+    let versions = roles.flat_map(|role| role.pod.models()).filter_map(|model| {
+        let ModelLocation::Version { folder, .. } = &model.location else { return None };
+        Some(folder.as_str())
+    });
+    sent.chain(versions).filter_map(|folder| folder.parse().ok())
 }
 
 /// Returns the folders that an object names in its manifest and in its status. That of a service

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use muster_client::Client;
 use muster_kinds::{Resource, parse_documents};
 use muster_launch::shell::shell_line;
-use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, Workspace};
+use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, WORKSPACE, Workspace};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -81,23 +81,30 @@ impl<'a> Submission<'a> {
             digests.push(self.snapshot_for(document, &documents, manifest).await?);
         }
 
-        // The manifest stays as it was written if it can, so that errors name its lines.
-        if digests.windows(2).all(|pair| pair[0] == pair[1]) {
-            manifest.folder = digests.pop().flatten();
-            return Ok(());
+        let is_one_folder = digests.windows(2).all(|pair| pair[0] == pair[1]);
+        if is_one_folder {
+            manifest.folder = digests.first().cloned().flatten();
         }
 
+        // The manifest stays as it was written if it can, so that errors name its lines.
+        let mut is_changed = false;
         let starters = documents.iter_mut().filter(|document| starts_jobs(document));
         for (document, digest) in starters.zip(digests) {
-            if let Some(digest) = digest
-                && let Some(metadata) = document["metadata"].as_object_mut()
-                && let annotations @ (Value::Null | Value::Object(_)) =
-                    metadata.entry("annotations").or_insert(Value::Null)
+            let written = JobOptions::of(document).workspace;
+            let chosen = self.request.or_annotated(written).chosen();
+            if let Some(workspace) = chosen
+                && chosen != written
+                && (digest.is_some() || workspace == Workspace::Shared)
             {
-                annotations[FOLDER] = digest.into();
+                is_changed |= annotate(document, WORKSPACE, workspace.to_string());
+            }
+            if !is_one_folder && let Some(digest) = digest {
+                is_changed |= annotate(document, FOLDER, digest);
             }
         }
-        manifest.set_documents(&documents);
+        if is_changed {
+            manifest.set_documents(&documents);
+        }
         Ok(())
     }
 
@@ -111,8 +118,8 @@ impl<'a> Submission<'a> {
     ) -> Result<Option<String>, Failure> {
         let submitter = self.request.submitter;
         let options = JobOptions::of(document);
-        let requested = self.request.workspace.or(options.workspace);
-        let is_chosen = requested.is_some() || submitter == Submitter::Search;
+        let request = self.request.or_annotated(options.workspace);
+        let is_chosen = request.chosen().is_some();
         if options.folder.is_some() || (options.submit_dir.is_some() && !is_chosen) {
             return Ok(None);
         }
@@ -136,7 +143,7 @@ impl<'a> Submission<'a> {
             nodes::of(self.client).await?;
         }
 
-        let placement = self.place(&directory, requested).await?;
+        let placement = self.place(&directory, request).await?;
         if is_experiment && placement.is_in_place_by_default() {
             let command = shell_line(&["muster", "search", &manifest.name]);
             print_message(shared_trials_warning(&command));
@@ -184,15 +191,15 @@ impl<'a> Submission<'a> {
     async fn place(
         &mut self,
         directory: &Path,
-        workspace: Option<Workspace>,
+        request: Request<'a>,
     ) -> Result<Placement<'a>, Failure> {
+        let workspace = request.workspace;
         let mut known = self.placements.iter();
         let known = known.find(|it| it.directory == directory && it.request.workspace == workspace);
         if let Some(placement) = known {
             return Ok(placement.clone());
         }
 
-        let request = Request { workspace, ..self.request };
         let placement = Placement::find(self.client, self.global, directory, request).await?;
         if placement.workspace == Workspace::Shared {
             placement.announce_in_place();
@@ -220,6 +227,17 @@ impl<'a> Submission<'a> {
         self.sent.insert(directory.clone(), digest.clone());
         Ok(digest)
     }
+}
+
+/// Returns false if the metadata is malformed, which the submission reports.
+fn annotate(document: &mut Value, key: &str, value: String) -> bool {
+    let Some(Value::Object(metadata)) = document.get_mut("metadata") else { return false };
+    let annotations = metadata.entry("annotations").or_insert(Value::Null);
+    if !annotations.is_null() && !annotations.is_object() {
+        return false;
+    }
+    annotations[key] = value.into();
+    true
 }
 
 fn starts_jobs(document: &Value) -> bool {

@@ -20,7 +20,7 @@ use super::refusals::with_flags;
 use crate::args::{Format, Global};
 use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
-use crate::cluster::workspace::{self, Placement};
+use crate::cluster::workspace::Placement;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -44,6 +44,7 @@ pub(super) async fn prepare(
     if placement.workspace == Workspace::Private {
         let mut training = training(args, &nodes, &known, placement.is_shared)?;
         training.folder = send(client, global, args, &mut training, &placement).await?;
+        training.workspace = placement.request.chosen();
         return Ok((training, None));
     }
 
@@ -174,8 +175,7 @@ pub(super) async fn print(
     }
 
     let request = args.workspace_request();
-    let workspace = workspace::choose(request.submitter, request.workspace, true);
-    if request.workspace.is_some() || workspace == Workspace::Private {
+    if let Some(workspace) = request.chosen() {
         manifest["metadata"]["annotations"][WORKSPACE] = workspace.to_string().into();
     }
     if !request.share.is_empty() {
