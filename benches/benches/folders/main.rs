@@ -1,11 +1,15 @@
 //! Measures the time from submission to completion of an empty job whose folder of 2,000 files and
-//! 100 MB is sent to its nodes, compared with the same job without a folder.
+//! 100 MB is sent to its nodes, compared with the same job without a folder. The parts
+//! `transfers` and `jobs` measure large folders.
+
+mod rsync;
+mod transfers;
 
 use std::fs;
 use std::path::Path;
 
-use muster_benches::{Cluster, Samples, compare, describe_machine, rounds, timed};
-use muster_tests::{Job, until};
+use muster_benches::{Cluster, Samples, compare, describe_machine, is_selected, rounds, timed};
+use muster_tests::Job;
 use serde_json::json;
 
 const FILE_COUNT: usize = 2_000;
@@ -17,10 +21,6 @@ fn fill(folder: &Path, file: usize, round: usize) {
     let place = folder.join(format!("part{}", file % 20));
     fs::create_dir_all(&place).expect("room");
     fs::write(place.join(format!("{file}.txt")), text).expect("room");
-}
-
-fn has_copy(data: &Path) -> bool {
-    fs::read_dir(data.join("agent/parts/ready")).is_ok_and(|copies| copies.count() > 0)
 }
 
 /// Measures jobs on `nodes` nodes: without a folder, with an unchanged one, and with one file
@@ -49,22 +49,12 @@ fn measure(nodes: usize) -> [Samples; 3] {
     let sent = job("sent", true);
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
 
-    // Nodes prepare a copy for the next run in the background, while a user would be reading the
-    // last output.
-    let copies = || {
-        until("each node has a copy ahead", || {
-            (1..=nodes).all(|node| has_copy(&cluster.path().join(format!("n{node}")))).then_some(())
-        });
-    };
-
     let first = run(&sent);
     println!("{nodes} nodes, the first time: {:.3} s", first.as_secs_f64());
     let mut samples = [(); 3].map(|()| Samples::default());
     for round in 1..=rounds(11) {
-        copies();
         samples[0].add(run(&plain));
         samples[1].add(run(&sent));
-        copies();
         fill(&folder, round, round);
         samples[2].add(run(&sent));
     }
@@ -72,11 +62,23 @@ fn measure(nodes: usize) -> [Samples; 3] {
     samples
 }
 
-fn main() {
-    println!("{}", describe_machine());
+fn measure_starts() {
     let [plain, unchanged, changed] = measure(1);
     compare("no folder", &plain, "unchanged since the last run", &unchanged);
     compare("no folder", &plain, "one file changed", &changed);
     let [_, _, many] = measure(20);
     compare("one file changed, 1 node", &changed, "20 nodes", &many);
+}
+
+fn main() {
+    println!("{}", describe_machine());
+    if is_selected("starts") {
+        measure_starts();
+    }
+    if is_selected("transfers") {
+        transfers::measure_transfers();
+    }
+    if is_selected("jobs") {
+        transfers::measure_jobs();
+    }
 }
