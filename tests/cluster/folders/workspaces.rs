@@ -152,7 +152,7 @@ fn an_overlay_keeps_its_files_through_a_reboot_and_goes_with_its_job() {
     }
     assert_eq!(mounts(&instance), 2);
     let deleted = copy_of(&instance, "deleted");
-    instance.muster(&["delete", "deleted", "--yes"]).ok();
+    instance.muster(&["delete", "deleted"]).ok();
     until("its folder is gone", || (!deleted.exists() && mounts(&instance) == 1).then_some(()));
 
     let copy = copy_of(&instance, "kept");
