@@ -70,7 +70,8 @@ fn trials_of_a_search_keep_their_own_files_logs_and_curves() {
     let options = format!("--no-install --cpus 0.1 -e MEETING={}", project.write_search());
     let line =
         format!("search width=1,2,3 --maximize accuracy {options} --fetch best -- sh train.sh");
-    project.muster(&line).ok();
+    let first = project.muster(&line).ok();
+    assert!(!first.stderr.contains("warning"), "{first:#?}");
     assert_eq!(project.read("best/best.txt"), "2\n");
     assert!(!project.folder.join("best.txt").exists());
 
@@ -163,6 +164,21 @@ fn a_private_job_that_waits_runs_what_was_submitted() {
     assert!(log.contains("first"), "{log}");
     project.instance.wait_for_phase("own", "Succeeded");
     assert_eq!(project.read("data/set"), "ignored data\n");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_private_job_resumes_with_its_files_and_the_ignored_data() {
+    let project = Project::new();
+    project.write(".gitignore", "data\n");
+    project.write("data/set", "ignored data\n");
+    project.write("train.sh", "echo saved > state; exit 1");
+    assert_eq!(project.muster("run --no-install --workspace private -- sh train.sh").code, 1);
+
+    project.write("train.sh", "cat state data/set");
+    let resumed = project.muster("run --no-install --resume train -- sh train.sh").ok();
+    assert!(resumed.stdout.contains("saved") && resumed.stdout.contains("ignored data"));
+    assert!(!resumed.stderr.contains("in place"), "{resumed:#?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod parameter;
 
-use muster_model::annotations::{FOLDER, MAXIMIZE, MINIMIZE, RUN, SUBMIT_DIR};
+use muster_model::annotations::{FOLDER, MAXIMIZE, MINIMIZE, RUN, SUBMIT_DIR, WORKSPACE};
 use serde_json::{Value, json};
 
 use self::parameter::Parameter;
@@ -94,7 +94,7 @@ impl SearchSpec {
     pub fn manifest(&self, name: &str, training: &TrainingSpec) -> Value {
         let mut job = training.manifest();
         let mut annotations = json!({});
-        for key in [RUN, SUBMIT_DIR, FOLDER] {
+        for key in [RUN, SUBMIT_DIR, FOLDER, WORKSPACE] {
             let of_job = job["metadata"]["annotations"].as_object_mut();
             if let Some(value) = of_job.and_then(|of_job| of_job.shift_remove(key)) {
                 annotations[key] = value;

@@ -102,7 +102,9 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
             attachments::create_or_delete_job(&attachments, &client, &job).await?;
             return Ok(vec![job]);
         };
-        let jobs = resume::program(&client, global, training, run.as_deref(), name).await?;
+        let request = args.workspace_request();
+        let jobs =
+            resume::program(&client, global, training, run.as_deref(), name, request).await?;
         for job in &jobs {
             attachments::create(&attachments, &client, job).await?;
         }
@@ -148,7 +150,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
 
     let submit = async {
         if args.resume.is_some() {
-            return resume::manifests(&client, global, &manifests).await;
+            return resume::manifests(&client, global, &manifests, request).await;
         }
         let mut jobs = Vec::new();
         for manifest in &manifests {

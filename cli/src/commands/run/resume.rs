@@ -17,8 +17,8 @@ use super::refusals::with_flags;
 use super::rerun;
 use super::resume_target::{ResumeTarget, Search};
 use crate::args::Global;
-use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::jobs::reopen;
@@ -44,11 +44,12 @@ pub(super) async fn program(
     training: TrainingSpec,
     word: Option<&str>,
     explicit_name: Option<&str>,
+    request: Request<'_>,
 ) -> Result<Vec<api::Ref>, Failure> {
     let _lock = rerun::lock_names(global).await?;
     let target = Search::new(client, global, &training).find(word.or(explicit_name)).await?;
     match target {
-        ResumeTarget::Job(run) => run_again(client, global, training, run.job).await,
+        ResumeTarget::Job(run) => run_again(client, global, training, run.job, request).await,
         ResumeTarget::Saved(run) => {
             Ok(vec![run.continue_in_new_job(client, global, training, explicit_name).await?])
         }
@@ -60,6 +61,7 @@ async fn run_again(
     global: &Global,
     mut training: TrainingSpec,
     job: api::Ref,
+    request: Request<'_>,
 ) -> Result<Vec<api::Ref>, Failure> {
     let earlier = EarlierRun::prepare(client, job).await?;
     let options = JobOptions::of(&earlier.manifest);
@@ -72,7 +74,9 @@ async fn run_again(
     }
 
     if earlier.has_sent_folder() && training.folder.is_none() {
-        training.folder = Some(folder::send(client, global, training.directory.as_ref()).await?);
+        let directory = training.directory.as_ref();
+        training.folder = Some(workspace::send_again(client, global, directory, request).await?);
+        training.workspace = options.workspace;
     }
 
     training.env.extend(earlier.inherited());
@@ -101,6 +105,7 @@ pub(super) async fn manifests(
     client: &Client,
     global: &Global,
     manifests: &[Manifest],
+    request: Request<'_>,
 ) -> Result<Vec<api::Ref>, Failure> {
     let mut updates = Vec::new();
     let mut runs = Vec::new();
@@ -113,7 +118,8 @@ pub(super) async fn manifests(
             if let Some(job) = job_of(&document, global) {
                 let earlier = EarlierRun::prepare(client, job).await?;
                 if earlier.has_sent_folder() && sent.is_none() {
-                    sent = Some(folder::send(client, global, &manifest.directory).await?);
+                    let directory = &manifest.directory;
+                    sent = Some(workspace::send_again(client, global, directory, request).await?);
                 }
                 reopen::request_with_current_files(&mut document);
                 runs.push((earlier, Configuration::of(&document)));

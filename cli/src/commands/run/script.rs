@@ -49,6 +49,10 @@ pub(super) async fn prepare(
     }
 
     let training = training(args, &nodes, &known, true)?;
+    if args.resume.is_some() {
+        // The run keeps the workspace that it had.
+        return Ok((training, None));
+    }
     placement.announce_in_place();
     Ok((training, placement.is_in_place_by_default().then_some(directory)))
 }
