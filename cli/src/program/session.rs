@@ -22,8 +22,9 @@ pub(super) struct Session {
     input: VecDeque<u8>,
     /// The offset of `input` in standard input.
     taken: u64,
-    /// How much of `input` was sent on this connection.
-    sent: usize,
+    /// How much of `input` was sent on this connection. `None` until the shim has said where the
+    /// input continues.
+    sent: Option<usize>,
     /// How much of `input` the shim has offered to hold.
     input_window: usize,
     input_ended: bool,
@@ -34,7 +35,8 @@ pub(super) struct Session {
 
 impl Session {
     /// The first message of a connection.
-    pub(super) fn open(&self, open: &wire::ExecOpen) -> wire::ExecInput {
+    pub(super) fn open(&mut self, open: &wire::ExecOpen) -> wire::ExecInput {
+        self.sent = None;
         let received = Some(self.received);
         message(Body::Open(wire::ExecOpen { resume: self.is_started, received, ..open.clone() }))
     }
@@ -43,7 +45,7 @@ impl Session {
     pub(super) fn opened(&mut self, taken: u64) {
         self.is_started = true;
         self.input_taken(taken);
-        self.sent = 0;
+        self.sent = Some(0);
         self.input_end_sent = false;
     }
 
@@ -57,7 +59,7 @@ impl Session {
         let taken = taken.min(self.input.len());
         self.input.drain(..taken);
         self.taken += taken as u64;
-        self.sent = self.sent.saturating_sub(taken);
+        self.sent = self.sent.map(|sent| sent.saturating_sub(taken));
     }
 
     /// Counts received output. Returns an acknowledgement if it is due.
@@ -98,12 +100,10 @@ impl Session {
 
     /// The next input to send.
     pub(super) fn next_input(&mut self) -> Option<wire::ExecInput> {
-        if !self.is_started {
-            return None;
-        }
+        let sent = self.sent.as_mut()?;
         let piece: Vec<u8> =
-            self.input.iter().skip(self.sent).take(MAX_MESSAGE_BYTES).copied().collect();
-        self.sent += piece.len();
+            self.input.iter().skip(*sent).take(MAX_MESSAGE_BYTES).copied().collect();
+        *sent += piece.len();
         if !piece.is_empty() {
             return Some(message(Body::Stdin(piece.into())));
         }
@@ -149,8 +149,23 @@ mod tests {
         assert!(
             matches!(session.open(&wire::ExecOpen::default()).body, Some(Body::Open(o)) if o.resume)
         );
+        assert_eq!(sent(&mut session), (vec![], false), "the offset is not known yet");
         session.opened(5);
         assert_eq!(sent(&mut session), (b" world!".to_vec(), true));
+    }
+
+    #[test]
+    fn new_input_waits_until_a_new_connection_has_its_offset() {
+        let mut session = Session::default();
+        session.opened(0);
+        session.push_input(b"lost");
+        sent(&mut session);
+
+        session.open(&wire::ExecOpen::default());
+        session.push_input(b" new");
+        assert_eq!(sent(&mut session), (vec![], false));
+        session.opened(0);
+        assert_eq!(sent(&mut session), (b"lost new".to_vec(), false));
     }
 
     #[test]
