@@ -133,8 +133,14 @@ impl<'d> LocalCheckpoints<'d> {
 
     /// Returns the names of the nodes that the gang needs, and may not use at present.
     pub(crate) fn awaited(&self) -> Vec<NodeName> {
-        let nodes = self.awaited_nodes().into_iter();
-        nodes.filter_map(|id| Some(self.draft.node(id)?.name.clone())).collect()
+        // Checkpoints can be handed over only if some node is left to take them.
+        let mut all = self.draft.base.tables().nodes.iter();
+        let nodes = if all.any(|(_, node)| node.cordoned.is_none()) {
+            self.awaited_nodes()
+        } else {
+            self.needed_besides(&BTreeSet::new())
+        };
+        nodes.into_iter().filter_map(|id| Some(self.draft.node(id)?.name.clone())).collect()
     }
 
     /// Returns one element for each rank with which a waiting gang starts: the node that the rank

@@ -311,6 +311,12 @@ impl Merge<'_> {
         for (remote, inventory) in found {
             last_starts.insert(remote.node.clone(), inventory.last.clone());
         }
+
+        // Files that were moved to another node stand for the node that wrote them.
+        let starts: Vec<Start> = last_starts.values().flatten().cloned().collect();
+        for start in starts {
+            last_starts.entry(start.node.clone()).or_default().get_or_insert(start);
+        }
         last_starts
     }
 
