@@ -94,6 +94,7 @@ macro_rules! call_until {
 }
 
 mod job_changes;
+mod outputs;
 mod people;
 mod sign_in;
 mod tokens;
@@ -447,21 +448,6 @@ impl Client {
         })
     }
 
-    /// Starts streaming a tar archive of a model's version, a checkpoint or an artifact.
-    ///
-    /// # Errors
-    /// If it does not exist, or its files cannot be read.
-    pub async fn read_address(
-        &self,
-        request: api::ReadAddressRequest,
-    ) -> Result<AddressStream, Error> {
-        with_retries!(self, |address, service: models| async {
-            let mut service = service;
-            let pieces = service.read_address(request.clone()).await?;
-            Ok(ServerStream::new(pieces, &address, &self.channel))
-        })
-    }
-
     /// Returns a job's checkpoints, generations and goodput.
     ///
     /// # Errors
@@ -685,33 +671,6 @@ impl Client {
         with_retries!(self, |address, service: muster| async {
             let mut service = service;
             let chunks = service.get_files(request.clone()).await?;
-            Ok(ServerStream::new(chunks, &address, &self.channel))
-        })
-    }
-
-    /// Returns the nodes that may hold the outputs of a job.
-    ///
-    /// # Errors
-    /// If the job does not exist. The call is unimplemented if the coordinator or one of the nodes
-    /// is older than 0.5; use [`Self::files`] then.
-    pub async fn find_outputs(
-        &self,
-        request: api::FindOutputsRequest,
-    ) -> Result<api::FindOutputsReply, Error> {
-        with_retries!(self, |_address, service: muster| async {
-            let mut service = service;
-            Ok(service.find_outputs(request.clone()).await?.into_inner())
-        })
-    }
-
-    /// Starts streaming the answer of one of these nodes to a question.
-    ///
-    /// # Errors
-    /// If the job does not exist, or the node has no files of it.
-    pub async fn ask_outputs(&self, request: api::AskOutputsRequest) -> Result<FilesStream, Error> {
-        with_retries!(self, |address, service: muster| async {
-            let mut service = service;
-            let chunks = service.ask_outputs(request.clone()).await?;
             Ok(ServerStream::new(chunks, &address, &self.channel))
         })
     }

@@ -263,7 +263,7 @@ impl Listing {
         totals
     }
 
-    /// Names the entries at the top with their sizes, as in `best.pt (10 MB), logs (3 files, 2 kB)`.
+    /// Names the top-level entries with their sizes: `best.pt (10 MB), logs (3 files, 2 kB)`.
     pub fn summary(&self) -> String {
         let totals = self.totals();
         let mut parts = Vec::new();

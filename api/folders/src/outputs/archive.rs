@@ -108,23 +108,27 @@ fn header(kind: EntryType, mode: u32) -> Header {
     header
 }
 
-/// Returns what `work` writes, followed by its error. Only threads that may block can write.
+/// Returns what `work` writes, and its error. Only threads that may block can write.
 fn produce<F>(work: impl FnOnce(Output) -> F) -> Answer
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    let task = tokio::spawn(work(BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender))));
-    let failure = stream::once(task).filter_map(|ended| async {
-        ended.unwrap_or_else(|panic| Err(panic.into())).err().map(Err)
-    });
-    ReceiverStream::new(chunks).map(Ok).chain(failure).boxed()
+    let working = work(BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender)));
+    let failure =
+        stream::once(Box::pin(working)).filter_map(|ended| async { ended.err().map(Err) });
+    // The receiver comes first, so that it is closed before an unfinished archive is dropped.
+    stream::select(ReceiverStream::new(chunks).map(Ok), failure).boxed()
 }
 
 struct ChunkWriter(mpsc::Sender<Bytes>);
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // An archive writes its end when it is dropped, even on a thread that must not block.
+        if self.0.is_closed() {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
         self.0.blocking_send(Bytes::copy_from_slice(bytes)).map_err(|_| ErrorKind::BrokenPipe)?;
         Ok(bytes.len())
     }

@@ -83,7 +83,7 @@ fn encode(records: &[Record]) -> Vec<u8> {
             Ok(Kind::Directory) => depth += 1,
             Ok(Kind::End) if depth == 1 => return data,
             Ok(Kind::End) => depth -= 1,
-            Ok(Kind::Link) | Err(_) => {}
+            Ok(_) | Err(_) => {}
         }
     }
     for _ in 0..depth {
