@@ -2,6 +2,7 @@
 
 mod histories;
 mod page;
+mod upgrade;
 
 use muster_tests::{Outcome, TeamCluster};
 use serde_json::json;

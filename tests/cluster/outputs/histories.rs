@@ -13,7 +13,7 @@ use crate::volumes::without_namespaces::up_without;
 const PATHS: [&str; 4] = ["best", "last", "logs/a", "logs/b"];
 
 /// A cluster, and a user with a project folder.
-trait Setting {
+pub(super) trait Setting {
     /// Runs a shell script as the user, in the project folder.
     fn shell(&self, script: &str) -> Outcome;
     fn admin(&self, arguments: &[&str]) -> Outcome;
