@@ -1,6 +1,7 @@
 //! Tells the nodes of a gang how to merge their copies of the job's folder (ADR 73).
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use muster_model::{
     Attempt, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, NodeId, Rank, ReplicaId, Timestamp,
@@ -128,6 +129,13 @@ impl State {
 }
 
 impl Node {
+    /// Whether other agents can be relied on to fetch its files. On loopback, a cluster may run
+    /// without TLS, and its agents then serve none.
+    pub(crate) fn serves_files(&self) -> bool {
+        let address = self.peer_address.parse::<SocketAddr>();
+        !self.peer_address.is_empty() && !address.is_ok_and(|address| address.ip().is_loopback())
+    }
+
     /// Whether other agents can reach its agent, as far as the coordinator knows.
     pub(crate) fn answers_agents(&self) -> bool {
         !matches!(self.phase, NodePhase::Unreachable { .. }) && !self.peer_address.is_empty()

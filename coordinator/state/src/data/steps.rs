@@ -4,7 +4,6 @@
 //! belongs to the job follows the training, whose nodes an initializer must not decide.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 use muster_model::data::ClaimInputs;
 use muster_model::{
@@ -14,7 +13,7 @@ use muster_model::{
 use super::claims::Claim;
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::draft::Draft;
-use crate::record::{Gang, Job, Node, replica_id};
+use crate::record::{Gang, Job, replica_id};
 use crate::state::State;
 
 /// Whether a step before the one of `spec` may write to a claim.
@@ -59,13 +58,6 @@ fn passes_files(spec: &GangSpec) -> bool {
         }
     }
     false
-}
-
-/// Whether other agents can be relied on to fetch a node's files. On loopback, a cluster may run
-/// without TLS, and its agents then serve none.
-fn serves_files(node: &Node) -> bool {
-    let address = node.peer_address.parse::<SocketAddr>();
-    !node.peer_address.is_empty() && !address.is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Returns the nodes for a new claim that stays where `role` creates it: those that the training
@@ -137,7 +129,7 @@ impl State {
             if !node.manages_data() {
                 return Some(format!("the agent of node {} is older than 0.4", node.name));
             }
-            if nodes.len() > 1 && !serves_files(node) && !self.shares_claims(*id) {
+            if nodes.len() > 1 && !node.serves_files() && !self.shares_claims(*id) {
                 return Some(format!("node {} may not serve its files to others", node.name));
             }
         }

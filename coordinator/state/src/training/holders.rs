@@ -196,7 +196,7 @@ impl<'d> LocalCheckpoints<'d> {
         self.is_in_copies
             && !takes_turns(self.draft.expect_job(self.job))
             && replicas.all(|replica| replica.survivor == Survivor::No)
-            && nodes.all(|(_, node)| node.lists_outputs() && !node.peer_address.is_empty())
+            && nodes.all(|(_, node)| node.lists_outputs() && node.serves_files())
     }
 
     /// Whether these nodes have all shards of some checkpoint.
