@@ -183,6 +183,23 @@ fn a_private_job_resumes_with_its_files_and_the_ignored_data() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn an_absolute_path_into_the_folder_still_means_the_workspace_after_a_resume() {
+    let project = Project::new();
+    project.write("train.sh", "cat \"$1\" || { echo saved > \"$1\"; exit 1; }");
+    let state = project.folder.join("state");
+    let run = |option: &str| {
+        project.muster(&format!("run --no-install {option} -- sh train.sh {}", state.display()))
+    };
+
+    assert_eq!(run("--workspace private").code, 1);
+    let resumed = run("--resume train").ok();
+
+    assert!(resumed.stdout.contains("saved"), "{resumed:#?}");
+    assert!(!state.exists());
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn fetched_results_are_sent_again_only_if_something_names_them() {
     let project = Project::new();
     let line = "run --no-install --workspace private --fetch results -- sh train.sh";

@@ -216,13 +216,13 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// Uploads a new snapshot for a job that resumes in its private workspace, which has its files.
-pub(crate) async fn send_again(
+/// Returns the placement of a job that resumes in its private workspace, which has its files.
+pub(crate) async fn place_again<'a>(
     client: &Client,
     global: &Global,
     directory: &Path,
-    request: Request<'_>,
-) -> Result<String, Failure> {
+    request: Request<'a>,
+) -> Result<Placement<'a>, Failure> {
     if request.workspace == Some(Workspace::Shared) {
         return Err(Failure::usage(
             "the job to resume has its files in a private workspace; leave out --workspace shared",
@@ -230,8 +230,7 @@ pub(crate) async fn send_again(
     }
     print_message("the job resumes in its private workspace");
     let request = Request { workspace: Some(Workspace::Private), ..request };
-    let placement = Placement::find(client, global, directory, request).await?;
-    Box::pin(placement.send(client, global, BTreeMap::new(), &[])).await
+    Placement::find(client, global, directory, request).await
 }
 
 /// Returns the warning for trials that run in one folder. `command` starts them in private ones.

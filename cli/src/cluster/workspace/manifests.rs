@@ -230,7 +230,7 @@ impl<'a> Submission<'a> {
 }
 
 /// Returns false if the metadata is malformed, which the submission reports.
-fn annotate(document: &mut Value, key: &str, value: String) -> bool {
+pub(crate) fn annotate(document: &mut Value, key: &str, value: String) -> bool {
     let Some(Value::Object(metadata)) = document.get_mut("metadata") else { return false };
     let annotations = metadata.entry("annotations").or_insert(Value::Null);
     if !annotations.is_null() && !annotations.is_object() {

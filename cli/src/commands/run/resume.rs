@@ -4,20 +4,24 @@
 //! The earlier job is updated and runs again, or a new job starts from its files without changing
 //! them. Either way, only one job ever writes to a checkpoint folder.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use muster_client::{Client, api};
 use muster_kinds::parse_documents;
 use muster_launch::manifest::TrainingSpec;
-use muster_model::annotations::JobOptions;
+use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
 use serde_json::Value;
 
 use super::configuration::Configuration;
 use super::earlier_run::EarlierRun;
 use super::existing::jobs_of;
 use super::refusals::with_flags;
-use super::rerun;
 use super::resume_target::{ResumeTarget, Search};
+use super::{rerun, script};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::workspace::manifests::annotate;
 use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -75,7 +79,10 @@ async fn run_again(
 
     if earlier.has_sent_folder() && training.folder.is_none() {
         let directory = training.directory.as_ref();
-        training.folder = Some(workspace::send_again(client, global, directory, request).await?);
+        let placement = workspace::place_again(client, global, directory, request).await?;
+        let texts = script::adapt_paths(&mut training, &placement);
+        let sending = Box::pin(placement.send(client, global, BTreeMap::new(), &texts));
+        training.folder = Some(sending.await?);
         training.workspace = options.workspace;
     }
 
@@ -113,13 +120,19 @@ pub(super) async fn manifests(
         let documents = parse_documents(&manifest.bytes)
             .map_err(|error| Failure::usage(format!("{}: {error}", manifest.name)))?;
         let mut bytes = Vec::new();
-        let mut sent = manifest.folder.clone();
         for mut document in documents.into_iter().map(|document| document.value) {
             if let Some(job) = job_of(&document, global) {
                 let earlier = EarlierRun::prepare(client, job).await?;
-                if earlier.has_sent_folder() && sent.is_none() {
-                    let directory = &manifest.directory;
-                    sent = Some(workspace::send_again(client, global, directory, request).await?);
+                if earlier.has_sent_folder() && manifest.folder.is_none() {
+                    let inside = JobOptions::of(&document).submit_dir.unwrap_or_default();
+                    let directory: PathBuf = manifest.directory.join(inside).components().collect();
+                    let placement =
+                        workspace::place_again(client, global, &directory, request).await?;
+                    let sending = Box::pin(placement.send(client, global, BTreeMap::new(), &[]));
+                    annotate(&mut document, FOLDER, sending.await?);
+                }
+                if JobOptions::of(&earlier.manifest).workspace == Some(Workspace::Private) {
+                    annotate(&mut document, WORKSPACE, Workspace::Private.to_string());
                 }
                 reopen::request_with_current_files(&mut document);
                 runs.push((earlier, Configuration::of(&document)));
@@ -129,7 +142,7 @@ pub(super) async fn manifests(
 
         let name = manifest.name.clone();
         let directory = manifest.directory.clone();
-        updates.push(Manifest { name, bytes, directory, folder: sent });
+        updates.push(Manifest { name, bytes, directory, folder: manifest.folder.clone() });
     }
 
     if runs.is_empty() {

@@ -66,17 +66,8 @@ async fn send(
     training: &mut TrainingSpec,
     placement: &Placement<'_>,
 ) -> Result<Option<String>, Failure> {
-    // The folder has a different path on the nodes, and other folders beside it.
     let directory = &placement.directory;
-    let values = training.env.iter_mut().map(|(_, value)| value);
-    let mut texts = Vec::new();
-    for word in training.command.iter_mut().chain(values) {
-        *word = make_relative(word, &directory.to_string_lossy());
-        if placement.is_shared {
-            *word = make_parent_absolute(word, directory);
-        }
-        texts.push(word.clone());
-    }
+    let mut texts = adapt_paths(training, placement);
     let program = &args.program;
     texts.extend(program.restart_args.iter().chain(&program.search.parameters).cloned());
     texts.extend(program.volume.iter().chain(&program.packages).cloned());
@@ -105,6 +96,22 @@ async fn send(
         }
         sent => sent.map(Some),
     }
+}
+
+/// Rewrites the arguments and variables for a copy of the folder, which has a different path and
+/// other folders beside it. Returns them.
+pub(super) fn adapt_paths(training: &mut TrainingSpec, placement: &Placement<'_>) -> Vec<String> {
+    let directory = &placement.directory;
+    let values = training.env.iter_mut().map(|(_, value)| value);
+    let mut texts = Vec::new();
+    for word in training.command.iter_mut().chain(values) {
+        *word = make_relative(word, &directory.to_string_lossy());
+        if placement.is_shared {
+            *word = make_parent_absolute(word, directory);
+        }
+        texts.push(word.clone());
+    }
+    texts
 }
 
 /// Makes `../PATH` and `NAME=../PATH` absolute if that path exists.
