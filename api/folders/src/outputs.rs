@@ -20,9 +20,9 @@ use std::io;
 use std::path::Path;
 
 pub use ask::{Answer, Holder, Node};
-pub use destination::StagingDirectory;
+pub use destination::{StagingDirectory, mark_downloaded_link};
 pub use download::{Download, Downloaded};
-pub use listing::{JobNodes, Listing, Row};
+pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row};
 pub use muster_outputs::{Area, Rivals, TMP_FOLDER};
 pub use scan::{CopyRecords, Found, Scan, modification_time};
 pub use serve::answer;

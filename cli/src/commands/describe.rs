@@ -125,11 +125,16 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         outputs::print(listing);
     }
 
+    print_events(&events)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_events(events: &[api::Object]) -> Result<(), Failure> {
     line("\nEvents:");
     if events.is_empty() {
         line("  none");
     } else {
-        let mut rows = table_of(&events, TableOptions::of(Format::Table))?;
+        let mut rows = table_of(events, TableOptions::of(Format::Table))?;
         rows.header[0] = "  LAST SEEN";
         for row in &mut rows.rows {
             row[0].insert_str(0, "  ");
@@ -137,7 +142,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         print_rows(&rows);
     }
 
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Returns the events of an object. For a job, this includes the events of its pods.

@@ -9,10 +9,13 @@ use muster_client::{Client, Error as ClientError, api};
 use muster_disk::human_size;
 use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node, Row};
 use muster_model::ErrorCode;
+use muster_model::annotations::JobOptions;
 use serde_json::{Value, json};
 
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{Spinner, TextTable, counted, line, print_message, print_rows};
+use crate::target::get_request;
 
 /// How long a command that only mentions the outputs waits for their names.
 const MENTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,8 +67,9 @@ impl Outputs {
             nodes.push(Node { record, holder });
         }
         let api::FindOutputsReply { has_copies, removed_nodes, has_outputs, .. } = found;
+        let max_entries = outputs::MAX_ENTRIES_PER_NODE * nodes.len();
         Ok(Some(Self {
-            nodes: JobNodes { nodes, has_copies, removed_nodes },
+            nodes: JobNodes { nodes, has_copies, removed_nodes, max_entries },
             may_exist: has_outputs,
         }))
     }
@@ -77,18 +81,17 @@ impl Outputs {
             return None;
         }
         let message = format!("listing the files of {}", job.name);
-        let mut listing = Spinner::show_during(&message, self.nodes.list()).await;
-        if self.nodes.has_copies {
-            self.warn_of_removed_nodes(job);
+        let listing = Spinner::show_during(&message, self.nodes.list()).await;
+        self.warn_of_removed_nodes(job);
+        if self.nodes.has_copies || listing.files().next().is_some() {
             return Some(listing);
         }
 
         // Such a job needs none of its nodes for what it has written to its folder.
-        for gap in std::mem::take(&mut listing.gaps) {
+        for gap in listing.gaps {
             print_message(format!("warning: {} may have left files in /tmp, but {gap}", job.name));
         }
-        let has_files = listing.files().next().is_some();
-        has_files.then_some(listing)
+        None
     }
 
     pub(crate) fn warn_of_removed_nodes(&self, job: &api::Ref) {
@@ -137,8 +140,15 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
 
 /// Names the files that the deletion of a job takes along.
 pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
-    let Known::Listed(listing) = known(client, job).await else { return };
     let name = &job.name;
+    let listing = match known(client, job).await {
+        Known::Listed(listing) => listing,
+        Known::Unknown if has_private_workspace(client, job).await => {
+            return print_message(format!("warning: any files that {name} wrote are deleted too"));
+        }
+        Known::Unknown | Known::Nothing => return,
+    };
+
     if listing.files().next().is_some() {
         let files = listing.summary();
         print_message(format!("warning: the files that {name} wrote are deleted with it: {files}"));
@@ -146,6 +156,12 @@ pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
     if let Err(error) = listing.require_complete() {
         print_message(format!("warning: further files may be deleted with {name}: {error}"));
     }
+}
+
+async fn has_private_workspace(client: &Client, job: &api::Ref) -> bool {
+    let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await;
+    let manifest = object.ok().and_then(|object| decode::<Value>(&object.json).ok());
+    manifest.is_some_and(|manifest| JobOptions::of(&manifest).folder.is_some())
 }
 
 /// Turns the error of a listing or a download into that of a command.

@@ -88,7 +88,7 @@ async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs
 
     if listing.files().next().is_some() {
         Outputs::Present
-    } else if is_recorded && listing.gaps.is_empty() {
+    } else if is_recorded && listing.gaps.is_empty() && listing.superseded.is_empty() {
         Outputs::Absent
     } else {
         Outputs::Unknown

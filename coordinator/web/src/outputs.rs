@@ -9,12 +9,15 @@ use muster_folders::outputs::{self, JobNodes, Rivals, Row};
 use muster_model::AccessRole;
 use muster_state::Job;
 use serde_json::json;
+use tokio::sync::Semaphore;
 
 use super::artifact::attachment;
 use super::subject::{Result, Subject, not_found};
 
 /// The page shows this many files, and only the totals of a longer listing.
 const MAX_FILES_SHOWN: usize = 100;
+/// Limits the listings that are in memory at the same time.
+static LISTINGS: Semaphore = Semaphore::const_new(2);
 
 /// Applies the rule of `muster cp`.
 pub(super) fn require_access(caller: &Caller, job: &Job) -> Result<()> {
@@ -31,14 +34,21 @@ async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Re
     require_access(caller, job)?;
 
     if !job.has_files_on_nodes() {
-        return Ok(JobNodes { nodes: Vec::new(), has_copies: false, removed_nodes: 0 });
+        return Ok(JobNodes {
+            nodes: Vec::new(),
+            has_copies: false,
+            removed_nodes: 0,
+            max_entries: 0,
+        });
     }
     let nodes = context.calls.nodes_with_outputs(&state, job.id, None);
     nodes.map_err(|error| not_found(format!("The outputs cannot be listed: {error}.")))
 }
 
 pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) -> Result {
-    let listing = find_nodes(context, caller, query).await?.list().await;
+    let nodes = find_nodes(context, caller, query).await?;
+    let _permit = LISTINGS.acquire().await;
+    let listing = nodes.list().await;
 
     let mut rows = Vec::new();
     let files = listing.rows();
@@ -66,6 +76,7 @@ pub(super) async fn open(
     let nodes = find_nodes(context, caller, query).await?;
     let failure = |error: outputs::Error| not_found(error.to_string());
     let path = query.get("path").map(Path::new);
+    let _permit = LISTINGS.acquire().await;
     let listing = match path {
         Some(path) => nodes.list_path(path).await.map_err(failure)?,
         None => nodes.list().await,

@@ -106,6 +106,12 @@ fn later_jobs_and_versions_get_the_outputs_of_all_nodes() {
     let absent = cluster.shell("muster run --volume job://absent:/in --image python -- true");
     assert!(absent.stderr.contains("job absent does not exist"), "{absent:?}");
 
+    // A wrong path ends the job, and the corrected command replaces it.
+    let typo =
+        cluster.shell("muster run --name typo --volume job://prep/otu:/in --image python -- true");
+    assert!(typo.code != 0 && typo.stderr.contains("otu does not exist"), "{typo:?}");
+    run(&cluster, "run --name typo --volume job://prep/out:/in --image python -- ls /in/part-1");
+
     run(&cluster, "model add parts prep:out");
     run(&cluster, "cp parts@1 ../version");
     run(&cluster, "cp model://parts@1/part-1 ..");

@@ -1,15 +1,15 @@
 //! Puts downloaded files into place.
 //!
-//! A job chooses the names and links that arrive. So no link is followed below the destination, not
-//! even one that an earlier download has brought.
+//! A job chooses the names and links that arrive. So a link that a download has brought is never
+//! followed. Such links have the modification time zero, which tells them from the user's own.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Timespec, Timestamps};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use tempfile::TempDir;
 
 use super::with_path;
@@ -25,6 +25,14 @@ static ZEROS: [u8; BUFFER_BYTES] = [0; BUFFER_BYTES];
 /// A hidden directory in which a download is assembled. It is deleted on drop.
 #[derive(Debug)]
 pub struct StagingDirectory(TempDir);
+
+/// What happens to a directory whose place in the destination is taken by a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Links {
+    Refuse,
+    /// It is merged into the directory to which a link of the user leads.
+    FollowOwn,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
@@ -66,22 +74,41 @@ impl StagingDirectory {
     /// # Errors
     /// If a file would replace a directory, or the reverse. Nothing is changed then.
     pub fn commit(self, destination: &Path) -> io::Result<()> {
+        self.commit_with(Links::Refuse, destination)
+    }
+
+    pub(super) fn commit_with(self, links: Links, destination: &Path) -> io::Result<()> {
         let entries: Vec<_> = fs::read_dir(self.path())?.collect::<io::Result<_>>()?;
         let [entry] = &entries[..] else {
             return Err(io::Error::other("the source is neither a file nor a directory"));
         };
-        merge(Pass::Check, &entry.path(), destination)?;
-        merge(Pass::Move, &entry.path(), destination)
+        merge(Pass::Check, links, &entry.path(), destination)?;
+        merge(Pass::Move, links, &entry.path(), destination)
     }
 }
 
-fn merge(pass: Pass, from: &Path, to: &Path) -> io::Result<()> {
-    let is_directory = fs::symlink_metadata(from)?.is_dir();
-    let onto_directory = fs::symlink_metadata(to).ok().map(|existing| existing.is_dir());
+fn merge(pass: Pass, links: Links, from: &Path, to: &Path) -> io::Result<()> {
+    let staged = fs::symlink_metadata(from)?;
+    let is_directory = staged.is_dir();
+    let mut existing = fs::symlink_metadata(to).ok();
+
+    let is_link = existing.as_ref().is_some_and(fs::Metadata::is_symlink);
+    // Files are renamed into place, which is possible only within one file system.
+    if is_directory
+        && is_link
+        && links == Links::FollowOwn
+        && let Ok(target) = fs::metadata(to)
+        && target.dev() == staged.dev()
+        && !passes_downloaded_link(to)?
+    {
+        existing = Some(target);
+    }
+
+    let onto_directory = existing.map(|existing| existing.is_dir());
     let conflict = match (is_directory, onto_directory) {
         (true, Some(true)) => {
             for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-                merge(pass, &entry.path(), &to.join(entry.file_name()))?;
+                merge(pass, links, &entry.path(), &to.join(entry.file_name()))?;
             }
             return Ok(());
         }
@@ -91,6 +118,35 @@ fn merge(pass: Pass, from: &Path, to: &Path) -> io::Result<()> {
         _ => return fs::rename(from, to).map_err(with_path(to)),
     };
     Err(io::Error::other(format!("{} is {conflict}", to.display())))
+}
+
+/// Whether the way to an existing path leads through a link that a download has brought.
+fn passes_downloaded_link(path: &Path) -> io::Result<bool> {
+    let mut prefix = PathBuf::new();
+    for component in path.components() {
+        let parent = prefix.clone();
+        prefix.push(component);
+        let found = fs::symlink_metadata(&prefix)?;
+        if !found.is_symlink() {
+            continue;
+        }
+        if found.mtime() == 0 || passes_downloaded_link(&parent.join(fs::read_link(&prefix)?))? {
+            return Ok(true);
+        }
+        // The links so far need no second check.
+        prefix = fs::canonicalize(&prefix)?;
+    }
+    Ok(false)
+}
+
+/// Marks a link so that no later download follows it.
+///
+/// # Errors
+/// If its time cannot be set.
+pub fn mark_downloaded_link(path: &Path) -> io::Result<()> {
+    let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
+    let times = Timestamps { last_access: zero, last_modification: zero };
+    Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Creates a file. Long runs of zeros become holes. `on_bytes` gets the length of each write.

@@ -15,7 +15,7 @@ use muster_proto::v1::outputs_question::Operation;
 use tokio::task::spawn_blocking;
 
 use super::ask::{Failure, Reader};
-use super::destination::{StagingDirectory, create_file};
+use super::destination::{Links, StagingDirectory, create_file, mark_downloaded_link};
 use super::listing::{Listing, MAX_CONCURRENT_QUESTIONS};
 use super::{Error, Gap, join, with_path};
 use crate::tree::{self, Missed};
@@ -95,16 +95,14 @@ impl Download {
         for (position, reason) in self.transfer(&listing, &places, &top, wanted).await? {
             let output = &listing.outputs[position];
             let node = &listing.nodes[output.nodes[0]];
-            // A running program may delete its files at any time.
-            let is_all = places.remove(&position).is_some_and(|place| place == Path::new(""));
-            if reason != Missed::Deleted || is_all {
-                result.gaps.push(node.file_gap(&listing.path_of(output), reason.to_string()));
-            }
+            places.remove(&position);
+            result.gaps.push(node.file_gap(&listing.path_of(output), reason.to_string()));
         }
 
         // A single file is not staged if it is already there, or has not arrived.
         if top.symlink_metadata().is_ok() {
-            staging.commit(&self.to)?;
+            let links = if listing.path.is_none() { Links::FollowOwn } else { Links::Refuse };
+            staging.commit_with(links, &self.to)?;
         }
         for position in places.keys() {
             let output = &listing.outputs[*position];
@@ -205,7 +203,7 @@ fn create_entry(output: &Output, path: &Path) -> io::Result<()> {
 
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     match &output.kind {
-        Kind::Link(target) => symlink(target, path),
+        Kind::Link(target) => symlink(target, path).and_then(|()| mark_downloaded_link(path)),
         _ => Ok(()),
     }
 }

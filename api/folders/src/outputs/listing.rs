@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{StreamExt as _, stream};
 use muster_disk::human_size;
 use muster_model::Generation;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
-    Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_missed, place,
+    Area, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_missed, place,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
@@ -23,7 +25,7 @@ use super::{Error, Gap, join};
 /// How many questions are open at the same time.
 pub(super) const MAX_CONCURRENT_QUESTIONS: usize = 8;
 /// A reader holds the listings in memory, at about 600 bytes for each entry.
-const MAX_ENTRIES_PER_NODE: usize = 2_000_000;
+pub const MAX_ENTRIES_PER_NODE: usize = 2_000_000;
 const MAX_NAMES_SHOWN: usize = 5;
 
 /// The SHA-256 of a file.
@@ -38,6 +40,8 @@ pub struct JobNodes {
     pub has_copies: bool,
     /// How many further nodes have run the job, and have been removed from the cluster.
     pub removed_nodes: u32,
+    /// The limit for all nodes together. A node that exceeds it becomes a gap in the listing.
+    pub max_entries: usize,
 }
 
 /// The current versions of a job's files, or of those below one path.
@@ -48,6 +52,9 @@ pub struct Listing {
     pub nodes: Vec<Node>,
     /// What may be missing from `outputs`.
     pub gaps: Vec<Gap>,
+    /// The nodes that do not answer, and whose files a restart has taken over. They may still have
+    /// what a restart leaves behind, such as the files from `/tmp`.
+    pub superseded: Vec<Gap>,
     /// The path that each node was asked for.
     pub(super) path: Option<PathBuf>,
 }
@@ -76,7 +83,7 @@ type Answers = Vec<Result<Answered, Gap>>;
 impl JobNodes {
     /// Lists everything that the job has written.
     pub async fn list(&self) -> Listing {
-        self.listing(None, ask_all(&self.nodes, None).await)
+        self.listing(None, self.ask_all(&self.nodes, None).await)
     }
 
     /// Lists a file or a directory of the job's workspace, including what was submitted. A file
@@ -86,12 +93,12 @@ impl JobNodes {
     /// If no node has the path, or none that answers.
     pub async fn list_path(&self, path: &Path) -> Result<Listing, Error> {
         let (first, others) = self.nodes.split_at(self.nodes.len().min(1));
-        let mut answers = ask_all(first, Some(path)).await;
+        let mut answers = self.ask_all(first, Some(path)).await;
         let mut asked = path.to_owned();
 
         let is_spread = path.is_relative() && (self.has_copies || path.starts_with(TMP_FOLDER));
         if is_spread && !matches!(&answers[..], [Ok(first)] if first.is_sufficient()) {
-            answers.extend(ask_all(others, Some(path)).await);
+            answers.extend(self.ask_all(others, Some(path)).await);
 
             // Only one node may have a link, while all have a part of its target.
             let found = answers.iter().flatten().find(|answer| answer.header.is_found);
@@ -99,17 +106,36 @@ impl JobNodes {
             if let Some(resolved) = resolved
                 && !Path::new(".").join(path).eq(&Path::new(".").join(&resolved))
             {
-                answers = ask_all(&self.nodes, Some(&resolved)).await;
+                answers = self.ask_all(&self.nodes, Some(&resolved)).await;
                 asked = resolved;
             }
         }
 
-        let listing = self.listing(Some(asked), answers);
+        let mut listing = self.listing(Some(asked), answers);
         if !listing.outputs.is_empty() {
             return Ok(listing);
         }
+        listing.gaps.append(&mut listing.superseded);
         listing.require_complete()?;
         Err(Error::NotFound(path.display().to_string()))
+    }
+
+    async fn ask_all(&self, nodes: &[Node], path: Option<&Path>) -> Answers {
+        let limit = self.max_entries;
+        let total = Arc::new(AtomicUsize::new(0));
+        let mut questions = Vec::new();
+        for node in nodes {
+            let total = Arc::clone(&total);
+            questions.push(async move {
+                let read = move |input: &mut Reader| Answered::read(input, &total, limit);
+                let answer = node.ask(Operation::List, path, &[], read).await;
+                answer.map_err(|failure| match failure {
+                    Failure::Node(gap) => gap,
+                    Failure::Local(error) => node.gap(error.to_string()),
+                })
+            });
+        }
+        stream::iter(questions).buffered(MAX_CONCURRENT_QUESTIONS).collect().await
     }
 
     fn listing(&self, path: Option<PathBuf>, answers: Answers) -> Listing {
@@ -122,6 +148,7 @@ impl JobNodes {
         let mut listings = Vec::new();
         let mut gaps = Vec::new();
         let mut unknown = Vec::new();
+        let mut superseded = Vec::new();
         let asked = answers.len();
         let is_in_copy = path.as_ref().is_none_or(|path| path.is_relative());
         for (node, answer) in self.nodes.iter().zip(answers) {
@@ -130,6 +157,9 @@ impl JobNodes {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(gap) => {
+                    if !is_needed && record.generation > 0 {
+                        superseded.push(gap.clone());
+                    }
                     let list = if is_needed { &mut gaps } else { &mut unknown };
                     list.push(gap);
                     listings.push(NodeListing::default());
@@ -141,6 +171,11 @@ impl JobNodes {
                 gaps.push(node.gap("the node no longer has them".to_owned()));
             }
             for location in &answer.closed {
+                // The job's account gets the directory of its copy only when it starts.
+                let is_top = location.area == Area::Parent && location.path.as_os_str().is_empty();
+                if is_top && record.generation == 0 {
+                    continue;
+                }
                 let reason = "the job may not list this directory".to_owned();
                 gaps.push(node.file_gap(&shown(path.as_deref(), location), reason));
             }
@@ -151,7 +186,7 @@ impl JobNodes {
         if unknown.len() == asked {
             gaps = unknown;
         }
-        Listing { outputs: combine(&listings), nodes: self.nodes.clone(), gaps, path }
+        Listing { outputs: combine(&listings), nodes: self.nodes.clone(), gaps, superseded, path }
     }
 }
 
@@ -162,15 +197,15 @@ impl Answered {
         self.header.is_found && (self.header.resolved.is_none() || top != Some(&Kind::Directory))
     }
 
-    fn read(input: &mut Reader) -> io::Result<Self> {
+    /// `total` counts the entries of all nodes.
+    fn read(input: &mut Reader, total: &AtomicUsize, max_entries: usize) -> io::Result<Self> {
         let header: wire::OutputsHeader = read_message(input)?;
         let mut entries = Vec::new();
         let mut closed = Vec::new();
         while !input.fill_buf()?.is_empty() {
-            if entries.len() == MAX_ENTRIES_PER_NODE {
+            if total.fetch_add(1, Ordering::Relaxed) >= max_entries {
                 let message = format!(
-                    "there are more than {MAX_ENTRIES_PER_NODE} of them; copy one directory at a \
-                     time"
+                    "there are more than {max_entries} of them; copy one directory at a time"
                 );
                 return Err(io::Error::new(ErrorKind::InvalidData, message));
             }
@@ -187,20 +222,6 @@ impl Answered {
         let listing = NodeListing { writer: header.writer.clone(), last_start, entries };
         Ok(Self { header, listing, closed })
     }
-}
-
-async fn ask_all(nodes: &[Node], path: Option<&Path>) -> Answers {
-    let mut questions = Vec::new();
-    for node in nodes {
-        questions.push(async move {
-            let answer = node.ask(Operation::List, path, &[], Answered::read).await;
-            answer.map_err(|failure| match failure {
-                Failure::Node(gap) => gap,
-                Failure::Local(error) => node.gap(error.to_string()),
-            })
-        });
-    }
-    stream::iter(questions).buffered(MAX_CONCURRENT_QUESTIONS).collect().await
 }
 
 /// Returns the path of an entry in the job's workspace, for a message.

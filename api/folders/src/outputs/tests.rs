@@ -58,7 +58,12 @@ fn job(nodes: &[&Arc<Local>]) -> JobNodes {
             wire::OutputsNode { replica: name.clone(), name, generation: 1, must_have_copy: true };
         Node { record, holder: Arc::<Local>::clone(local) }
     };
-    JobNodes { nodes: nodes.iter().map(node).collect(), has_copies: true, removed_nodes: 0 }
+    JobNodes {
+        nodes: nodes.iter().map(node).collect(),
+        has_copies: true,
+        removed_nodes: 0,
+        max_entries: 100,
+    }
 }
 
 fn download(to: &Path, earlier: Option<&Path>) -> Download {
@@ -106,19 +111,52 @@ async fn a_node_that_dies_during_a_transfer_is_named_and_nothing_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_link_in_the_destination_is_not_followed_and_holes_stay_holes() {
+async fn only_the_users_own_links_are_followed_and_holes_stay_holes() {
     let node = Local::new("a", &[("out/model", &vec![0; 4 << 20])]);
     let to = tempfile::tempdir().unwrap();
     let outside = tempfile::tempdir().unwrap();
-    symlink(outside.path(), to.path().join("out")).unwrap();
+    let earlier = Local::new("a", &[("log", b"")]);
+    symlink(outside.path(), earlier.path("out")).unwrap();
+    download(to.path(), None).run(job(&[&earlier]).list().await).await.unwrap();
 
     let listing = job(&[&node]).list().await;
     download(to.path(), None).run(listing.clone()).await.unwrap_err();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 
-    download(outside.path(), None).run(listing).await.unwrap();
-    let model = fs::metadata(outside.path().join("out/model")).unwrap();
+    // The user's link leads to the job's.
+    fs::rename(to.path().join("out"), to.path().join("latest")).unwrap();
+    symlink("latest", to.path().join("out")).unwrap();
+    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+
+    fs::remove_file(to.path().join("out")).unwrap();
+    symlink(outside.path(), to.path().join("out")).unwrap();
+    download(to.path(), None).run(listing).await.unwrap();
+    let model = fs::metadata(outside.path().join("model")).unwrap();
     assert!(model.len() == 4 << 20 && model.blocks() * 512 < 1 << 20, "{model:?}");
+}
+
+#[tokio::test]
+async fn a_file_that_is_deleted_after_the_listing_is_named() {
+    let node = Local::new("a", &[("step-1/shard-0", b"0"), ("step-1/shard-1", b"1")]);
+    let to = tempfile::tempdir().unwrap();
+    let listing = job(&[&node]).list().await;
+    fs::remove_file(node.path("step-1/shard-1")).unwrap();
+
+    let downloaded = download(to.path(), None).run(listing).await.unwrap();
+
+    assert_eq!((downloaded.files, downloaded.gaps.len()), (1, 1));
+    assert!(downloaded.gaps[0].to_string().contains("step-1/shard-1"), "{downloaded:?}");
+}
+
+#[tokio::test]
+async fn a_node_with_too_many_entries_is_a_gap() {
+    let node = Local::new("a", &[("one", b"1"), ("two", b"2"), ("three", b"3")]);
+
+    let listing = JobNodes { max_entries: 2, ..job(&[&node]) }.list().await;
+
+    let error = listing.require_complete().unwrap_err().to_string();
+    assert!(error.contains("more than 2"), "{error}");
 }
 
 #[tokio::test]

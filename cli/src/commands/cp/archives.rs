@@ -145,7 +145,13 @@ fn move_into_place(
             move_into_place(from, &path, to, replica, taken)?;
             continue;
         }
-        let path = if taken.contains(&path) { Path::new(replica).join(path) } else { path };
+        // A link of another replica must not decide where a file goes.
+        let is_taken = |path: &Path| path.ancestors().any(|path| taken.contains(path));
+        let path = if is_taken(&path) { Path::new(replica).join(path) } else { path };
+        if path.parent().is_some_and(is_taken) {
+            let message = format!("{} would be inside a file or a link of the job", path.display());
+            return Err(io::Error::other(message));
+        }
         let target = to.join(&path);
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::rename(entry.path(), target)?;

@@ -37,6 +37,9 @@ pub(super) fn unpack_up_to(
             let message = format!("the archive leads out of the copy: {}", name.display());
             return Err(io::Error::other(message));
         }
+        if kind.is_symlink() {
+            muster_folders::outputs::mark_downloaded_link(&directory.join(&name))?;
+        }
         if kind.is_dir() {
             // Its entries follow, so it must be writable. `unpack_in` has refused a link here.
             let mode = entry.header().mode()? & 0o777 | 0o700;

@@ -137,6 +137,13 @@ pub(crate) async fn download_listing(
     rivals: Rivals,
     earlier: Option<PathBuf>,
 ) -> Result<Downloaded, Failure> {
+    for gap in &listing.superseded {
+        print_message(format!(
+            "warning: {gap}; a restart has taken over that node's files, but not its /tmp, its \
+             caches or its older checkpoints"
+        ));
+    }
+
     let counter = Counter::default();
     let count = counter.clone();
     let on_bytes = Arc::new(move |bytes| {

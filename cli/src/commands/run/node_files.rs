@@ -107,6 +107,8 @@ async fn save_to(
     };
 
     let Some(mut listing) = outputs.list(job).await else { return Ok(0) };
+    // The job is about to be deleted, so every node counts.
+    listing.gaps.append(&mut listing.superseded);
     listing.require_complete().map_err(|error| outputs::failure(job, error))?;
     if listing.files().next().is_none() {
         return Ok(0);

@@ -140,12 +140,7 @@ impl Coordinator {
         let peers = PeersServer::new(peers)
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);
-        let server = Server::builder()
-            .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES)
-            .http2_keepalive_interval(Some(Duration::from_secs(20)))
-            .http2_keepalive_timeout(Some(Duration::from_secs(20)))
+        let server = grpc_server()
             .layer(AccessLayer::new(guard))
             .add_service(native)
             .add_service(rest.web)
@@ -260,4 +255,13 @@ const SHUTDOWN_LINGER: Duration = Duration::from_secs(1);
 async fn linger_after(driver_stopped: &CancellationToken) {
     driver_stopped.cancelled().await;
     tokio::time::sleep(SHUTDOWN_LINGER).await;
+}
+
+fn grpc_server() -> Server {
+    Server::builder()
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .http2_keepalive_interval(Some(Duration::from_secs(20)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(20)))
 }

@@ -14,6 +14,9 @@ use muster_state::{Job, OutputHolder, State};
 
 use super::AgentCalls;
 
+/// Limits a listing in the coordinator's own memory, over all nodes, to about 300 MB.
+const MAX_LISTED_ENTRIES: usize = 500_000;
+
 /// Why the nodes of a job cannot be asked for listings. They may still send archives.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoListing {
@@ -53,7 +56,12 @@ impl AgentCalls {
             }
         }
 
-        let mut found = JobNodes { nodes: Vec::new(), has_copies, removed_nodes: 0 };
+        let mut found = JobNodes {
+            nodes: Vec::new(),
+            has_copies,
+            removed_nodes: 0,
+            max_entries: MAX_LISTED_ENTRIES,
+        };
         for holder in holders.nodes {
             let Some(node) = state.node(holder.node) else {
                 found.removed_nodes += u32::from(holder.generation > Generation(0));

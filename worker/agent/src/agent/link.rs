@@ -44,7 +44,7 @@ pub(super) enum LinkEvent {
     /// time at which the first message was sent.
     Up(mpsc::Sender<wire::AgentMessage>, Millis),
     /// A message from the coordinator.
-    Message(wire::CoordinatorMessage),
+    Message(Box<wire::CoordinatorMessage>),
     /// The session is over.
     Down,
 }
@@ -268,7 +268,7 @@ impl Link {
                         info!("session with the coordinator opened");
                         welcomed = true;
                     }
-                    send_event(events, LinkEvent::Message(message)).await?;
+                    send_event(events, LinkEvent::Message(Box::new(message))).await?;
                 }
                 Ok(None) => break Ok(()),
                 Err(status) => break Err(SessionError::Coordinator { status, welcomed }),

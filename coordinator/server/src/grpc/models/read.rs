@@ -123,7 +123,7 @@ struct PieceWriter(mpsc::Sender<Result<wire::AddressPiece, Status>>);
 impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = bytes.len().min(PIECE_BYTES);
-        let piece = wire::AddressPiece { data: bytes[..length].to_vec().into() };
+        let piece = wire::AddressPiece { data: bytes[..length].to_vec() };
         self.0.blocking_send(Ok(piece)).map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(length)
     }

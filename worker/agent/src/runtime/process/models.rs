@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_model::{LaunchSpec, OutputsSource, Uid};
@@ -58,6 +59,7 @@ pub(super) async fn provide(
         let _guard = guard;
         let data = &shared.data;
         let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
+        let is_hopeless = AtomicBool::new(false);
         let gather = |source: &OutputsSource, path: &str, folder: &Path| {
             let gathering = Box::pin(mounted::gather(&shared, source, path, folder));
             let cancelled = async {
@@ -65,7 +67,10 @@ pub(super) async fn provide(
                     tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
                 }
             };
-            let failed = |error: mounted::Error| TaskError::Failed(error.to_string());
+            let failed = |error: mounted::Error| {
+                is_hopeless.store(error.is_permanent(), Ordering::Relaxed);
+                TaskError::Failed(error.to_string())
+            };
             Handle::current().block_on(async {
                 tokio::select! {
                     result = gathering => result.map_err(failed),
@@ -92,16 +97,22 @@ pub(super) async fn provide(
             progress: &|text| shared.report_progress(key, text),
         };
 
-        let provided = muster_models::provide(&mut spec, &node)?;
+        let provided = muster_models::provide(&mut spec, &node).map_err(|error| {
+            if is_hopeless.load(Ordering::Relaxed) {
+                Failure::permanent(error.to_string())
+            } else {
+                Failure::transient(error.to_string())
+            }
+        })?;
         if provided.has_grown {
             shared.images.enforce_budget();
         }
 
-        Ok::<_, muster_models::Error>((spec, provided))
+        Ok::<_, Failure>((spec, provided))
     });
 
     let (spec, provided) = match providing.await {
-        Ok(result) => result.map_err(|error| Failure::transient(error.to_string()))?,
+        Ok(result) => result?,
         Err(panic) => {
             return Err(Failure::transient(format!("fetching a model has failed: {panic}")));
         }

@@ -41,6 +41,13 @@ pub(in crate::runtime::process) enum Error {
     Io(#[from] io::Error),
 }
 
+impl Error {
+    /// Whether another start of the replica would fail in the same way.
+    pub(in crate::runtime::process) fn is_permanent(&self) -> bool {
+        matches!(self, Self::NoNodes | Self::Outputs(outputs::Error::NotFound(_)))
+    }
+}
+
 /// Copies `path`, which is relative to the parent of a job's copies, into the empty directory
 /// `folder`. A single file keeps its name there. Returns warnings.
 pub(in crate::runtime::process) async fn gather(
@@ -57,7 +64,12 @@ pub(in crate::runtime::process) async fn gather(
     let inside = inside.strip_prefix(".").ok().filter(|rest| *rest != "").unwrap_or(&inside);
 
     let nodes = source.nodes.iter().map(|peer| node(shared, source, name, peer)).collect();
-    let job = JobNodes { nodes, has_copies: true, removed_nodes: source.removed_nodes };
+    let job = JobNodes {
+        nodes,
+        has_copies: true,
+        removed_nodes: source.removed_nodes,
+        max_entries: outputs::MAX_ENTRIES_PER_NODE * source.nodes.len(),
+    };
     let listing = job.list_path(inside).await?;
     listing.require_complete()?;
 
@@ -72,6 +84,7 @@ pub(in crate::runtime::process) async fn gather(
         Some(name) if !is_directory => folder.join(name),
         _ => folder.to_owned(),
     };
+    let superseded = listing.superseded.clone();
     let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes: Arc::new(drop) };
     let downloaded = download.run(listing).await?;
     if !downloaded.gaps.is_empty() {
@@ -79,6 +92,9 @@ pub(in crate::runtime::process) async fn gather(
     }
 
     let mut warnings = Vec::new();
+    for gap in superseded {
+        warnings.push(format!("{gap}; what a restart has left behind there is missing"));
+    }
     if !downloaded.contested.is_empty() {
         let names = crate::runtime::process::set_aside::some_names(&downloaded.contested);
         warnings.push(format!(
