@@ -83,10 +83,11 @@ impl ProcessRuntime {
         tasks: Tasks,
     ) -> Result<OpenedRuntime<Self>, Error> {
         let (shared, events) = Shared::open(config, images, tasks).await?;
-        bases::start(&shared).await;
+        bases::recover_all(&shared).await;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
         orphans::start_expiry(&shared);
+        bases::start_settling(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 }

@@ -295,8 +295,8 @@ fn recover(shared: &Shared, job: &Uid) -> io::Result<()> {
     }
 }
 
-/// Recovers the copies that an earlier agent has left, and starts to settle those of idle jobs.
-pub(super) async fn start(shared: &Arc<Shared>) {
+/// Recovers the copies that an earlier agent has left.
+pub(super) async fn recover_all(shared: &Arc<Shared>) {
     in_background(shared, |shared| {
         for job in users(&shared.data)? {
             if let Err(error) = recover(shared, &job) {
@@ -306,6 +306,11 @@ pub(super) async fn start(shared: &Arc<Shared>) {
         Ok(())
     })
     .await;
+}
+
+/// Starts to settle the copies of idle jobs. Call it only after the replicas are adopted: until
+/// then, running jobs look idle.
+pub(super) fn start_settling(shared: &Arc<Shared>) {
     shared.tasks.spawn(SETTLER, settle_continually(Arc::clone(shared)));
 }
 
