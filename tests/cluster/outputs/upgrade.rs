@@ -7,19 +7,23 @@ use super::histories::Setting as _;
 
 const PROGRAM: &str = "mkdir -p out; echo $RANK >>out/shard-$RANK; exec sleep 600";
 
-/// Waits until both ranks have written `starts` lines, and checks a copy of all outputs.
+/// Waits until a copy of all outputs has both shards with `starts` lines. Older agents also send
+/// outdated versions, so the latest one may be in the folder of its rank.
 fn check_outputs(machines: &Machines, starts: usize) {
-    let expected = "0\n".repeat(starts) + &"1\n".repeat(starts);
+    let script = "rm -rf ../got; muster cp job://train ../got >&2 && for rank in 0 1; do \
+                  find ../got -name shard-$rank -exec grep -c . {} ';' | sort -n | tail -n 1; done";
     until("both shards are there", || {
-        let read = machines.shell("rm -rf ../got; muster cp job://train ../got; cat ../got/out/*");
-        (read.stdout == expected).then_some(())
+        (machines.shell(script).stdout == format!("{starts}\n{starts}\n")).then_some(())
     });
 }
 
-fn drain_first_node(machines: &Machines) {
+/// Moves the job, which then has had `starts` starts.
+fn drain_first_node(machines: &Machines, starts: usize) {
     let summary = machines.muster(&["explain", "train", "-o", "json"]).ok().json();
     let node = summary["replicas"][0]["node"].as_str().unwrap();
     machines.muster(&["nodes", "drain", node]).ok();
+    check_outputs(machines, starts);
+    machines.muster(&["nodes", "uncordon", node]).ok();
 }
 
 fn upgrade(machines: &mut Machines, machine: usize) {
@@ -37,15 +41,13 @@ fn outputs_can_be_fetched_before_during_and_after_an_upgrade() {
     let options = "--name train --nodes 2 --no-install --workspace private --restart-args again";
     machines.shell(&format!("muster run -d {options} -- sh -c '{PROGRAM}'")).ok();
     check_outputs(&machines, 1);
-    drain_first_node(&machines);
-    check_outputs(&machines, 2);
+    drain_first_node(&machines, 2);
 
     for machine in machines.coordinators().chain(machines.agents()) {
         upgrade(&mut machines, machine);
         check_outputs(&machines, 2);
     }
-    drain_first_node(&machines);
-    check_outputs(&machines, 3);
+    drain_first_node(&machines, 3);
     let whole = machines.shell("muster cp train:out ../whole; cat ../whole/*").ok();
     assert_eq!(whole.stdout, "0\n0\n0\n1\n1\n1\n");
     machines.muster(&["delete", "train"]).ok();
