@@ -107,6 +107,8 @@ fn merge(pass: Pass, links: Links, from: &Path, to: &Path) -> io::Result<()> {
     let onto_directory = existing.map(|existing| existing.is_dir());
     let conflict = match (is_directory, onto_directory) {
         (true, Some(true)) => {
+            // An entry below may replace the link itself.
+            let to = if is_link { fs::canonicalize(to)? } else { to.to_owned() };
             for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
                 merge(pass, links, &entry.path(), &to.join(entry.file_name()))?;
             }
@@ -144,9 +146,11 @@ fn passes_downloaded_link(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// If its time cannot be set.
 pub fn mark_downloaded_link(path: &Path) -> io::Result<()> {
+    // With a trailing slash, the path would mean the link's target.
+    let path: PathBuf = path.components().collect();
     let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
     let times = Timestamps { last_access: zero, last_modification: zero };
-    Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Creates a file. Long runs of zeros become holes. `on_bytes` gets the length of each write.
