@@ -300,7 +300,7 @@ keys! {
         value_type: ValueType::Folder,
         default: "",
         description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's \
-            directory](training/running.md) to the nodes. Muster replaces the value with the \
+            directory](../concepts/files.md) to the nodes. Muster replaces the value with the \
             digest of what was sent.",
     }
     WORKSPACE = "muster.dev/workspace" {
