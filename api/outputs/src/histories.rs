@@ -11,9 +11,9 @@ use muster_model::{Attempt, Fence, Generation};
 use crate::versions::{self, Absorbed, Choice, Choices, History, Kind, Version, Versions};
 use crate::{Area, Held, Location, NodeListing, Rivals, combine, is_missed, place};
 
-const SEEDS: u64 = 3000;
-const STEPS: usize = 40;
-const NODES: usize = 4;
+const HISTORY_COUNT: u64 = 3000;
+const STEPS_PER_HISTORY: usize = 40;
+const NODE_COUNT: usize = 4;
 /// One of these is submitted with the job.
 const PATHS: [&str; 5] = ["config", "best", "last", "out/a", "out/b"];
 const SENT: (&str, &str) = ("config", "as submitted");
@@ -85,7 +85,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let mut nodes = Vec::new();
-        for number in 0..NODES {
+        for number in 0..NODE_COUNT {
             let history = History { node: format!("node-{number}"), ..History::default() };
             let files = [(SENT.0.into(), (SENT.1.to_owned(), 0))].into();
             nodes.push(Node { files, history, ..Node::default() });
@@ -105,7 +105,9 @@ impl Cluster {
         if self.gang.iter().any(|node| !gang.contains(node)) {
             let has_files = |node: &usize| self.nodes[*node].ran.is_some();
             let is_up = |node: &usize| !self.nodes[*node].is_down;
-            asked.extend((0..NODES).filter(|it| !gang.contains(it) && has_files(it) && is_up(it)));
+            asked.extend(
+                (0..NODE_COUNT).filter(|it| !gang.contains(it) && has_files(it) && is_up(it)),
+            );
         }
         asked[1..].sort_by_key(|node| self.nodes[*node].ran.map(|(_, rank)| rank));
 
@@ -163,7 +165,7 @@ impl Cluster {
     /// Returns the files of a download, or the nodes that it names as missing.
     fn fetch(&self) -> Result<Files, Vec<usize>> {
         let mut holders: Vec<usize> =
-            (0..NODES).filter(|it| self.nodes[*it].ran.is_some()).collect();
+            (0..NODE_COUNT).filter(|it| self.nodes[*it].ran.is_some()).collect();
         holders.sort_by_key(|node| {
             self.nodes[*node].ran.map(|(generation, rank)| (std::cmp::Reverse(generation), rank))
         });
@@ -240,7 +242,8 @@ fn change_file(cluster: &mut Cluster, model: &mut Model, random: &mut Random) {
 }
 
 fn restart(cluster: &mut Cluster, model: &mut Model, random: &mut Random) {
-    let mut free: Vec<usize> = (0..NODES).filter(|node| !cluster.nodes[*node].is_down).collect();
+    let mut free: Vec<usize> =
+        (0..NODE_COUNT).filter(|node| !cluster.nodes[*node].is_down).collect();
     let mut gang = cluster.gang.clone();
     if gang.is_empty() || gang.iter().any(|node| !free.contains(node)) || random.below(2) == 0 {
         let size = 1 + random.below(free.len());
@@ -289,7 +292,7 @@ fn run(seed: u64) -> (usize, usize) {
     restart(&mut cluster, &mut model, &mut random);
 
     let mut fetches = Vec::new();
-    for _ in 0..STEPS {
+    for _ in 0..STEPS_PER_HISTORY {
         let is_running = cluster.gang.iter().all(|node| !cluster.nodes[*node].is_down);
         match random.below(12) {
             0..6 if is_running => change_file(&mut cluster, &mut model, &mut random),
@@ -303,7 +306,7 @@ fn run(seed: u64) -> (usize, usize) {
             }
             7 | 8 => restart(&mut cluster, &mut model, &mut random),
             9 => {
-                let down = random.below(2 * NODES);
+                let down = random.below(2 * NODE_COUNT);
                 for (number, node) in cluster.nodes.iter_mut().enumerate() {
                     node.is_down = number == down;
                 }
@@ -324,7 +327,7 @@ fn run(seed: u64) -> (usize, usize) {
 fn a_fetch_brings_what_a_shared_folder_would_hold_or_names_a_node() {
     let mut complete = 0;
     let mut incomplete = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..HISTORY_COUNT {
         let result = std::panic::catch_unwind(|| run(seed));
         let counts = result.unwrap_or_else(|_| panic!("the history of seed {seed} has failed"));
         complete += counts.0;

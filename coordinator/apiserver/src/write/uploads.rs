@@ -18,8 +18,8 @@ use super::plan::Planned;
 use super::refusal::Refusal;
 use crate::access::Caller;
 
-const ALGORITHM: &str = "sha256:";
-const DIGITS: usize = 64;
+const DIGEST_PREFIX: &str = "sha256:";
+const DIGEST_HEX_DIGITS: usize = 64;
 /// The records of further folders are deleted, the least recently sent first.
 const MAX_FOLDERS: usize = 50_000;
 
@@ -98,7 +98,7 @@ impl Uploads {
             return Ok(());
         }
         Err(Refusal::Forbidden(format!(
-            "the folder {ALGORITHM}{digits} was not sent to namespace {namespace}, and {caller} \
+            "the folder {DIGEST_PREFIX}{digits} was not sent to namespace {namespace}, and {caller} \
              cannot read an object that has it; repeat the command that sends it, or set {FOLDER} \
              to `send`"
         )))
@@ -125,7 +125,7 @@ impl Uploads {
 
             let before = stored.map(|job| values_of(&job.manifest, FOLDER)).unwrap_or_default();
             for digits in values_of(json, FOLDER).difference(&before) {
-                let folder = format!("{ALGORITHM}{digits}");
+                let folder = format!("{DIGEST_PREFIX}{digits}");
                 if let Err(refusal) = self.check(state, caller, &item.written.namespace, &folder) {
                     refusals.insert(index, refusal);
                 }
@@ -159,7 +159,7 @@ fn values_of(json: &str, key: &str) -> BTreeSet<String> {
 
 /// Returns the digits of a digest, however it is padded or capitalized.
 fn digits_in(text: &str) -> Option<String> {
-    let digits = text.split_once(ALGORITHM)?.1.get(..DIGITS)?;
+    let digits = text.split_once(DIGEST_PREFIX)?.1.get(..DIGEST_HEX_DIGITS)?;
     digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| digits.to_ascii_lowercase())
 }
 
