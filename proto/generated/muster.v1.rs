@@ -6592,7 +6592,7 @@ pub struct StartFailed {
     #[prost(bool, tag = "2")]
     pub permanent: bool,
     /// Set for the causes that the coordinator acts on.
-    #[prost(oneof = "start_failed::Cause", tags = "3")]
+    #[prost(oneof = "start_failed::Cause", tags = "3, 4")]
     pub cause: ::core::option::Option<start_failed::Cause>,
 }
 /// Nested message and enum types in `StartFailed`.
@@ -6602,6 +6602,9 @@ pub mod start_failed {
     pub enum Cause {
         #[prost(message, tag = "3")]
         HostPathMissing(super::HostPathMissing),
+        /// A node that the gang has left did not give it the checkpoints that it needs to resume.
+        #[prost(bool, tag = "4")]
+        CheckpointsNotHandedOver(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -61,6 +61,8 @@ pub enum StartFailure {
         /// The missing path.
         path: String,
     },
+    /// A node that the gang has left did not give it the checkpoints that it needs to resume.
+    CheckpointsNotHandedOver,
 }
 
 /// An ended replica.

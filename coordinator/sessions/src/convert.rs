@@ -89,6 +89,9 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
                     volume,
                     path,
                 }) => StartFailure::HostPathMissing { volume, path },
+                wire::start_failed::Cause::CheckpointsNotHandedOver(_) => {
+                    StartFailure::CheckpointsNotHandedOver
+                }
             });
             ExitStatus::StartFailed { reason: failed.why, permanent: failed.permanent, cause }
         }

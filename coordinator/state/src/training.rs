@@ -26,7 +26,7 @@ use muster_model::{
     TrainingReport, TrainingSettings,
 };
 
-pub(crate) use holders::LocalCheckpoints;
+pub(crate) use holders::{LocalCheckpoints, record_failed_hand_over};
 pub use record::{SaveOutcome, Training};
 pub use sequence::OtherTraining;
 pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};

@@ -3,7 +3,7 @@
 //! orders correct it.
 
 use muster_model::{
-    Exit, ExitStatus, JobId, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
+    Exit, ExitStatus, JobId, Progress, ReplicaId, ReplicaPhase, Severity, StartFailure, StepOutputs,
 };
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
@@ -78,7 +78,15 @@ fn exited(
     gpu_fault: Option<&str>,
 ) -> ReplicaPhase {
     exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
-    if let ExitStatus::StartFailed { cause, .. } = &mut exit.status {
+    if let ExitStatus::StartFailed { cause, reason, .. } = &mut exit.status {
+        // The job is not at fault, so it is queued again instead of failing.
+        if cause.take_if(|cause| *cause == StartFailure::CheckpointsNotHandedOver).is_some()
+            && training::record_failed_hand_over(draft, id.job)
+        {
+            lifecycle::evict(draft, id.job, reason.clone(), None);
+            exit.after_stop = true;
+        }
+
         // The message contains the same information, so the job's owner needs no warning.
         cause.take_if(|_| !draft.supports(Feature::TypedCauses));
     }

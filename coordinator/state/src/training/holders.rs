@@ -2,8 +2,8 @@
 //!
 //! A gang is placed on all of these nodes that it may use. A node that an operator has taken away,
 //! for example by a drain, hands its checkpoints over when the gang's copies of its folder are
-//! merged. The gang waits for such a node only if that is impossible, and it could not resume
-//! without. It never waits for a node that is lost.
+//! merged. The gang waits for such a node only if that is impossible or has failed, and it could
+//! not resume without. It never waits for a node that is lost.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,9 @@ use muster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Edit, Training};
+use super::{Edit, Training, edit};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Node, Survivor};
 
@@ -25,6 +26,9 @@ pub(super) struct Holders {
     generation: Generation,
     /// The node of each rank.
     nodes: Vec<NodeId>,
+    /// The nodes that have failed to hand the checkpoints over, as they do behind a firewall.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    failed_sources: BTreeSet<NodeId>,
 }
 
 impl Training {
@@ -55,9 +59,29 @@ impl Edit<'_, '_> {
         if has_checkpoint && !is_recorded {
             let replicas = self.draft.replica_ids(self.job).into_iter();
             let nodes = replicas.filter_map(|id| Some(self.draft.replica(id)?.node)).collect();
-            training.holders = Some(Holders { generation, nodes });
+            training.holders = Some(Holders { generation, nodes, failed_sources: BTreeSet::new() });
         }
     }
+}
+
+/// Stops relying on the nodes outside a gang to hand its checkpoints over, so that it waits for
+/// them. Returns whether it has relied on any.
+pub(crate) fn record_failed_hand_over(draft: &mut Draft<'_>, job: JobId) -> bool {
+    let holders = draft.training(job).and_then(|training| training.holders.as_ref());
+    let Some(mut holders) = holders.cloned() else { return false };
+
+    let replicas = draft.replica_ids(job).into_iter();
+    let gang: BTreeSet<NodeId> = replicas.filter_map(|id| Some(draft.replica(id)?.node)).collect();
+    let source = |id: &NodeId| draft.base.node_with_files(draft.expect_job(job), *id);
+    let sources: BTreeSet<NodeId> = holders.nodes.iter().map(source).collect();
+    let failed = &sources - &gang;
+    if failed.is_subset(&holders.failed_sources) || !draft.supports(Feature::OutputHolders) {
+        return false;
+    }
+
+    holders.failed_sources.extend(failed);
+    edit(draft, job, |edit| edit.training.holders = Some(holders));
+    true
 }
 
 /// Whether a gang can be placed on a node.
@@ -87,6 +111,7 @@ pub(crate) struct LocalCheckpoints<'d> {
     job: JobId,
     /// The node of each rank.
     nodes: &'d [NodeId],
+    failed_sources: &'d BTreeSet<NodeId>,
     redundancy: Redundancy,
     /// Whether the checkpoints are in the nodes' copies of the job's folder.
     is_in_copies: bool,
@@ -111,7 +136,8 @@ impl<'d> LocalCheckpoints<'d> {
         } else {
             Redundancy::None
         };
-        Some(Self { draft, job, nodes: &holders.nodes, redundancy, is_in_copies })
+        let Holders { nodes, failed_sources, .. } = holders;
+        Some(Self { draft, job, nodes, failed_sources, redundancy, is_in_copies })
     }
 
     /// Whether a gang that keeps only these nodes would leave behind shards that it needs and can
@@ -181,10 +207,12 @@ impl<'d> LocalCheckpoints<'d> {
             return BTreeSet::new();
         }
 
-        let state = self.draft.base;
         let job = self.draft.expect_job(self.job);
-        let source = |id: &NodeId| self.draft.node(state.node_with_files(job, *id));
-        nodes.retain(|id| source(id).is_some_and(Node::answers_agents));
+        nodes.retain(|id| {
+            let source = self.draft.base.node_with_files(job, *id);
+            !self.failed_sources.contains(&source)
+                && self.draft.node(source).is_some_and(Node::answers_agents)
+        });
         nodes
     }
 
@@ -194,6 +222,7 @@ impl<'d> LocalCheckpoints<'d> {
         let mut replicas = ids.filter_map(|id| self.draft.replica(id));
         let mut nodes = self.draft.base.tables().nodes.iter();
         self.is_in_copies
+            && self.draft.supports(Feature::OutputHolders)
             && !takes_turns(self.draft.expect_job(self.job))
             && replicas.all(|replica| replica.survivor == Survivor::No)
             && nodes.all(|(_, node)| node.lists_outputs() && node.serves_files())

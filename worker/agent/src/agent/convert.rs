@@ -125,6 +125,9 @@ fn exited(exit: &Exit) -> wire::Exited {
                         path,
                     })
                 }
+                StartFailure::CheckpointsNotHandedOver => {
+                    wire::start_failed::Cause::CheckpointsNotHandedOver(true)
+                }
             });
             Status::StartFailed(wire::StartFailed {
                 why: why.clone(),

@@ -21,7 +21,9 @@ use std::sync::Arc;
 use muster_disk::human_size;
 use muster_folders::outputs::CopyRecords;
 use muster_folders::tree;
-use muster_model::{Fence, LaunchSpec, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, Uid};
+use muster_model::{
+    Fence, LaunchSpec, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, StartFailure, Uid,
+};
 use muster_outputs::versions::{self, Absorbed, Choice, Kind, Versions, absorb};
 use muster_privileges::ownership;
 use muster_shim::Failure;
@@ -58,10 +60,7 @@ enum Error {
         human_size(*.spare)
     )]
     NoRoom { needed: u64, spare: u64 },
-    #[error(
-        "it cannot resume without the checkpoints on node {node}, which has not handed them over: \
-         {reason}. To run it there instead, use `muster nodes uncordon {node}`"
-    )]
+    #[error("node {node} has not handed over the job's checkpoints ({reason})")]
     NoCheckpoints { node: String, reason: String },
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -114,11 +113,15 @@ pub(super) async fn run(
         allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
     };
 
-    Box::pin(merge.run(&order.task)).await.map_err(|error| {
-        Failure::transient(format!(
+    Box::pin(merge.run(&order.task)).await.map_err(|error| match error {
+        Error::NoCheckpoints { .. } => Failure {
+            cause: Some(StartFailure::CheckpointsNotHandedOver),
+            ..Failure::transient(error.to_string())
+        },
+        _ => Failure::transient(format!(
             "the files that the job has written cannot be copied to node {}: {error}",
             shared.config.node.name
-        ))
+        )),
     })
 }
 
