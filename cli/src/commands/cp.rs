@@ -26,7 +26,7 @@ use self::addresses::Source;
 pub(super) use self::archives::Archives;
 use self::progress::Counter;
 use self::remote::Remote;
-pub(super) use self::written::{check_destination, directory, download_listing, fetch};
+pub(super) use self::written::{Coverage, check_destination, directory, download_listing, fetch};
 use crate::args::{Format, Global, Output};
 use crate::cluster::objects::parse;
 use crate::connect::connect;
@@ -209,7 +209,7 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let source = Location { kind, job, replica, path };
     let (job, _) = job_of(source.resolve(&client, global, Intent::Use).await?.target);
     let copied = until_interrupted(written::download_outputs(&client, &job, to)).await?;
-    copied.ok_or_else(|| {
+    copied.map(|(copied, _)| copied).ok_or_else(|| {
         Failure::usage(format!(
             "{0} ran in a folder that the nodes share, so its files are already there; `muster cp \
              {0}:PATH` copies one of them",

@@ -246,15 +246,21 @@ async fn submit_and_follow(
         () = Box::pin(inspect) => {}
     }
 
+    let mut deletable = jobs.clone();
     if let Some(to) = &args.fetch {
         for job in &jobs {
-            fetched::remember(&reconnect.global, to, cp::fetch(client, job, to)).await?;
+            let fetch = cp::fetch(client, job, to);
+            let coverage = fetched::remember(&reconnect.global, to, fetch).await?;
             RunHistory::of(&reconnect.global, &job.namespace, &job.name)?.note_fetch(to)?;
+            if args.rm && coverage == cp::Coverage::SomeNodes {
+                node_files::report_kept(job, job);
+                deletable.retain(|other| other != job);
+            }
         }
     }
 
     if args.rm {
-        delete_all(client, &reconnect.global, &jobs).await?;
+        delete_all(client, &reconnect.global, &deletable).await?;
     }
 
     report(&jobs, &ended, &aborted, args.output.output)?;

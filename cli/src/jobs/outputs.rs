@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{Spinner, TextTable, counted, line, print_message, print_rows};
+use crate::output::{Spinner, TextTable, line, print_message, print_rows};
 use crate::target::get_request;
 
 /// How long a command that only mentions the outputs waits for their names.
@@ -75,34 +75,15 @@ impl Outputs {
     }
 
     /// Lists everything that the job has written, for a command that copies it. Returns `None` for
-    /// a job that ran in the user's folder and left nothing in `/tmp`.
+    /// a job that ran in the user's folder, and is known to have left nothing in `/tmp`.
     pub(crate) async fn list(&self, job: &api::Ref) -> Option<Listing> {
         if !self.may_exist {
             return None;
         }
         let message = format!("listing the files of {}", job.name);
         let listing = Spinner::show_during(&message, self.nodes.list()).await;
-        self.warn_of_removed_nodes(job);
-        if self.nodes.has_copies || listing.files().next().is_some() {
-            return Some(listing);
-        }
-
-        // Such a job needs none of its nodes for what it has written to its folder.
-        for gap in listing.gaps {
-            print_message(format!("warning: {} may have left files in /tmp, but {gap}", job.name));
-        }
-        None
-    }
-
-    pub(crate) fn warn_of_removed_nodes(&self, job: &api::Ref) {
-        if self.nodes.has_copies && self.nodes.removed_nodes > 0 {
-            print_message(format!(
-                "warning: {} has also run on {} that the cluster no longer has; any files that \
-                 only those had are lost",
-                job.name,
-                counted(self.nodes.removed_nodes as usize, "node")
-            ));
-        }
+        let is_empty = listing.files().next().is_none() && listing.gaps.is_empty();
+        (self.nodes.has_copies || !is_empty).then_some(listing)
     }
 }
 
@@ -153,8 +134,13 @@ pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
         let files = listing.summary();
         print_message(format!("warning: the files that {name} wrote are deleted with it: {files}"));
     }
-    if let Err(error) = listing.require_complete() {
-        print_message(format!("warning: further files may be deleted with {name}: {error}"));
+    warn_of_unseen_files(job, &listing);
+}
+
+/// Names the nodes whose files the deletion of a job takes along unseen.
+pub(crate) fn warn_of_unseen_files(job: &api::Ref, listing: &Listing) {
+    if let Err(error) = listing.require_all_nodes() {
+        print_message(format!("warning: further files may be deleted with {}: {error}", job.name));
     }
 }
 
@@ -180,14 +166,15 @@ pub(crate) fn to_json(listing: &Listing) -> Value {
         files.push(json!({"path": path, "bytes": bytes, "generation": generation, "nodes": nodes}));
     }
     let missing: Vec<String> = listing.gaps.iter().map(ToString::to_string).collect();
-    json!({"files": files, "missing": missing})
+    json!({"files": files, "missing": missing, "warnings": listing.warnings()})
 }
 
 /// Prints the section of `muster describe`, unless there is nothing to say.
 pub(crate) fn print(listing: &Listing) {
     let files = listing.rows();
     let count = files.len();
-    if count == 0 && listing.gaps.is_empty() {
+    let warnings = listing.warnings();
+    if count == 0 && listing.gaps.is_empty() && warnings.is_empty() {
         return;
     }
 
@@ -214,5 +201,8 @@ pub(crate) fn print(listing: &Listing) {
 
     if let Err(error) = listing.require_complete() {
         line(format!("  incomplete: {error}"));
+    }
+    for warning in warnings {
+        line(format!("  warning: {warning}"));
     }
 }

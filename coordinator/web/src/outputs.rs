@@ -64,7 +64,13 @@ pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) 
     }
 
     let missing = listing.require_complete().err().map(|error| error.to_string());
-    Ok(json!({"rows": rows, "count": count, "summary": listing.summary(), "missing": missing}))
+    Ok(json!({
+        "rows": rows,
+        "count": count,
+        "summary": listing.summary(),
+        "missing": missing,
+        "warnings": listing.warnings(),
+    }))
 }
 
 /// Serves the file or directory at `path`, or else all outputs.

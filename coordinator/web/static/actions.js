@@ -59,11 +59,13 @@ export const deleteButton = (object, loss, findLoss) =>
 async function lostOutputs({ kind, namespace, name }) {
   const unknown = 'Any files that it wrote on its nodes are deleted too.';
   try {
-    const { count, summary, missing } = await (
+    const { count, summary, missing, warnings } = await (
       await call('outputs', { kind, namespace, name })
     ).json();
-    if (count) return `The files that it wrote are deleted too: ${summary}.`;
-    return missing ? unknown : '';
+    const isPartial = missing || warnings.length;
+    if (!count) return isPartial ? unknown : '';
+    const more = isPartial ? ', and any on nodes that do not answer' : '';
+    return `The files that it wrote are deleted too: ${summary}${more}.`;
   } catch {
     return unknown;
   }

@@ -10,6 +10,7 @@ import { bytes } from './format.js';
  * @property {Record<string, any>} query
  * @property {string} title What an error calls it.
  * @property {(answer: Response) => string} fileName
+ * @property {() => unknown} [onSaved]
  */
 
 /**
@@ -46,6 +47,7 @@ async function save(key, download) {
     });
     const content = await new Response(answer.body?.pipeThrough(counter)).blob();
     saveBlob(content, download.fileName(answer));
+    download.onSaved?.();
   } catch (error) {
     const isRefusal = error instanceof Error && 'status' in error;
     const broken = new Error('It could not be read to its end. Is its storage reachable?');

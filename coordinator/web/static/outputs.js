@@ -8,7 +8,7 @@ import { table } from './lists.js';
 /**
  * @typedef {{kind: string, namespace: string, name: string, uid: string, phase: string}} Job
  * @typedef {{path: string, bytes: number, files?: number, nodes?: string[]}} Row
- * @typedef {{rows: Row[], count: number, summary: string, missing: ?string}} Listing
+ * @typedef {{rows: Row[], count: number, summary: string, missing: ?string, warnings: string[]}} Listing
  */
 
 /**
@@ -32,7 +32,7 @@ async function load({ kind, namespace, name, uid }, key) {
     request.listing = await (await call('outputs', { kind, namespace, name })).json();
   } catch (error) {
     const missing = error instanceof Error ? error.message : String(error);
-    request.listing = { rows: [], count: 0, summary: '', missing };
+    request.listing = { rows: [], count: 0, summary: '', missing, warnings: [] };
   }
   redraw();
 }
@@ -41,13 +41,16 @@ async function load({ kind, namespace, name, uid }, key) {
  * @param {Job} job
  * @param {string} [path] Without it, the button downloads all outputs.
  */
-function button({ kind, namespace, name }, path) {
+function button(job, path) {
+  const { kind, namespace, name } = job;
   const base = path?.split('/').at(-1) ?? `${name}-outputs`;
   const download = {
     call: 'download',
     query: { kind, namespace, name, ...(path === undefined ? {} : { path }) },
     title: path ?? `The archive of ${name}`,
     fileName: (/** @type {Response} */ answer) => (isArchive(answer) ? `${base}.tar` : base),
+    // A node may have stopped answering since the page listed the files.
+    onSaved: () => shown && load(job, shown.key),
   };
   return downloadButton(download, path === undefined ? 'Download all' : 'Download');
 }
@@ -70,13 +73,13 @@ export function outputSection({ job, generation, seesOutputs }) {
     { title: '', cell: (row) => button(job, row.path) },
   ];
   const refresh = html`<button @click=${() => load(job, key)}>Refresh</button>`;
-  return section('Outputs', listing.count || listing.missing || isRunning, () => [
+  const mayChange = isRunning || listing.missing || listing.warnings.length;
+  return section('Outputs', listing.count || mayChange, () => [
     listing.missing && html`<p class="notice">Incomplete: ${sentence(listing.missing)}</p>`,
+    listing.warnings.map((warning) => html`<p class="notice">${sentence(warning)}</p>`),
     html`<div class="head">
       <p class="lead">${count(listing.count, 'file')} that only the job's nodes have.</p>
-      <div class="actions">
-        ${isRunning || listing.missing ? refresh : null}${listing.count ? button(job) : null}
-      </div>
+      <div class="actions">${mayChange ? refresh : null}${listing.count ? button(job) : null}</div>
     </div>`,
     table(columns, listing.rows),
   ]);

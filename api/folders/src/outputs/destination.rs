@@ -1,7 +1,8 @@
 //! Puts downloaded files into place.
 //!
 //! A job chooses the names and links that arrive. So a link that a download has brought is never
-//! followed. Such links have the modification time zero, which tells them from the user's own.
+//! followed. Such links have a modification time that was set, which tells them from the user's
+//! own.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
@@ -99,8 +100,15 @@ fn merge(pass: Pass, links: Links, from: &Path, to: &Path) -> io::Result<()> {
         && links == Links::FollowOwn
         && let Ok(target) = fs::metadata(to)
         && target.dev() == staged.dev()
-        && !passes_downloaded_link(to)?
     {
+        if passes_downloaded_link(to)? {
+            return Err(io::Error::other(format!(
+                "{} leads through a link that a copy or an archive has brought, and the job has a \
+                 directory there; delete the link, or create it again with `ln -sfn` to have it \
+                 followed",
+                to.display()
+            )));
+        }
         existing = Some(target);
     }
 
@@ -132,13 +140,20 @@ fn passes_downloaded_link(path: &Path) -> io::Result<bool> {
         if !found.is_symlink() {
             continue;
         }
-        if found.mtime() == 0 || passes_downloaded_link(&parent.join(fs::read_link(&prefix)?))? {
+        if is_downloaded(&found) || passes_downloaded_link(&parent.join(fs::read_link(&prefix)?))? {
             return Ok(true);
         }
         // The links so far need no second check.
         prefix = fs::canonicalize(&prefix)?;
     }
     Ok(false)
+}
+
+/// Whether a link was marked, or was unpacked from an archive, as by the copies of versions before
+/// 0.5. Archives have times in whole seconds. So do some file systems, but there a link that was
+/// created in place has never changed since.
+fn is_downloaded(link: &fs::Metadata) -> bool {
+    link.mtime_nsec() == 0 && (link.mtime() != link.ctime() || link.ctime_nsec() != 0)
 }
 
 /// Marks a link so that no later download follows it.

@@ -1,7 +1,7 @@
 //! Builds the listing of a job's outputs from the answers of its nodes.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, ErrorKind, Read as _};
+use std::io::{self, BufRead as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,7 +40,7 @@ pub struct JobNodes {
     pub has_copies: bool,
     /// How many further nodes have run the job, and have been removed from the cluster.
     pub removed_nodes: u32,
-    /// The limit for all nodes together. A node that exceeds it becomes a gap in the listing.
+    /// The limit for all nodes together. A node that exceeds it is always a gap in the listing.
     pub max_entries: usize,
 }
 
@@ -55,6 +55,8 @@ pub struct Listing {
     /// The nodes that do not answer, and whose files a restart has taken over. They may still have
     /// what a restart leaves behind, such as the files from `/tmp`.
     pub superseded: Vec<Gap>,
+    /// How many nodes with a copy of the job's folder have been removed from the cluster.
+    removed_nodes: u32,
     /// The path that each node was asked for.
     pub(super) path: Option<PathBuf>,
 }
@@ -78,7 +80,7 @@ struct Answered {
     closed: Vec<Location>,
 }
 
-type Answers = Vec<Result<Answered, Gap>>;
+type Answers = Vec<Result<Answered, Failure>>;
 
 impl JobNodes {
     /// Lists everything that the job has written.
@@ -111,12 +113,11 @@ impl JobNodes {
             }
         }
 
-        let mut listing = self.listing(Some(asked), answers);
+        let listing = self.listing(Some(asked), answers);
         if !listing.outputs.is_empty() {
             return Ok(listing);
         }
-        listing.gaps.append(&mut listing.superseded);
-        listing.require_complete()?;
+        listing.require_all_nodes()?;
         Err(Error::NotFound(path.display().to_string()))
     }
 
@@ -128,11 +129,7 @@ impl JobNodes {
             let total = Arc::clone(&total);
             questions.push(async move {
                 let read = move |input: &mut Reader| Answered::read(input, &total, limit);
-                let answer = node.ask(Operation::List, path, &[], read).await;
-                answer.map_err(|failure| match failure {
-                    Failure::Node(gap) => gap,
-                    Failure::Local(error) => node.gap(error.to_string()),
-                })
+                node.ask(Operation::List, path, &[], read).await
             });
         }
         stream::iter(questions).buffered(MAX_CONCURRENT_QUESTIONS).collect().await
@@ -156,7 +153,13 @@ impl JobNodes {
             let is_needed = is_missed(&record.name, Generation(record.generation), &absorbed);
             let answer = match answer {
                 Ok(answer) => answer,
-                Err(gap) => {
+                // The node has answered, so nothing excuses the lack of its files.
+                Err(Failure::Local(error)) => {
+                    gaps.push(node.gap(error.to_string()));
+                    listings.push(NodeListing::default());
+                    continue;
+                }
+                Err(Failure::Node(gap)) => {
                     if !is_needed && record.generation > 0 {
                         superseded.push(gap.clone());
                     }
@@ -186,7 +189,9 @@ impl JobNodes {
         if unknown.len() == asked {
             gaps = unknown;
         }
-        Listing { outputs: combine(&listings), nodes: self.nodes.clone(), gaps, superseded, path }
+        let outputs = combine(&listings);
+        let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
+        Listing { outputs, nodes: self.nodes.clone(), gaps, superseded, removed_nodes, path }
     }
 }
 
@@ -207,7 +212,7 @@ impl Answered {
                 let message = format!(
                     "there are more than {max_entries} of them; copy one directory at a time"
                 );
-                return Err(io::Error::new(ErrorKind::InvalidData, message));
+                return Err(io::Error::other(message));
             }
             let entry: wire::OutputsEntry = read_message(input)?;
             let is_closed = entry.kind == Some(WireKind::Directory(false));
@@ -300,10 +305,40 @@ impl Listing {
         parts.join(", ")
     }
 
+    /// Returns what every reader must tell the user, although the listing counts as complete.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for gap in &self.superseded {
+            warnings.push(format!(
+                "{gap}; a restart has taken over that node's files, but not its /tmp, its caches \
+                 or its older checkpoints"
+            ));
+        }
+        if self.removed_nodes > 0 && !self.is_single_file() {
+            let count = self.removed_nodes;
+            let nodes = if count == 1 { "node" } else { "nodes" };
+            warnings.push(format!(
+                "the job has also run on {count} {nodes} that the cluster no longer has; any files \
+                 that only those had are lost"
+            ));
+        }
+        warnings
+    }
+
     /// # Errors
     /// If anything may be missing.
     pub fn require_complete(&self) -> Result<(), Error> {
         if self.gaps.is_empty() { Ok(()) } else { Err(Error::Incomplete(self.gaps.clone())) }
+    }
+
+    /// Applies the stricter rule for deleting a job, under which a superseded node counts too.
+    ///
+    /// # Errors
+    /// If any node may have files that the listing lacks.
+    pub fn require_all_nodes(&self) -> Result<(), Error> {
+        let mut gaps = self.gaps.clone();
+        gaps.extend(self.superseded.iter().filter(|gap| !self.gaps.contains(gap)).cloned());
+        if gaps.is_empty() { Ok(()) } else { Err(Error::Incomplete(gaps)) }
     }
 
     pub(super) fn places(&self, rivals: Rivals) -> Vec<Option<PathBuf>> {

@@ -129,6 +129,17 @@ async fn only_the_users_own_links_are_followed_and_holes_stay_holes() {
     download(to.path(), None).run(listing.clone()).await.unwrap_err();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 
+    // Versions before 0.5 unpacked archives.
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::Symlink);
+    header.set_size(0);
+    header.set_mtime(1_700_000_000);
+    archive.append_link(&mut header, "out", outside.path()).unwrap();
+    tar::Archive::new(&archive.into_inner().unwrap()[..]).unpack(to.path()).unwrap();
+    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+
     fs::remove_file(to.path().join("out")).unwrap();
     symlink(outside.path(), to.path().join("out")).unwrap();
     download(to.path(), None).run(listing).await.unwrap();
@@ -157,6 +168,11 @@ async fn a_node_with_too_many_entries_is_a_gap() {
 
     let error = listing.require_complete().unwrap_err().to_string();
     assert!(error.contains("more than 2"), "{error}");
+
+    // A reader could do without this node if it were silent.
+    let mut job = JobNodes { max_entries: 2, ..job(&[&Local::new("b", &[]), &node]) };
+    job.nodes[1].record.generation = 0;
+    assert!(job.list().await.require_complete().is_err());
 }
 
 #[tokio::test]

@@ -32,17 +32,25 @@ pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
     })
 }
 
+/// Which nodes a successful copy of all outputs has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    AllNodes,
+    /// A node whose files a restart has taken over did not answer, so the job must not be deleted.
+    SomeNodes,
+}
+
 /// `muster run --fetch`: copies all outputs of a job into a directory, and says so.
-pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<(), Failure> {
+pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<Coverage, Failure> {
     let name = &job.name;
-    let Some(Copied { files, .. }) = download_outputs(client, job, to).await? else {
+    let Some((Copied { files, .. }, coverage)) = download_outputs(client, job, to).await? else {
         print_message(format!("nothing to fetch: {name} ran in a folder that the nodes share"));
-        return Ok(());
+        return Ok(Coverage::AllNodes);
     };
     let verb = if files == 1 { "is" } else { "are" };
     let files = counted(files, "file");
     print_message(format!("{files} that the ranks wrote {verb} in {}", to.display()));
-    Ok(())
+    Ok(coverage)
 }
 
 /// Copies all outputs of a job into a directory. Returns `None` if it has written them in place.
@@ -50,14 +58,16 @@ pub(super) async fn download_outputs(
     client: &Client,
     job: &api::Ref,
     to: &Path,
-) -> Result<Option<Copied>, Failure> {
+) -> Result<Option<(Copied, Coverage)>, Failure> {
     let Some(outputs) = Outputs::find(client, job, "").await? else {
         let Some(archives) = Archives::of(client, job).await? else { return Ok(None) };
         let files = archives.fetch(&directory(to)?, u64::MAX).await?;
-        return Ok(Some(Copied { files, bytes: 0 }));
+        return Ok(Some((Copied { files, bytes: 0 }, Coverage::AllNodes)));
     };
     let Some(listing) = outputs.list(job).await else { return Ok(None) };
 
+    let has_all_nodes = listing.require_all_nodes().is_ok();
+    let coverage = if has_all_nodes { Coverage::AllNodes } else { Coverage::SomeNodes };
     let has_tmp = listing.files().any(|output| output.location.area == Area::Tmp);
     let downloaded = download_listing(job, listing, &directory(to)?, Rivals::Keep, None).await?;
     if let Some(first) = downloaded.contested.first() {
@@ -74,7 +84,7 @@ pub(super) async fn download_outputs(
             to.join(TMP_FOLDER).display()
         ));
     }
-    Ok(Some(Copied { files: downloaded.files, bytes: downloaded.bytes }))
+    Ok(Some((Copied { files: downloaded.files, bytes: downloaded.bytes }, coverage)))
 }
 
 /// Creates a directory, and returns its path without links.
@@ -103,9 +113,6 @@ pub(super) async fn download_path(
 
     let listing = outputs.nodes.list_path(Path::new(path)).await;
     let listing = listing.map_err(|error| failure(job, error))?;
-    if listing.outputs.len() > 1 {
-        outputs.warn_of_removed_nodes(job);
-    }
     let downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
     if let Some(first) = downloaded.contested.first() {
         let name = &job.name;
@@ -137,11 +144,8 @@ pub(crate) async fn download_listing(
     rivals: Rivals,
     earlier: Option<PathBuf>,
 ) -> Result<Downloaded, Failure> {
-    for gap in &listing.superseded {
-        print_message(format!(
-            "warning: {gap}; a restart has taken over that node's files, but not its /tmp, its \
-             caches or its older checkpoints"
-        ));
+    for warning in listing.warnings() {
+        print_message(format!("warning: {warning}"));
     }
 
     let counter = Counter::default();

@@ -263,7 +263,13 @@ async fn clean_up(
     best_job: Option<&api::Ref>,
 ) -> Result<(), Failure> {
     match (best_job, &args.fetch) {
-        (Some(job), Some(to)) => fetched::remember(global, to, cp::fetch(client, job, to)).await?,
+        (Some(job), Some(to)) => {
+            let coverage = fetched::remember(global, to, cp::fetch(client, job, to)).await?;
+            if args.rm && coverage == cp::Coverage::SomeNodes {
+                node_files::report_kept(experiment, job);
+                return Ok(());
+            }
+        }
         (Some(job), None) => node_files::report(client, job, args.rm).await,
         (None, Some(_)) => print_message("nothing to fetch: there is no job of a best trial"),
         (None, None) => {}

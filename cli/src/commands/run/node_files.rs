@@ -107,10 +107,14 @@ async fn save_to(
     };
 
     let Some(mut listing) = outputs.list(job).await else { return Ok(0) };
-    // The job is about to be deleted, so every node counts.
-    listing.gaps.append(&mut listing.superseded);
-    listing.require_complete().map_err(|error| outputs::failure(job, error))?;
-    if listing.files().next().is_none() {
+    let is_empty = listing.files().next().is_none();
+    if is_empty && !outputs.nodes.has_copies {
+        // Scripts rely on repeating a run in a shared folder while one of its nodes is down.
+        outputs::warn_of_unseen_files(job, &listing);
+        return Ok(0);
+    }
+    listing.require_all_nodes().map_err(|error| outputs::failure(job, error))?;
+    if is_empty {
         return Ok(0);
     }
     fit(&mut listing, room()?)?;
@@ -150,7 +154,11 @@ fn fit(listing: &mut Listing, room: u64) -> io::Result<()> {
 /// was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let name = &job.name;
-    let listing = match outputs::known(client, job).await {
+    let known = outputs::known(client, job).await;
+    if is_deleted && let Known::Listed(listing) = &known {
+        outputs::warn_of_unseen_files(job, listing);
+    }
+    let listing = match known {
         Known::Nothing => return,
         Known::Listed(listing) if listing.files().next().is_some() => Some(listing),
         Known::Listed(listing) if listing.gaps.is_empty() => return,
@@ -182,6 +190,18 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     } else {
         format!("{files} {place}{names}; copy them with `muster cp {option}{arguments}`")
     });
+}
+
+/// Tells the user that `--rm` leaves a job or an experiment, because `--fetch` has missed a node.
+pub(super) fn report_kept(object: &api::Ref, job: &api::Ref) {
+    let name = &object.name;
+    let option = namespace_option(job);
+    print_message(format!(
+        "warning: --rm keeps {name}, because a node that does not answer may have further files. \
+         When it is back, run `muster cp {option}job://{} DIRECTORY`, then `muster delete \
+         {option}{name}`",
+        job.name
+    ));
 }
 
 /// Returns the entry at the top of a listing, if there is only one.

@@ -235,7 +235,8 @@ impl Call<'_> {
         {
             warnings.push("the job has not ended, so it may have been writing these files".into());
         }
-        Box::pin(importer.output(&self.caller, &self.namespace, output)).await.map_err(failed)
+        let importing = importer.output(&self.caller, &self.namespace, output, warnings);
+        Box::pin(importing).await.map_err(failed)
     }
 
     async fn alias(&self, change: &wire::SetModelAlias) -> Result<wire::ChangeModelReply, Status> {

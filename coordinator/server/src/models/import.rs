@@ -154,9 +154,12 @@ impl<'a> Importer<'a> {
         caller: &Caller,
         namespace: &Namespace,
         output: ModelOutput,
+        warnings: &mut Vec<String>,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
         let files = match &output.files {
-            OutputFiles::JobFile { job, location } => self.job_file(*job, location).await?,
+            OutputFiles::JobFile { job, location } => {
+                self.job_file(*job, location, warnings).await?
+            }
             OutputFiles::Checkpoint { job, folders, shards, path } => {
                 self.checkpoint(*job, folders, *shards, path).await?
             }
@@ -183,7 +186,12 @@ impl<'a> Importer<'a> {
     }
 
     /// Reads a file or folder from all nodes that have a part of it.
-    async fn job_file(&self, job: JobId, location: &ModelLocation) -> Result<Files, ImportError> {
+    async fn job_file(
+        &self,
+        job: JobId,
+        location: &ModelLocation,
+        warnings: &mut Vec<String>,
+    ) -> Result<Files, ImportError> {
         let first = self.sources(job, location, "")?.into_iter().next();
         let first = first.ok_or(ImportError::OutOfReach)?;
         let nodes = self.context.calls.nodes_with_outputs(self.state, job, None);
@@ -195,6 +203,7 @@ impl<'a> Importer<'a> {
         let path = first.request.files.map(|files| files.path).unwrap_or_default();
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
         listing.require_complete().map_err(io::Error::other)?;
+        warnings.extend(listing.warnings());
         let archive = listing.into_archive("model".into(), Rivals::Skip);
         self.receiver.archive(file_name(&path), archive).await
     }

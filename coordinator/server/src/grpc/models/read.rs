@@ -82,7 +82,9 @@ impl ModelsApi {
         let failed = |error: ImportError| refused(format!("{address} is not copied: {error}"));
         let importer = Importer::new(&self.context, state, &self.store);
         let importer = importer.and_then(Importer::without_limit).map_err(failed)?;
-        let importing = Box::pin(importer.output(caller, namespace, output));
+        // Only the files of a job have warnings, and clients list those themselves.
+        let mut warnings = Vec::new();
+        let importing = Box::pin(importer.output(caller, namespace, output, &mut warnings));
         let (imported, _) = importing.await.map_err(failed)?;
 
         let file = imported.file.clone().filter(|file| Some(file) == name.as_ref());

@@ -84,28 +84,18 @@ pub(in crate::runtime::process) async fn gather(
         Some(name) if !is_directory => folder.join(name),
         _ => folder.to_owned(),
     };
-    let superseded = listing.superseded.clone();
+    let mut warnings = listing.warnings();
     let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes: Arc::new(drop) };
     let downloaded = download.run(listing).await?;
     if !downloaded.gaps.is_empty() {
         return Err(outputs::Error::Incomplete(downloaded.gaps).into());
     }
 
-    let mut warnings = Vec::new();
-    for gap in superseded {
-        warnings.push(format!("{gap}; what a restart has left behind there is missing"));
-    }
     if !downloaded.contested.is_empty() {
         let names = crate::runtime::process::set_aside::some_names(&downloaded.contested);
         warnings.push(format!(
             "several nodes have different versions of {names}, and the first rank's is mounted"
         ));
-    }
-    if source.removed_nodes > 0 {
-        warnings.push(
-            "its job has also run on nodes that the cluster no longer has, whose files are missing"
-                .to_owned(),
-        );
     }
     Ok(warnings)
 }
