@@ -75,11 +75,15 @@ pub struct DataTransfer {
     #[prost(string, tag = "4")]
     pub source_address: ::prost::alloc::string::String,
     /// If the node has such a directory already, the files go into its subdirectory moved-from-NODE.
+    /// The outputs of a job are joined with the node's own.
     #[prost(bool, tag = "5")]
     pub may_nest: bool,
     /// The group of the namespace, if it has one.
     #[prost(uint32, optional, tag = "6")]
     pub group: ::core::option::Option<u32>,
+    /// For outputs: the directory from which the job was submitted. Its copies have the same name.
+    #[prost(string, optional, tag = "7")]
+    pub submit_dir: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataTransferState {
@@ -1167,6 +1171,7 @@ pub mod folder_parts_server {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindOutputsRequest {
+    /// That of the job, or persistentvolumeclaims to read the copies of a claim in the same way.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -6835,6 +6840,22 @@ pub struct FilesCall {
     /// With outputs: whether the job runs in copies of its folder.
     #[prost(bool, tag = "8")]
     pub is_private: bool,
+    /// With outputs: the question is about this claim, not about a job.
+    #[prost(message, optional, tag = "9")]
+    pub claim: ::core::option::Option<ClaimWanted>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimWanted {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The id of the namespace's account, with whose rights a node that isolates users reads it.
+    #[prost(uint32, optional, tag = "3")]
+    pub account: ::core::option::Option<u32>,
+    /// The name of the node, which tells its files from those in other copies of the claim.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
 }
 /// The response is data, each one an encoded CurvePoints, and then end. Without ranges, the only data is a
 /// muster_model::curves::CurveReport as JSON, which lists all curves.

@@ -1,6 +1,7 @@
 //! The classes of the entries in a workspace. Each reader of a workspace selects among them.
 
 use std::ffi::OsStr;
+use std::path::Path;
 
 use muster_model::CheckpointId;
 
@@ -54,4 +55,16 @@ impl Class {
     pub fn is_generated(self) -> bool {
         self >= Self::Cache
     }
+}
+
+/// Whether a file is one of Muster's records about the files beside it. It is copied with them,
+/// because they need it, but is not shown as something that the job has written.
+pub fn is_bookkeeping(path: &Path) -> bool {
+    let names: Vec<&str> = path.iter().map(|name| name.to_str().unwrap_or_default()).collect();
+    let is_in_checkpoint =
+        |pair: &[&str]| pair[1] == ".muster" && CheckpointId::of_folder(pair[0]).is_some();
+    matches!(
+        names[..],
+        [.., ".muster-saved", ".gitignore"] | [.., ".muster-saved", _, "lock" | "snapshots.json"]
+    ) || names.windows(2).any(is_in_checkpoint)
 }

@@ -8,10 +8,11 @@ mod class;
 #[cfg(test)]
 mod histories;
 mod listing;
+pub mod moved;
 mod placement;
 pub mod versions;
 
-pub use class::{CACHE_MARKERS, Class};
+pub use class::{CACHE_MARKERS, Class, is_bookkeeping};
 pub use listing::{
     Area, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine, is_missed,
 };

@@ -59,6 +59,9 @@ pub struct DataRecord {
     /// The node on which moved data was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<NodeId>,
+    /// The other nodes whose outputs were moved into this copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_origins: Vec<NodeId>,
     /// Why the latest move or deletion has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
@@ -172,6 +175,11 @@ impl DataRecord {
     pub fn has_files(&self) -> bool {
         self.bytes != Some(0)
     }
+
+    /// The nodes whose files were moved here.
+    fn origins(&self) -> impl Iterator<Item = NodeId> {
+        self.origin.into_iter().chain(self.further_origins.iter().copied())
+    }
 }
 
 impl Node {
@@ -229,7 +237,7 @@ impl State {
         let key = DataKey::outputs(job, Place::Node(node));
         let is_kept = |record: &DataRecord| record.phase != DataPhase::Discarded;
         let mut copies = self.copies_of(&key).filter(|(_, record)| is_kept(record));
-        match copies.find(|(_, record)| record.origin == Some(node)) {
+        match copies.find(|(_, record)| record.origins().any(|origin| origin == node)) {
             Some((DataKey { place: Place::Node(holder), .. }, _)) => *holder,
             _ => node,
         }
@@ -247,7 +255,8 @@ impl State {
         // been the start of several moves. What others read of a job is written by its rank 0.
         let first = self.replicas_of(job.id).next().map(|(_, replica)| replica.node);
         let mut origins = self.node_id(old).into_iter().chain(first);
-        let moved = origins.find_map(|id| kept.iter().find(|copy| copy.origin == Some(id)))?;
+        let moved =
+            origins.find_map(|id| kept.iter().find(|copy| copy.origins().any(|it| it == id)))?;
         Some(&moved.node)
     }
 

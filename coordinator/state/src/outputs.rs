@@ -107,6 +107,8 @@ impl State {
         let latest = self.gang(id)?.generation;
 
         let mut nodes = status.output_holders.clone();
+        // A node that has taken over the outputs of others stands for the lowest of their ranks.
+        nodes.sort_by_key(|holder| holder.rank);
         if nodes.is_empty() && status.started.is_some() {
             for (replica_id, replica) in self.replicas_of(id) {
                 let rank = replica_id.rank;

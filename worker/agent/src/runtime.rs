@@ -10,15 +10,15 @@ mod logs;
 mod process;
 
 pub use contract::{
-    AdoptedReplica, EventKind, Events, LeaseDeadline, OpenedRuntime, ProcessUsage, ReplicaUsage,
-    Runtime, RuntimeEvent, WorkingFolder,
+    AdoptedReplica, EventKind, Events, LeaseDeadline, MovedOutputs, OpenedRuntime, ProcessUsage,
+    ReplicaUsage, Runtime, RuntimeEvent, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use inputs::{InputCopy, Inputs};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
 pub(crate) use process::{
-    ACCOUNTS_DIR, CLAIMS, MERGE_REQUEST_PREFIX, MODELS_DIR, ORPHANS_DIR, highest_account,
-    release_copy,
+    ACCOUNTS_DIR, CLAIMS, LIST_FILE, MERGE_REQUEST_PREFIX, MODELS_DIR, ORPHANS_DIR,
+    highest_account, moved_list, release_copy,
 };
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};

@@ -11,7 +11,8 @@ use muster_disk::human_size;
 use muster_model::Generation;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
-    Area, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_missed, place,
+    Area, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_bookkeeping, is_missed,
+    place,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
@@ -234,10 +235,14 @@ fn shown(asked: Option<&Path>, location: &Location) -> PathBuf {
     join(asked.unwrap_or(Path::new("")), &location.shown())
 }
 
+fn is_shown(output: &Output) -> bool {
+    output.kind.is_file_or_link() && !is_bookkeeping(&output.location.path)
+}
+
 impl Listing {
-    /// Returns the files and links.
+    /// Returns the files and links, without Muster's own records.
     pub fn files(&self) -> impl Iterator<Item = &Output> {
-        self.outputs.iter().filter(|output| output.kind.is_file_or_link())
+        self.outputs.iter().filter(|output| is_shown(output))
     }
 
     /// Whether the path that was listed is a regular file.
@@ -256,7 +261,7 @@ impl Listing {
         let mut rows = Vec::new();
         for versions in self.outputs.chunk_by(|left, right| left.location == right.location) {
             let mut of_path: Vec<Row<'_>> = Vec::new();
-            for output in versions.iter().filter(|output| output.kind.is_file_or_link()) {
+            for output in versions.iter().filter(|output| is_shown(output)) {
                 let nodes = output.nodes.iter().map(|at| &*self.nodes[*at].record.name);
                 match of_path.iter_mut().find(|row| row.bytes == output.size()) {
                     Some(row) => row.nodes.extend(nodes),

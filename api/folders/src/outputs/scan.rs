@@ -38,6 +38,8 @@ pub struct Found {
     pub mode: u32,
     /// Whether it is a directory that the job may not list.
     pub is_closed: bool,
+    /// The highest class of its directories, and of itself if it is one.
+    pub class: Class,
 }
 
 /// A search that follows no link, and leaves out sockets, pipes and devices.
@@ -69,8 +71,9 @@ impl Scan<'_> {
             };
 
             let mut is_closed = false;
+            let mut class = outer;
             if metadata.is_dir() {
-                let class = outer.max(self.class_of(&path, &absolute));
+                class = outer.max(self.class_of(&path, &absolute));
                 if !(self.is_wanted)(class) {
                     skipped.insert(path);
                     continue;
@@ -92,14 +95,16 @@ impl Scan<'_> {
                 let is_sent = self.is_sent(&path, &absolute, &metadata);
                 let modified = modification_time(&metadata);
                 let version = self.records.history.version(&path, kind, modified);
-                visit(Found { path, version, is_sent, mode: metadata.mode() & 0o777, is_closed })?;
+                let mode = metadata.mode() & 0o777;
+                visit(Found { path, version, is_sent, mode, is_closed, class })?;
             }
         }
 
         for path in unseen {
             if !is_within(&path, |parent| skipped.contains(parent)) {
                 let version = self.records.history.version(&path, Kind::Deleted, 0);
-                visit(Found { path, version, is_sent: false, mode: 0, is_closed: false })?;
+                let class = Class::Ordinary;
+                visit(Found { path, version, is_sent: false, mode: 0, is_closed: false, class })?;
             }
         }
         Ok(())

@@ -166,6 +166,7 @@ async fn request(context: &DataContext, this: &Move) -> Result<wire::DataTransfe
 
     let state = context.driver.applied();
     let account = state.tables().namespace_accounts.get(&this.key.namespace);
+    let job = state.job_of_data(&this.key).and_then(|id| state.job(id));
     Ok(wire::DataTransfer {
         id: this.id,
         data: Some(wire_name(&this.key)),
@@ -173,6 +174,7 @@ async fn request(context: &DataContext, this: &Move) -> Result<wire::DataTransfe
         source_address,
         may_nest: state.may_nest(&this.key, this.to),
         group: account.map(|account| account.id),
+        submit_dir: job.and_then(|job| job.submit_dir.clone()),
     })
 }
 

@@ -3,7 +3,7 @@
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
 use muster_folders::outputs::JobNodes;
-use muster_model::{AccessRole, ErrorCode, Rank, Uid};
+use muster_model::{AccessRole, ErrorCode, Namespace, Rank, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::NoListing;
 use tonic::{Code, Request, Status};
@@ -61,6 +61,9 @@ async fn look_up(
 ) -> Result<Found, Status> {
     let wire::FindOutputsRequest { kind, namespace: job_namespace, name, replica } = request;
     let scope = namespace(&job_namespace)?;
+    if kind == SourceKind::PersistentVolumeClaim.resource() {
+        return look_up_claim(context, &caller, scope, name).await;
+    }
     audit::object("jobs", scope.as_str(), &name);
     caller.require(AccessRole::Editor, Some(&scope), "read files of jobs")?;
 
@@ -82,6 +85,35 @@ async fn look_up(
         let unsupported = |error: NoListing| Status::unimplemented(error.to_string());
         let nodes = calls.nodes_with_outputs(state, id, rank).map_err(unsupported)?;
         Ok(Found { uid: job.uid.clone(), has_outputs: job.has_files_on_nodes(), nodes })
+    });
+    finding.await?
+}
+
+async fn look_up_claim(
+    context: &ApiContext,
+    caller: &Caller,
+    scope: Namespace,
+    name: String,
+) -> Result<Found, Status> {
+    audit::object(SourceKind::PersistentVolumeClaim.resource(), scope.as_str(), &name);
+    caller.require(AccessRole::Editor, Some(&scope), "read files of claims")?;
+
+    let calls = context.calls.clone();
+    let finding = context.read(move |state| {
+        let nodes = calls.nodes_with_claim(state, scope.as_str(), &name);
+        let nodes = nodes.map_err(|error| Status::unimplemented(error.to_string()))?;
+        if state.is_claim_lost(scope.as_str(), &name) {
+            return Err(not_found(format!(
+                "the files of claim {name} are lost; see `muster disk`"
+            )));
+        }
+        if nodes.nodes.is_empty() {
+            return Err(not_found(format!(
+                "no node has files of a claim {name} in namespace {scope}; `muster disk` lists the \
+                 claims that have some"
+            )));
+        }
+        Ok(Found { uid: Uid(String::new()), has_outputs: false, nodes })
     });
     finding.await?
 }

@@ -82,6 +82,52 @@ impl AgentCalls {
         }
         Ok(found)
     }
+
+    /// Returns the nodes with the copies of a claim, whose files are read like outputs.
+    ///
+    /// # Errors
+    /// If one of them cannot list files.
+    pub fn nodes_with_claim(
+        self: &Arc<Self>,
+        state: &State,
+        namespace: &str,
+        name: &str,
+    ) -> Result<JobNodes, NoListing> {
+        let mut found = JobNodes {
+            nodes: Vec::new(),
+            has_copies: true,
+            removed_nodes: 0,
+            max_entries: MAX_LISTED_ENTRIES,
+        };
+        let account = state.tables().namespace_accounts.get(&namespace.to_owned());
+        for (id, copy) in state.holders_of_claim(namespace, name) {
+            let Some((id, node)) = id.and_then(|id| Some((id, state.node(id)?))) else {
+                found.removed_nodes += u32::from(copy.has_files());
+                continue;
+            };
+            if !node.lists_outputs() {
+                return Err(NoListing::OldAgent(node.name.to_string()));
+            }
+
+            let claim = wire::ClaimWanted {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                account: account.map(|account| account.id),
+                node: node.name.to_string(),
+            };
+            // A copy that was empty when it was last measured may have files by now.
+            let record = wire::OutputsNode {
+                name: node.name.to_string(),
+                replica: format!("claim {name}"),
+                generation: 1,
+                must_have_copy: false,
+            };
+            let call = wire::FilesCall { claim: Some(claim), ..wire::FilesCall::default() };
+            let agent = Agent { calls: Arc::clone(self), node: id, call, trial_folder: None };
+            found.nodes.push(Node { record, holder: Arc::new(agent) });
+        }
+        Ok(found)
+    }
 }
 
 /// Whether every node of a generation has its copy by the time that the generation starts.

@@ -222,6 +222,30 @@ impl State {
         }
     }
 
+    /// Returns a node for each copy of a claim, with its record, the main copy first. There is no
+    /// node for a copy that is lost.
+    pub fn holders_of_claim(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Vec<(Option<NodeId>, &DataRecord)> {
+        let sites = Sites::of(self);
+        let claim = Claim::new(self, &sites, namespace, name);
+        let mut holders = Vec::new();
+        for (key, record) in self.copies_of_claim(namespace, name) {
+            let can_answer = |id: &NodeId| {
+                self.node(*id).is_some_and(|node| node.phase.is_ready() && node.lists_outputs())
+            };
+            match record.phase {
+                DataPhase::Discarded => {}
+                DataPhase::Missing => holders.push((None, record)),
+                _ => holders.push((claim.nodes_of(key).into_iter().max_by_key(can_answer), record)),
+            }
+        }
+        holders.sort_by_key(|(_, record)| rank(record));
+        holders
+    }
+
     /// Whether a claim is meant to be a separate directory on each node.
     pub fn is_per_node(&self, namespace: &str, name: &str) -> bool {
         let object = self.tables().objects.get(&claim_object(namespace, name));

@@ -166,6 +166,17 @@ fn finish_move(draft: &mut Draft<'_>, key: &DataKey, source: DataRecord, to: Nod
         }
         _ => DataRecord { node: state.name_of_place(target.place), origin, ..source.clone() },
     };
+    if key.kind == DataKind::Outputs && draft.supports(Feature::OutputHolders) {
+        let own = match key.place {
+            Place::Node(node) => Some(node),
+            Place::Shared => None,
+        };
+        for node in source.origins().chain(own) {
+            if record.origins().all(|known| known != node) {
+                record.further_origins.push(node);
+            }
+        }
+    }
     record.phase = DataPhase::Present;
     draft.set_data(target, Some(record));
     draft.set_data(key.clone(), Some(DataRecord { phase: DataPhase::Discarded, ..source }));
@@ -262,7 +273,7 @@ impl State {
     }
 
     /// Whether moved data goes into a subdirectory if the target has a directory of its own. The
-    /// files that jobs expect in a claim, and outputs, must keep their paths.
+    /// files that jobs expect in a claim must keep their paths. Outputs are joined instead.
     pub fn may_nest(&self, key: &DataKey, to: NodeId) -> bool {
         let data = &self.tables().data;
         let own = data.get(&key.at(self.place_of(key.kind, to)));
@@ -271,6 +282,10 @@ impl State {
         }
         match (key.kind, data.get(key).map(|record| record.role)) {
             (DataKind::Home, _) | (DataKind::Claim, Some(DataRole::Extra)) => true,
+            (DataKind::Outputs, _) => {
+                self.meta().level.supports(Feature::OutputHolders)
+                    && self.node(to).is_some_and(Node::lists_outputs)
+            }
             (DataKind::Claim, _) if self.is_per_node(&key.namespace, &key.name) => true,
             (DataKind::Claim, Some(DataRole::Found)) => {
                 own.is_some_and(|own| own.has_files() && own.role != DataRole::Extra)

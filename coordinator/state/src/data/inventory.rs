@@ -170,6 +170,7 @@ impl<'s> RecordsByPlace<'s> {
             role: DataRole::Found,
             phase: DataPhase::Present,
             origin: None,
+            further_origins: Vec::new(),
             last_error: None,
         };
         if !key.kind.is_original() {
@@ -193,6 +194,7 @@ impl<'s> RecordsByPlace<'s> {
                 record.owner = old.owner.clone();
                 if let (DataKind::Outputs, Place::Node(node)) = (key.kind, other.place) {
                     record.origin = old.origin.or(Some(node));
+                    record.further_origins.clone_from(&old.further_origins);
                 }
                 after.insert(other.clone(), None);
             }

@@ -316,8 +316,12 @@ pub(crate) fn bind_data(
 fn forget_origins(draft: &mut Draft<'_>, job: &Job, slots: &[Slot]) {
     let state = draft.base;
     for (key, record) in state.copies_of(&DataKey::outputs(job, Place::Shared)) {
-        if slots.iter().any(|slot| record.origin == Some(slot.node)) {
-            draft.set_data(key.clone(), Some(DataRecord { origin: None, ..record.clone() }));
+        let is_left = |node: &NodeId| slots.iter().all(|slot| slot.node != *node);
+        if !record.origins().all(|node| is_left(&node)) {
+            let mut record = record.clone();
+            record.origin = record.origin.filter(is_left);
+            record.further_origins.retain(is_left);
+            draft.set_data(key.clone(), Some(record));
         }
     }
 }
@@ -351,6 +355,7 @@ fn record_copies(
             role: DataRole::Extra,
             phase: DataPhase::Reserved,
             origin: None,
+            further_origins: Vec::new(),
             last_error: None,
         });
         if std::mem::take(&mut needs_primary) && (is_writable || copies.is_empty()) {

@@ -109,6 +109,7 @@ fn a_restore_does_not_repeat_a_deletion_or_a_move_of_data() {
             role: DataRole::Primary,
             phase,
             origin: None,
+            further_origins: Vec::new(),
             last_error: None,
         }),
     };

@@ -107,7 +107,8 @@ impl NodeInspector {
                     inspector.data.inventory(&wanted).map(answer::What::Inventory)
                 }
                 question::About::Transfer(request) => {
-                    Some(answer::What::Transfer(inspector.data.transfer(request, &spawner)))
+                    let state = inspector.data.transfer(request, &inspector.runtime, &spawner);
+                    Some(answer::What::Transfer(state))
                 }
                 question::About::File(path) => {
                     // Root must not tell users which other files exist.

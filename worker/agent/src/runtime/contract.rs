@@ -161,6 +161,27 @@ pub trait Runtime: Send + Sync + 'static {
         None
     }
 
+    /// Takes over the outputs of a job from another node, and joins them with this node's. Blocks.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written. Neither side has lost a file then.
+    fn take_over(&self, _moved: &MovedOutputs<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the directory of a claim, with the rights of its namespace's `account`.
+    ///
+    /// # Errors
+    /// When the name is invalid, or the node has no claims.
+    fn claim_folder(
+        &self,
+        _namespace: &muster_model::Namespace,
+        _name: &str,
+        _account: Option<u32>,
+    ) -> io::Result<WorkingFolder> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns the trial folder of a replica's job.
     ///
     /// # Errors
@@ -180,6 +201,17 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> io::Result<WorkingFolder> {
         Err(io::ErrorKind::Unsupported.into())
     }
+}
+
+/// The directory of a job that has arrived from another node.
+#[derive(Debug, Clone, Copy)]
+pub struct MovedOutputs<'a> {
+    pub job: &'a Uid,
+    /// Where it is now, on the file system of the data directory.
+    pub directory: &'a Path,
+    /// The node that it comes from.
+    pub node: &'a str,
+    pub submit_dir: Option<&'a str>,
 }
 
 /// A folder in which replicas run.

@@ -58,6 +58,7 @@ pub(crate) use bases::release as release_copy;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
 pub(crate) use merge::MERGE_REQUEST_PREFIX;
+pub(crate) use merge::moved::{LIST_FILE, moved_list};
 pub(crate) use models::MODELS_DIR;
 pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
@@ -225,6 +226,32 @@ impl Runtime for ProcessRuntime {
 
     fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {
         Some(Arc::new(merge::CopySource(Arc::clone(&self.shared))))
+    }
+
+    fn take_over(&self, moved: &super::MovedOutputs<'_>) -> io::Result<()> {
+        merge::moved::take_over(&self.shared, moved)
+    }
+
+    fn claim_folder(
+        &self,
+        namespace: &muster_model::Namespace,
+        name: &str,
+        account: Option<u32>,
+    ) -> io::Result<WorkingFolder> {
+        if name.starts_with('.') || name.contains('/') || name.is_empty() {
+            return Err(io::Error::other(format!("{name:?} is not the name of a claim")));
+        }
+        let claims = std::fs::canonicalize(&self.shared.config.claims)?.join(namespace.as_str());
+        let account = account.map_or_else(Account::anonymous, |id| {
+            Account::numeric(format!("muster-{namespace}"), id, self.shared.data.home_of(id))
+        });
+        let paths = if claims.try_exists()? { vec![claims.clone()] } else { Vec::new() };
+        let rights = self
+            .shared
+            .config
+            .isolates_users
+            .then(|| muster_privileges::Confinement::new(account, paths));
+        Ok(WorkingFolder { path: claims.join(name), sent: None, rights })
     }
 
     fn trial_folder(&self, query: &LogQuery) -> io::Result<WorkingFolder> {

@@ -184,7 +184,9 @@ impl Layout {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
                 name => name?,
             };
-            let Some(sent) = (self.find_list)(&name) else { return Ok(true) };
+            let sent =
+                (self.find_list)(&name).or_else(|| crate::runtime::moved_list(folder, &name));
+            let Some(sent) = sent else { return Ok(true) };
 
             // What the job has written next to its copy is an output, too.
             let entries: Vec<_> = fs::read_dir(folder.join("copy"))?.collect::<io::Result<_>>()?;
@@ -205,7 +207,9 @@ fn differs(sent: List, copy: &Path) -> io::Result<bool> {
 
     let mut has_output = false;
     Scan { root, top: &records.name, records, is_wanted: Class::is_output }.run(&mut |found| {
-        has_output |= found.is_closed || (!found.is_sent && found.version.kind.is_file_or_link());
+        let is_written = !found.is_sent && found.version.kind.is_file_or_link();
+        has_output |=
+            found.is_closed || (is_written && !muster_outputs::is_bookkeeping(&found.path));
         Ok(())
     })?;
     Ok(has_output)

@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use muster_blobs::{BlobRequest, Chunks, Source};
 use muster_disk::Durability;
 use muster_folders::tree::{self, Sender};
-use muster_model::NAMESPACE_IDS;
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
+use muster_model::{NAMESPACE_IDS, Uid};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use parking_lot::Mutex;
@@ -34,6 +34,7 @@ use tonic::Status;
 use super::{Layout, NodeData, checked, kind_of, open_directory, path_in};
 use crate::agent::blobs::other_agent;
 use crate::agent::trees::{TreeName, fetch_tree};
+use crate::runtime::{LIST_FILE, MovedOutputs, Runtime};
 
 const TRANSFER: TaskKind =
     TaskKind { name: "move-data", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -108,6 +109,7 @@ impl NodeData {
     pub(in crate::agent) fn transfer(
         self: &Arc<Self>,
         request: wire::DataTransfer,
+        runtime: &Arc<dyn Runtime>,
         tasks: &Tasks,
     ) -> wire::DataTransferState {
         let tree = DataTree::from(request.data.clone().unwrap_or_default());
@@ -120,8 +122,9 @@ impl NodeData {
             });
             let data = Arc::clone(self);
             let running = Arc::clone(&transfer);
+            let runtime = Arc::clone(runtime);
             tasks.spawn(TRANSFER, async move {
-                let result = data.receive(request, tree, &running).await;
+                let result = data.receive(request, tree, &running, runtime).await;
                 *running.result.lock() = Some(result.map_err(|error| error.to_string()));
                 Ok::<(), Infallible>(())
             });
@@ -161,6 +164,7 @@ impl NodeData {
         request: wire::DataTransfer,
         tree: DataTree,
         transfer: &Arc<Transfer>,
+        runtime: Arc<dyn Runtime>,
     ) -> Result<(), TransferError> {
         let kind = kind_of(&tree.kind)?;
         let name = format!("{}-{}-{}", request.id, tree.namespace, checked(&tree.name)?);
@@ -185,7 +189,13 @@ impl NodeData {
         };
 
         let finish = move || {
-            let placed = fetched.and_then(|()| Ok(self.layout.place(&arrival, &tree, &request)?));
+            let place = || {
+                if kind == DataKind::Outputs && request.may_nest {
+                    return self.layout.join_outputs(&arrival, &tree.name, &request, &*runtime);
+                }
+                self.layout.place(&arrival, &tree, &request)
+            };
+            let placed = fetched.and_then(|()| Ok(place()?));
             if let Ok(parent) = self.layout.parent(kind, &tree.namespace) {
                 self.sizes.forget(&parent.join(&tree.name));
             }
@@ -210,6 +220,12 @@ impl NodeData {
             let _ = fs::remove_file(&copy);
             let mut copy = File::options().write(true).create_new(true).mode(0o600).open(copy)?;
             io::copy(&mut File::open(account)?, &mut copy)?;
+        }
+        if kind == DataKind::Outputs
+            && let Some(folder) = muster_disk::read_text_optional(&path_in(&directory, "name"))?
+            && let Some(list) = (self.layout.find_list)(&folder)
+        {
+            fs::write(path_in(&directory, LIST_FILE), list.encode())?;
         }
         if kind == DataKind::Claim {
             self.layout.check_target_is_elsewhere(tree)?;
@@ -308,7 +324,26 @@ impl Layout {
         Ok(parent)
     }
 
-    /// Adds the logs and the account of a job, and drops a copy of its folder that has no outputs.
+    /// Adds the outputs of a job that have arrived to those that this node has, if any.
+    fn join_outputs(
+        &self,
+        arrival: &Path,
+        job: &str,
+        request: &wire::DataTransfer,
+        runtime: &dyn Runtime,
+    ) -> io::Result<()> {
+        self.place_logs_and_account(arrival, job)?;
+        runtime.take_over(&MovedOutputs {
+            job: &Uid(job.to_owned()),
+            directory: &arrival.join(DataKind::Outputs.as_str()),
+            node: checked(&request.source_node)?,
+            submit_dir: request.submit_dir.as_deref(),
+        })?;
+        muster_disk::sync_file_system(self.data())
+    }
+
+    /// Drops a copy of a job's folder that has no outputs. Coordinators before 0.5 cannot record
+    /// that outputs were joined.
     fn make_room_for_outputs(&self, arrival: &Path, job: &str) -> io::Result<()> {
         let own = self.parent(DataKind::Outputs, "")?.join(job);
         if own.exists() {
@@ -320,10 +355,13 @@ impl Layout {
             self.release_copy(job)?;
             self.trash(DataKind::Outputs).discard(&own)?;
         }
+        self.place_logs_and_account(arrival, job)
+    }
 
+    fn place_logs_and_account(&self, arrival: &Path, job: &str) -> io::Result<()> {
         let account = arrival.join(DataKind::Outputs.as_str()).join(ACCOUNT_FILE);
-        if account.exists() {
-            let target = self.account_of(job);
+        let target = self.account_of(job);
+        if account.exists() && !self.active_jobs()?.contains(job) {
             DirBuilder::new().recursive(true).mode(0o700).create(target.with_file_name(""))?;
             fs::rename(account, target)?;
         }

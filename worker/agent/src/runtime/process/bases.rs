@@ -222,7 +222,7 @@ fn settle(shared: &Shared, job: &Uid) -> io::Result<()> {
 }
 
 /// Whether a replica or standby of the job is being prepared, or may have processes.
-fn is_in_use(shared: &Shared, job: &Uid) -> bool {
+pub(super) fn is_in_use(shared: &Shared, job: &Uid) -> bool {
     let prefix = format!("{job}-");
     let is_its =
         |path: &Path| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(&prefix));

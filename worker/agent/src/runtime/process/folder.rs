@@ -181,8 +181,12 @@ fn give(copies: &Path, account: &Account) -> io::Result<()> {
 
 /// Returns the path of the copy. It has the original's name, because programs display that name.
 fn copy(copies: &Path, submit_dir: Option<&str>) -> PathBuf {
+    copies.join(copy_name(submit_dir))
+}
+
+pub(super) fn copy_name(submit_dir: Option<&str>) -> &Path {
     let name = submit_dir.and_then(|path| Path::new(path).file_name());
-    copies.join(name.unwrap_or(OsStr::new("folder")))
+    Path::new(name.unwrap_or(OsStr::new("folder")))
 }
 
 /// Returns the job's copy if there is one, or else the directory that the job was submitted from.

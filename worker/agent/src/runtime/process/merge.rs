@@ -8,6 +8,7 @@ mod checkpoints;
 mod copy;
 mod files;
 pub(super) mod mounted;
+pub(super) mod moved;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -176,7 +177,8 @@ impl Merge<'_> {
         };
 
         let node = self.copy.shared.config.node.name.clone();
-        let last = Some(Start { fence, node, nodes: self.gang.to_vec(), is_merged });
+        let nodes = self.gang.to_vec();
+        let last = Some(Start { fence, node, nodes, is_merged, taken_over: Vec::new() });
         let starts = Starts { unpacked: Some(fence), last };
         self.copy.blocking(move |copy| copy.write_starts(&starts)).await?;
         Ok(())
@@ -318,7 +320,9 @@ impl Merge<'_> {
         // Files that were moved to another node stand for the node that wrote them.
         let starts: Vec<Start> = last_starts.values().flatten().cloned().collect();
         for start in starts {
-            last_starts.entry(start.node.clone()).or_default().get_or_insert(start);
+            for node in start.taken_over.iter().chain([&start.node]) {
+                last_starts.entry(node.clone()).or_default().get_or_insert_with(|| start.clone());
+            }
         }
         last_starts
     }

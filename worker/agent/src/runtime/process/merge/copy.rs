@@ -19,13 +19,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
 use super::files;
+use super::moved::moved_list;
 use crate::runtime::process::folder::NAME_FILE;
 use crate::runtime::process::isolation;
 use crate::runtime::process::shared::Shared;
 
-const STARTS_FILE: &str = "starts.json";
-const ABSORBED_FILE: &str = "absorbed.json";
-const MERGED_FILE: &str = "merged.json";
+pub(super) const STARTS_FILE: &str = "starts.json";
+pub(super) const ABSORBED_FILE: &str = "absorbed.json";
+pub(super) const MERGED_FILE: &str = "merged.json";
 
 /// How far the starts of a job on this node have come.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -50,6 +51,9 @@ pub(super) struct Start {
     /// The names of the gang's nodes.
     pub(super) nodes: Vec<String>,
     pub(super) is_merged: bool,
+    /// The other nodes of this start whose outputs were moved into this copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) taken_over: Vec<String>,
 }
 
 /// What a node knows about its copy.
@@ -150,7 +154,7 @@ impl FolderCopy {
     }
 
     pub(super) fn sent_files(&self, folder: &str) -> Option<List> {
-        self.shared.images.sent_files(folder)
+        self.shared.images.sent_files(folder).or_else(|| moved_list(&self.records(), folder))
     }
 
     fn sent_name(&self) -> io::Result<String> {
@@ -158,20 +162,7 @@ impl FolderCopy {
     }
 
     pub(super) fn read_records(&self) -> io::Result<CopyRecords> {
-        let starts_file = self.records().join(STARTS_FILE);
-        let verified = fs::metadata(&starts_file).and_then(|file| file.modified());
-        let history = History {
-            merged: self.merged()?,
-            last_start: self.starts()?.last_fence(),
-            node: self.shared.config.node.name.clone(),
-        };
-        Ok(CopyRecords {
-            name: self.name.clone(),
-            sent: self.sent_files(&self.sent_name()?),
-            history,
-            verified: optional(&starts_file, verified)?,
-            absorbed: self.absorbed()?,
-        })
+        read_records(&self.shared, &self.records(), &self.name)
     }
 
     /// Searches the copy for what the job has changed.
@@ -211,13 +202,36 @@ impl FolderCopy {
     }
 }
 
+/// Reads the records in the directory of a job whose copy is called `name`.
+pub(super) fn read_records(
+    shared: &Shared,
+    directory: &Path,
+    name: &Path,
+) -> io::Result<CopyRecords> {
+    let starts_file = directory.join(STARTS_FILE);
+    let verified = fs::metadata(&starts_file).and_then(|file| file.modified());
+    let history = History {
+        merged: read_record(&directory.join(MERGED_FILE))?,
+        last_start: read_record::<Starts>(&starts_file)?.last_fence(),
+        node: shared.config.node.name.clone(),
+    };
+    let folder = fs::read_to_string(directory.join(NAME_FILE))?;
+    Ok(CopyRecords {
+        name: name.to_owned(),
+        sent: shared.images.sent_files(&folder).or_else(|| moved_list(directory, &folder)),
+        history,
+        verified: optional(&starts_file, verified)?,
+        absorbed: read_record(&directory.join(ABSORBED_FILE))?,
+    })
+}
+
 /// Syncs the record, because the age of the node's files is unknown without it.
-fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
+pub(super) fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     write_atomic_private(path, &serde_json::to_vec(record)?, Durability::Synced)
 }
 
 /// Returns the default if the record has never been written.
-fn read_record<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
+pub(super) fn read_record<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
     let json = match fs::read(path) {
         Ok(json) => json,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(T::default()),

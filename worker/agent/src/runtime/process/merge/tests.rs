@@ -270,6 +270,7 @@ fn a_path_that_leaves_the_copy_is_refused() {
 #[test]
 fn the_nodes_of_the_latest_start_that_do_not_answer_are_named() {
     let start = Start {
+        taken_over: Vec::new(),
         fence: fence(Generation(3)),
         node: "b".to_owned(),
         nodes: vec!["a".to_owned(), "b".to_owned()],
