@@ -23,6 +23,11 @@ use crate::certificate::{CaCertificate, Fingerprint};
 use crate::identity::Identity;
 use crate::tls::{self, TrustAnchor};
 
+/// How much of a stream may be on its way. It fills a fast link with a long round trip.
+const WINDOW_BYTES: u32 = 8 << 20;
+/// Frames of the default size of 16 kB cost a system call each.
+const FRAME_BYTES: u32 = 256 << 10;
+
 /// The server name in every member's certificate. Clients check it whatever address they connect
 /// to, because members can move to other addresses.
 pub const SERVER_NAME: &str = "coordinator.muster.internal";
@@ -99,7 +104,11 @@ impl Dialer {
             return Err(invalid());
         }
         // Always http: the connector below does TLS, not tonic.
-        Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid())
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid())?;
+        Ok(endpoint
+            .max_frame_size(FRAME_BYTES)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(2 * WINDOW_BYTES))
     }
 
     /// A channel that connects on first use.

@@ -51,6 +51,8 @@ const HTTP_TASK: TaskKind =
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
 /// How much of an upload may be on its way. It fills a fast link with a long round trip.
 const WINDOW_BYTES: u32 = 8 << 20;
+/// Frames of the default size of 16 kB cost a system call each.
+const FRAME_BYTES: u32 = 256 << 10;
 
 /// The limit for the requests of a sign-in, which anybody may send.
 const MAX_SIGN_IN_BYTES: usize = 128 << 10;
@@ -260,6 +262,7 @@ async fn linger_after(driver_stopped: &CancellationToken) {
 fn grpc_server() -> Server {
     Server::builder()
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(20)))

@@ -17,10 +17,6 @@ const EXPIRE_DOWNLOADS: TaskKind =
     TaskKind { name: "forget-image-parts", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The HTTP/2 window of a stream, large enough to fill a fast network.
-const WINDOW_BYTES: u32 = 8 << 20;
-/// Frames of the default size of 16 kB cost a system call each.
-const FRAME_BYTES: u32 = 1 << 20;
 
 /// The agent at a peer address, as a source of blobs.
 pub(super) fn other_agent(address: &str, credentials: &Credentials) -> Arc<dyn Source> {
@@ -40,13 +36,7 @@ struct OtherAgent {
 impl OtherAgent {
     fn connect(&self) -> Option<Peer<Credentials>> {
         let dialer = self.credentials.dialer().to_agents();
-        let endpoint = dialer
-            .endpoint(&self.address)
-            .ok()?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .max_frame_size(FRAME_BYTES)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES);
+        let endpoint = dialer.endpoint(&self.address).ok()?.connect_timeout(CONNECT_TIMEOUT);
         Some(Peer::new(InterceptedService::new(
             dialer.channel(&endpoint),
             self.credentials.clone(),
