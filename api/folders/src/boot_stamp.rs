@@ -20,10 +20,17 @@ static STAMP: LazyLock<Option<u32>> = LazyLock::new(|| {
 
 /// A file without a stamp is only verified again, so errors are ignored.
 pub(crate) fn set(path: &Path) {
+    if let Ok(file) = File::open(path) {
+        set_on(&file);
+    }
+}
+
+/// Like [`set`], for an open file.
+pub(crate) fn set_on(file: &File) {
     let Some(stamp) = *STAMP else { return };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = UNIX_EPOCH + Duration::new(now.as_secs().saturating_sub(1), stamp * 1_000);
-    let _ = File::open(path).and_then(|file| file.set_modified(time));
+    let _ = file.set_modified(time);
 }
 
 pub(crate) fn is_set(metadata: &Metadata) -> bool {

@@ -1,7 +1,7 @@
 //! A store as a cache whose entries are folders.
 
 use std::collections::HashSet;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, TryLockError};
 use std::io;
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -10,26 +10,37 @@ use muster_blobs::Digest;
 use muster_disk::{Cache, Entry, assign_shared_sizes};
 
 use crate::error::Error;
-use crate::store::{Store, files_below};
+use crate::store::{CacheLock, Store, files_below};
 
-/// The folders of a store. Nothing is evicted while any process holds a
-/// [`CacheLock`](crate::CacheLock) on it.
+/// The folders of a store. Nothing is evicted while any process holds a [`CacheLock`] on it.
 #[derive(Debug)]
 pub struct FolderCache {
     pub store: Store,
     /// The folders that must be kept, including those that have not arrived completely.
     pub in_use: HashSet<Digest>,
+    pub when_busy: WhenBusy,
+}
+
+/// What an eviction does while others read or write parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenBusy {
+    /// It evicts nothing. For callers that must not be delayed.
+    Skip,
+    /// It waits until they have finished. The caller must not hold a [`CacheLock`].
+    Wait,
 }
 
 impl FolderCache {
-    /// Takes the store's lock exclusively. Returns `None` while another user reads or writes parts.
-    fn try_lock(&self) -> io::Result<Option<File>> {
+    /// Takes the store's lock exclusively. Returns `None` if a busy store is skipped.
+    fn lock(&self, when_busy: WhenBusy) -> io::Result<Option<CacheLock>> {
         let file = self.store.lock().map_err(io::Error::other)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(file)),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) if when_busy == WhenBusy::Wait => file.lock()?,
+            Err(TryLockError::WouldBlock) => return Ok(None),
+            Err(TryLockError::Error(error)) => return Err(error),
         }
+        Ok(Some(CacheLock(file)))
     }
 
     /// The folders that must not be evicted.
@@ -77,7 +88,7 @@ impl Cache for FolderCache {
     }
 
     fn evict(&self, ids: &[String]) -> io::Result<()> {
-        let Some(_lock) = self.try_lock()? else { return Ok(()) };
+        let Some(_lock) = self.lock(self.when_busy)? else { return Ok(()) };
         self.store.drop_copies();
         for folder in ids.iter().filter_map(|id| id.parse().ok()) {
             let _ = fs::remove_file(self.store.marker_path(folder));
@@ -103,7 +114,7 @@ impl Cache for FolderCache {
     }
 
     fn remove_leftovers(&self) {
-        let Ok(Some(_lock)) = self.try_lock() else { return };
+        let Ok(Some(_lock)) = self.lock(WhenBusy::Skip) else { return };
         for leftover in fs::read_dir(self.store.root().join("new")).into_iter().flatten().flatten()
         {
             let path = leftover.path();

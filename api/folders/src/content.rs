@@ -2,17 +2,19 @@
 //! are transferred.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_blobs::{Digest, Hasher};
 
+use crate::parallel;
+
 /// The size of a part. The last part of a file may be smaller.
 pub(crate) const PART_BYTES: u64 = 4 << 20;
-/// The size of the read buffer. It must divide [`PART_BYTES`].
-const BUFFER_BYTES: usize = 256 << 10;
+/// The size of the read buffer.
+const BUFFER_BYTES: usize = 16 << 10;
 /// A file whose status changed more than this many seconds after its stamp may have been rewritten
 /// by a program that restores modification times.
 const MAX_STAMP_DELAY_SECONDS: i64 = 2;
@@ -45,25 +47,21 @@ pub(crate) struct Part {
 impl Content {
     /// Reads and hashes a file.
     pub(crate) fn of_file(path: &Path) -> io::Result<Self> {
-        let mut file = File::open(path)?;
-        let mut hasher = Hasher::default();
+        let file = File::open(path)?;
+        let whole_parts: Vec<u64> = (0..file.metadata()?.len() / PART_BYTES).collect();
+        let hashed = parallel::try_map(&whole_parts, |index| hash_part(&file, *index))?;
+        let mut hashed = hashed.into_iter();
+
+        // The file may have grown or shrunk, so it ends with the first part that is not whole.
         let mut digests = Vec::new();
-        let mut buffer = vec![0; BUFFER_BYTES];
         let mut size = 0;
         loop {
-            let mut length = 0;
-            while length < BUFFER_BYTES
-                && let read @ 1.. = file.read(&mut buffer[length..])?
-            {
-                length += read;
+            let part = hashed.next().map_or_else(|| hash_part(&file, size / PART_BYTES), Ok)?;
+            if part.size > 0 {
+                digests.push(part.digest);
             }
-            hasher.update(&buffer[..length]);
-            size += length as u64;
-            let is_end = length < BUFFER_BYTES;
-            if size % PART_BYTES == 0 && length > 0 || is_end && size % PART_BYTES != 0 {
-                digests.push(std::mem::take(&mut hasher).finish());
-            }
-            if is_end {
+            size += part.size;
+            if part.size < PART_BYTES {
                 return Ok(Self { digests, size });
             }
         }
@@ -81,8 +79,7 @@ impl Content {
 
     /// Marks a new file as having this content, so that [`Self::is_in`] need not read it. The stamp
     /// is the fraction of a second in the modification time, which any write replaces.
-    pub(crate) fn stamp(&self, path: &Path, stamp: Stamp) -> io::Result<()> {
-        let file = File::open(path)?;
+    pub(crate) fn stamp(&self, file: &File, stamp: Stamp) -> io::Result<()> {
         // The previous second keeps the time out of the future.
         let second = u64::try_from(file.metadata()?.ctime() - 1).unwrap_or_default();
         file.set_modified(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds(stamp)))
@@ -144,4 +141,22 @@ impl Content {
             size: PART_BYTES.min(self.size - offset),
         })
     }
+}
+
+/// Hashes one part of a file. Its size is zero if the file ends before it.
+fn hash_part(file: &File, index: u64) -> io::Result<Part> {
+    let offset = index * PART_BYTES;
+    let mut hasher = Hasher::default();
+    let mut buffer = [0; BUFFER_BYTES];
+    let mut size = 0;
+    while size < PART_BYTES {
+        let wanted = BUFFER_BYTES.min((PART_BYTES - size) as usize);
+        let length = file.read_at(&mut buffer[..wanted], offset + size)?;
+        if length == 0 {
+            break;
+        }
+        hasher.update(&buffer[..length]);
+        size += length as u64;
+    }
+    Ok(Part { digest: hasher.finish(), offset, size })
 }

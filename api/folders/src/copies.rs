@@ -3,21 +3,17 @@
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use muster_blobs::Digest;
 
 use crate::boot_stamp;
-use crate::content::Stamp;
+use crate::content::{Content, Stamp};
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
+use crate::parallel;
 use crate::store::{Store, files_below};
-
-/// The maximum number of threads that copy files.
-const MAX_COPY_THREADS: usize = 4;
 
 impl Store {
     /// Atomically unpacks a folder to a directory that does not exist yet.
@@ -170,48 +166,31 @@ impl Store {
             match &entry.kind {
                 EntryKind::Directory => fs::create_dir_all(&path).map_err(Error::io(&path))?,
                 EntryKind::Link(target) => symlink(target, &path).map_err(Error::io(&path))?,
-                EntryKind::File { .. } => files.push(entry),
+                EntryKind::File { content, mode } => files.push((path, content, *mode)),
             }
         }
-        let next = AtomicUsize::new(0);
-        let work = || {
-            while let Some(entry) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                self.copy(entry, &to.join(&entry.path), stamp)?;
-            }
-            Ok(())
-        };
-        let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_COPY_THREADS);
-        thread::scope(|scope| {
-            let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-            let panicked = |_| Err(Error::Protocol("a copy thread panicked"));
-            let mut result = work();
-            for other in others {
-                result = result.and(other.join().unwrap_or_else(panicked));
-            }
-            result
-        })
+
+        parallel::try_map(&files, |(path, content, mode)| {
+            self.copy(content, *mode, path, stamp).map_err(Error::io(path))
+        })?;
+        Ok(())
     }
 
-    fn copy(&self, entry: &Entry, to: &Path, stamp: Stamp) -> Result<(), Error> {
-        let EntryKind::File { content, mode } = &entry.kind else { return Ok(()) };
-        let copied = match content.digests() {
-            [part] => fs::copy(self.part_path(*part), to),
-            parts => self.concatenate(parts, to),
-        };
-        let copied = copied.map_err(Error::io(to))?;
+    /// Concatenates the parts of a file.
+    fn copy(&self, content: &Content, mode: u32, to: &Path, stamp: Stamp) -> io::Result<()> {
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
+        let mut copied = 0;
+        for part in content.digests() {
+            copied += io::copy(&mut File::open(self.part_path(*part))?, &mut file)?;
+        }
         if copied != content.size() {
-            return Err(Error::io(to)(io::Error::other("a part of it is missing")));
+            return Err(io::Error::other("a part of it is missing"));
         }
-        // A file without a stamp only takes longer to compare.
-        let _ = content.stamp(to, stamp);
-        fs::set_permissions(to, Permissions::from_mode(*mode)).map_err(Error::io(to))
-    }
 
-    /// Concatenates parts into one file.
-    fn concatenate(&self, parts: &[Digest], to: &Path) -> io::Result<u64> {
-        let mut file = File::create(to)?;
-        let copy = |part: &Digest| io::copy(&mut File::open(self.part_path(*part))?, &mut file);
-        parts.iter().map(copy).sum()
+        // A file without a stamp only takes longer to compare.
+        let _ = content.stamp(&file, stamp);
+        file.set_permissions(Permissions::from_mode(mode))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use muster_blobs::{BlobRequest, Collection, Digest, Selection, Source, to_folder_part};
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
@@ -11,10 +12,10 @@ use tonic::Status;
 
 use crate::arrivals::Arrivals;
 use crate::error::Error;
-use crate::parts::PartReceiver;
+use crate::parts::{Batch, PartReceiver};
 use crate::store::Store;
 
-/// The number of messages buffered for the writer.
+/// The number of batches buffered for the writer.
 const CHANNEL_CAPACITY: usize = 4;
 
 /// Stores all parts of a stream. `on_part` is called for each complete part, on a thread that
@@ -28,32 +29,31 @@ pub async fn receive(
     mut stream: impl Stream<Item = Result<wire::FolderPart, Status>> + Unpin,
     mut on_part: impl FnMut(Digest) + Send + 'static,
 ) -> Result<Result<(), Status>, Error> {
-    let (parts, mut messages) = mpsc::channel::<wire::FolderPart>(CHANNEL_CAPACITY);
+    let (sender, mut batches) = mpsc::channel::<Batch>(CHANNEL_CAPACITY);
     let mut receiver = PartReceiver::new(store)?;
     let storing = spawn_blocking(move || {
-        while let Some(message) = messages.blocking_recv() {
-            if let Some(part) = receiver.take(&message)? {
-                on_part(part);
+        while let Some(batch) = batches.blocking_recv() {
+            for message in batch.messages {
+                if let Some(part) = receiver.take(&message)? {
+                    on_part(part);
+                }
             }
         }
         Ok(receiver.current())
     });
 
-    let mut ended = Ok(());
-    while let Some(message) = stream.next().await {
-        let sent = match message {
-            Ok(part) => parts.send(part).await.is_ok(),
-            Err(status) => {
-                ended = Err(status);
-                false
-            }
-        };
-        if !sent {
-            break;
+    let ended = loop {
+        let (batch, end) = next_batch(&mut stream).await;
+        // A writer that has stopped returns the reason.
+        if sender.send(batch).await.is_err() {
+            break Ok(());
         }
-    }
+        if let Some(end) = end {
+            break end;
+        }
+    };
 
-    drop(parts);
+    drop(sender);
     let stored = storing.await;
     let incomplete =
         stored.unwrap_or(Err(Error::Protocol("storing the parts of a folder has failed")))?;
@@ -61,6 +61,27 @@ pub async fn receive(
         // The sender's file has been truncated.
         Some(part) if ended.is_ok() => Err(Error::Changed(part)),
         _ => Ok(ended),
+    }
+}
+
+/// Waits for a message, and returns it with those that have already arrived. Also returns how the
+/// stream has ended, if it has.
+async fn next_batch(
+    stream: &mut (impl Stream<Item = Result<wire::FolderPart, Status>> + Unpin),
+) -> (Batch, Option<Result<(), Status>>) {
+    let mut batch = Batch::default();
+    let mut next = stream.next().await;
+    loop {
+        match next {
+            Some(Ok(message)) => batch.push(message),
+            Some(Err(status)) => return (batch, Some(Err(status))),
+            None => return (batch, Some(Ok(()))),
+        }
+        if batch.is_full() {
+            return (batch, None);
+        }
+        let Some(arrived) = stream.next().now_or_never() else { return (batch, None) };
+        next = arrived;
     }
 }
 

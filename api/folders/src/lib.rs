@@ -19,6 +19,7 @@ mod error;
 mod fetch;
 mod list;
 pub mod outputs;
+mod parallel;
 mod parts;
 mod scan;
 mod serve;
@@ -28,7 +29,7 @@ mod writer;
 
 pub use archive_end::check_archive_end;
 pub use arrivals::Arrivals;
-pub use cache::FolderCache;
+pub use cache::{FolderCache, WhenBusy};
 pub use content::Content;
 pub use error::Error;
 pub use fetch::{FetchError, fetch, receive};

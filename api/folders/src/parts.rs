@@ -15,6 +15,27 @@ use crate::store::{CacheLock, Store};
 
 /// The maximum payload of a message.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
+/// The most messages that are passed between threads at once.
+const MAX_BATCH_MESSAGES: usize = 256;
+
+/// Messages that are passed between threads together. Waking a thread for each small file would
+/// take longer than reading or writing it.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) messages: Vec<wire::FolderPart>,
+    bytes: usize,
+}
+
+impl Batch {
+    pub(crate) fn push(&mut self, message: wire::FolderPart) {
+        self.bytes += message.data.len();
+        self.messages.push(message);
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes >= MAX_MESSAGE_BYTES || self.messages.len() >= MAX_BATCH_MESSAGES
+    }
+}
 
 /// Reads one part as a sequence of messages.
 pub(crate) struct PartSender {
@@ -30,7 +51,9 @@ impl PartSender {
     /// Reads a part from a file, which may have grown since it was hashed.
     pub(crate) fn new(path: &Path, part: Part) -> Result<Self, Error> {
         let mut file = File::open(path).map_err(Error::io(path))?;
-        file.seek(SeekFrom::Start(part.offset)).map_err(Error::io(path))?;
+        if part.offset > 0 {
+            file.seek(SeekFrom::Start(part.offset)).map_err(Error::io(path))?;
+        }
         let Part { digest: part, size, .. } = part;
         let path = path.to_owned();
         let bytes = Box::new(file);
@@ -78,6 +101,7 @@ struct IncompletePart {
     hasher: Hasher,
     path: PathBuf,
     file: File,
+    is_stored: bool,
 }
 
 impl PartReceiver {
@@ -108,7 +132,8 @@ impl PartReceiver {
             let (path, file) = self.store.create_temp_file()?;
             let remaining = message.size;
             let hasher = Hasher::default();
-            self.current = Some(IncompletePart { digest, remaining, hasher, path, file });
+            self.current =
+                Some(IncompletePart { digest, remaining, hasher, path, file, is_stored: false });
         }
 
         let Some(current) = &mut self.current else {
@@ -131,14 +156,16 @@ impl PartReceiver {
             return Err(Error::Changed(complete.digest));
         }
 
-        self.store.put(&complete.path, complete.digest)?;
+        self.store.put(&complete.path, &complete.file, complete.digest)?;
+        complete.is_stored = true;
         Ok(Some(complete.digest))
     }
 }
 
 impl Drop for IncompletePart {
     fn drop(&mut self) {
-        // The temporary file still exists unless the part was moved into the store.
-        let _ = fs::remove_file(&self.path);
+        if !self.is_stored {
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }

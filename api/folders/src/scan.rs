@@ -3,13 +3,12 @@
 mod ignored;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::convert::Infallible;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
@@ -21,6 +20,7 @@ use crate::content::{Content, Part};
 use crate::digest_cache::DigestCache;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
+use crate::parallel;
 use crate::parts::PartSender;
 
 /// The ignore file that applies in addition to `.gitignore`.
@@ -43,8 +43,6 @@ const CREDENTIAL_FILES: [&str; 10] = [
     "id_rsa",
     "id_ed25519",
 ];
-/// The maximum number of threads that hash files.
-const MAX_HASH_THREADS: usize = 4;
 
 /// The maximum size of a folder.
 #[derive(Debug, Clone, Copy)]
@@ -503,37 +501,15 @@ fn hash(
     additions: &Additions,
     cache: &DigestCache,
 ) -> Result<Vec<(File, Content)>, Error> {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        let mut hashed = Vec::new();
-        while let index = next.fetch_add(1, Ordering::Relaxed)
-            && let Some(File { path, source, metadata }) = files.get(index)
-        {
-            let content = match cache.content(path, metadata) {
-                Some(content) => Ok(content),
-                None => Content::of_file(source),
-            };
-            hashed.push((index, content));
-        }
-        hashed
-    };
-
-    let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_HASH_THREADS);
-    let mut results: Vec<_> = thread::scope(|scope| {
-        let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-        let mut results = work();
-        // A thread that has panicked leaves a gap, which the assertion below detects.
-        for other in others {
-            results.extend(other.join().unwrap_or_default());
-        }
-        results
+    // Every unreadable file is reported, so none of them stops the work.
+    let Ok(results) = parallel::try_map(&files, |File { path, source, metadata }| {
+        let cached = cache.content(path, metadata);
+        Ok::<_, Infallible>(cached.map_or_else(|| Content::of_file(source), Ok))
     });
-    results.sort_by_key(|(index, _)| *index);
-    assert_eq!(results.len(), files.len(), "every file was hashed");
 
     let mut hashed = Vec::new();
     let mut failed = Vec::new();
-    for (file, (_, content)) in files.into_iter().zip(results) {
+    for (file, content) in files.into_iter().zip(results) {
         match content {
             Ok(content) => hashed.push((file, content)),
             Err(error) if !has_vanished(&error) => {

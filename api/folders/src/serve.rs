@@ -1,11 +1,10 @@
 //! Serves the parts in this machine's store to other machines.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures_util::stream;
-use muster_blobs::{
-    BlobChunk, BlobRequest, Chunks, Collection, Digest, Selection, Source, from_folder_part,
-};
+use futures_util::{TryStreamExt as _, stream};
+use muster_blobs::{BlobRequest, Chunks, Collection, Digest, Selection, Source, from_folder_part};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
@@ -13,7 +12,7 @@ use tonic::Status;
 use crate::arrivals::Arrivals;
 use crate::content::Part;
 use crate::error::Error;
-use crate::parts::PartSender;
+use crate::parts::{Batch, PartSender};
 use crate::store::Store;
 
 /// How long a request waits for this machine to start fetching the folder, since another node of
@@ -33,7 +32,7 @@ pub struct FolderSource {
 struct Transfer {
     source: FolderSource,
     folder: Digest,
-    wanted: std::vec::IntoIter<Digest>,
+    wanted: VecDeque<Digest>,
     started_at: Instant,
     current: Option<PartSender>,
 }
@@ -46,32 +45,40 @@ impl FolderSource {
 }
 
 impl Transfer {
-    /// Returns the next chunk, or `None` when no further requested part is available or
+    /// Returns the next messages, or `None` when no further requested part is available or
     /// expected soon.
-    async fn next(mut self) -> Result<Option<(BlobChunk, Self)>, Status> {
-        loop {
-            let mut sender = match self.current.take() {
-                Some(sender) => sender,
-                None => {
-                    let Some(part) = self.wanted.next() else { return Ok(None) };
-                    if !self.wait(part).await {
-                        return Ok(None);
-                    }
-                    let path = self.source.store.part_path(part);
-                    let size =
-                        path.metadata().map_err(|error| Status::unavailable(error.to_string()));
-                    let part = Part { digest: part, offset: 0, size: size?.len() };
-                    PartSender::new(&path, part).map_err(unavailable)?
-                }
-            };
-            let read = spawn_blocking(move || sender.next().map(|message| (message, sender))).await;
-            let read = read.map_err(|error| Status::internal(error.to_string()))?;
-            let (message, sender) = read.map_err(unavailable)?;
-            if let Some(message) = message {
-                self.current = Some(sender);
-                return Ok(Some((from_folder_part(message), self)));
+    async fn next(mut self) -> Result<Option<(Batch, Self)>, Status> {
+        if self.current.is_none() {
+            let Some(part) = self.wanted.front() else { return Ok(None) };
+            if !self.wait(*part).await {
+                return Ok(None);
             }
         }
+        let read = spawn_blocking(move || self.read().map(|batch| (batch, self))).await;
+        let read = read.map_err(|error| Status::internal(error.to_string()))?;
+        read.map(Some).map_err(|error| Status::unavailable(error.to_string()))
+    }
+
+    /// Reads until the batch is full, or the next part is not in the store. Blocks.
+    fn read(&mut self) -> Result<Batch, Error> {
+        let mut batch = Batch::default();
+        while !batch.is_full() {
+            if let Some(sender) = &mut self.current {
+                match sender.next()? {
+                    Some(message) => batch.push(message),
+                    None => self.current = None,
+                }
+                continue;
+            }
+
+            let Some(&digest) = self.wanted.front() else { break };
+            let path = self.source.store.part_path(digest);
+            let Ok(file) = path.metadata() else { break };
+            self.current =
+                Some(PartSender::new(&path, Part { digest, offset: 0, size: file.len() })?);
+            self.wanted.pop_front();
+        }
+        Ok(batch)
     }
 
     /// Waits for a part that is being fetched, and returns whether it is available.
@@ -95,10 +102,6 @@ impl Transfer {
     }
 }
 
-fn unavailable(error: Error) -> Status {
-    Status::unavailable(error.to_string())
-}
-
 #[tonic::async_trait]
 impl Source for FolderSource {
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
@@ -111,9 +114,11 @@ impl Source for FolderSource {
             return Err(Status::invalid_argument("request whole parts of a folder, by digest"));
         };
         let source = self.clone();
-        let wanted = wanted.into_iter();
+        let wanted = wanted.into();
         let started_at = Instant::now();
         let transfer = Transfer { source, folder, wanted, started_at, current: None };
-        Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
+        let batches = stream::try_unfold(transfer, Transfer::next);
+        let messages = batches.map_ok(|batch| stream::iter(batch.messages.into_iter().map(Ok)));
+        Ok(Box::pin(messages.try_flatten().map_ok(from_folder_part)))
     }
 }

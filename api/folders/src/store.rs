@@ -33,9 +33,16 @@ pub struct Store {
     root: PathBuf,
 }
 
-/// Prevents eviction from the store while it is held.
+/// Prevents others from evicting from the store while it is held.
 #[derive(Debug)]
-pub struct CacheLock(#[allow(dead_code, reason = "it is the lock")] File);
+pub struct CacheLock(pub(crate) File);
+
+impl Drop for CacheLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread is starting has the file open too.
+        let _ = self.0.unlock();
+    }
+}
 
 impl Store {
     /// Opens a store, creating its directories if needed.
@@ -201,9 +208,9 @@ impl Store {
         Ok((path, file))
     }
 
-    /// Moves a complete part from its temporary file into the store.
-    pub(crate) fn put(&self, new: &Path, part: Digest) -> Result<(), Error> {
-        boot_stamp::set(new);
+    /// Moves a complete part from its temporary `file`, whose path is `new`, into the store.
+    pub(crate) fn put(&self, new: &Path, file: &File, part: Digest) -> Result<(), Error> {
+        boot_stamp::set_on(file);
         let part_path = self.part_path(part);
         let moved = match fs::rename(new, &part_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::{
-    Arrivals, Digest, Error, FetchError, FolderCache, FolderSource, Limits, List, PartReceiver,
-    Scan, Store, fetch,
+    Arrivals, Digest, Error, FetchError, FolderCache, FolderSource, FolderWriter, Limits, List,
+    PartReceiver, Scan, Store, WhenBusy, fetch,
 };
 
 const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000 };
@@ -65,8 +65,11 @@ impl Fixture {
     }
 
     fn shrink(&self, limit: u64, in_use: &[Digest]) {
-        let cache =
-            FolderCache { store: self.store.clone(), in_use: in_use.iter().copied().collect() };
+        let cache = FolderCache {
+            store: self.store.clone(),
+            in_use: in_use.iter().copied().collect(),
+            when_busy: WhenBusy::Skip,
+        };
         muster_disk::shrink(&cache, limit).unwrap();
     }
 
@@ -386,7 +389,7 @@ fn nothing_is_evicted_while_the_kept_folders_or_their_lists_are_unreadable() {
     fixture.send(&scan).unwrap();
     let store = &fixture.store;
     store.keep(&[scan.digest].into()).unwrap();
-    let cache = FolderCache { store: store.clone(), in_use: [].into() };
+    let cache = FolderCache { store: store.clone(), in_use: [].into(), when_busy: WhenBusy::Skip };
     let aside = fixture.dir.path().join("aside");
 
     for path in [store.root().join("kept"), store.part_path(scan.digest)] {
@@ -400,4 +403,37 @@ fn nothing_is_evicted_while_the_kept_folders_or_their_lists_are_unreadable() {
         fs::rename(&aside, &path).unwrap();
         assert!(store.missing(scan.digest).unwrap().is_empty());
     }
+}
+
+#[test]
+fn a_busy_store_is_shrunk_once_it_is_free_by_those_who_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let writer = FolderWriter::new(&store).unwrap();
+    let folder = writer.finish().unwrap();
+    let shrink = |when_busy| {
+        let cache = FolderCache { store: store.clone(), in_use: [].into(), when_busy };
+        muster_disk::shrink(&cache, 0).unwrap();
+    };
+
+    shrink(WhenBusy::Skip);
+    assert_eq!(store.missing(folder).unwrap(), []);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| shrink(WhenBusy::Wait));
+        drop(writer);
+    });
+    assert_eq!(store.missing(folder).unwrap(), [folder]);
+}
+
+#[test]
+fn a_lease_ends_although_its_file_is_still_open_elsewhere() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let lease = store.lease().unwrap();
+    // A child process has such a copy between its fork and its exec.
+    let _inherited = lease.0.try_clone().unwrap();
+
+    drop(lease);
+    store.lock().unwrap().try_lock().unwrap();
 }

@@ -83,7 +83,7 @@ impl FolderWriter {
         if !self.store.has(part, bytes.len() as u64) {
             let (path, mut file) = self.store.create_temp_file()?;
             let written = file.write_all(bytes).map_err(Error::io(&path));
-            let stored = written.and_then(|()| self.store.put(&path, part));
+            let stored = written.and_then(|()| self.store.put(&path, &file, part));
             stored.inspect_err(|_| drop(fs::remove_file(&path)))?;
         }
         Ok(part)
@@ -97,7 +97,7 @@ mod tests {
     use muster_disk::shrink;
 
     use super::*;
-    use crate::cache::FolderCache;
+    use crate::cache::{FolderCache, WhenBusy};
 
     fn write(store: &Store, path: &str, bytes: &[u8]) -> Result<Digest, Error> {
         let mut writer = FolderWriter::new(store)?;
@@ -125,7 +125,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path()).unwrap();
         let folder = write(&store, "weights", b"x").unwrap();
-        let cache = FolderCache { store: store.clone(), in_use: HashSet::new() };
+        let cache =
+            FolderCache { store: store.clone(), in_use: HashSet::new(), when_busy: WhenBusy::Skip };
 
         store.keep(&HashSet::from([folder])).unwrap();
         shrink(&cache, 0).unwrap();

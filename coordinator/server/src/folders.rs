@@ -13,7 +13,7 @@ use muster_blobs::{Peer, Source};
 use muster_controllers::model_versions::Model;
 use muster_controllers::{Experiments, ended_at};
 use muster_driver::{Driver, DriverError};
-use muster_folders::{Arrivals, Digest, FolderCache, Store, fetch};
+use muster_folders::{Arrivals, Digest, FolderCache, Store, WhenBusy, fetch};
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::MODELS;
 use muster_kinds::pipelines::{RECURRING, RUNS, RunState};
@@ -175,7 +175,11 @@ pub(crate) async fn replicate(
             in_use(state)
         });
         if !driver.role().leads && !versions.is_subset(&needed) {
-            let cache = FolderCache { store: store.clone(), in_use: needed.clone() };
+            let cache = FolderCache {
+                store: store.clone(),
+                in_use: needed.clone(),
+                when_busy: WhenBusy::Skip,
+            };
             let known = versions.clone();
             let evicting = spawn_blocking(move || eviction::evict_removed(&cache, known));
             match evicting.await.map_err(|_| DriverError::Stopping)? {

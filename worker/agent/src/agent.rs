@@ -18,6 +18,7 @@ mod enrol;
 mod environments;
 mod exec;
 mod files;
+mod folder_upkeep;
 mod gpus;
 mod health;
 mod identity;

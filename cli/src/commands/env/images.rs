@@ -65,7 +65,7 @@ pub(super) fn pull(
     let _held = images
         .pull(image, &variables, &mut |text| spinner.set_message(&text))
         .map_err(image_failure)?;
-    caches.enforce_budget(&[]);
+    caches.enforce_budget();
     spinner.finish(&format!("image {image} is ready"));
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_disk::Cache as _;
 use muster_driver::{Driver, DriverError};
-use muster_folders::{Digest, FolderCache, Store};
+use muster_folders::{Digest, FolderCache, Store, WhenBusy};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::task::spawn_blocking;
 
@@ -56,7 +56,7 @@ impl Evictor {
             let limit = limit.saturating_add(models::stored_bytes(&state));
             let mut in_use = in_use(&state);
             in_use.extend(arriving);
-            muster_disk::shrink(&FolderCache { store, in_use }, limit)
+            muster_disk::shrink(&FolderCache { store, in_use, when_busy: WhenBusy::Skip }, limit)
         });
         Ok(shrinking.await.map_err(io::Error::other)??)
     }

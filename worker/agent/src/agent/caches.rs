@@ -10,7 +10,7 @@ use muster_disk::{
     BudgetUsage, Cache, CacheUsage, Durability, FileSystem, Pool, PooledCache, write_atomic_private,
 };
 use muster_environments::EnvironmentStore;
-use muster_folders::FolderCache;
+use muster_folders::{FolderCache, WhenBusy};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -97,9 +97,19 @@ impl NodeCaches {
     }
 
     /// Evicts unused entries until the caches are within their budget. Failures are logged. Blocks.
-    pub fn enforce_budget(&self, folders_in_use: &[Digest]) {
+    pub fn enforce_budget(&self) {
+        self.evict(None);
+    }
+
+    /// Like [`Self::enforce_budget`], after a job has used `folder`, which is kept. It waits for
+    /// other users of the folders, because nothing may come later to make room for this one.
+    pub(super) fn make_room_for(&self, folder: Digest) {
+        self.evict(Some(folder));
+    }
+
+    fn evict(&self, new_folder: Option<Digest>) {
         for kinds in self.pools() {
-            let open = |kind: &CacheKind| Some((*kind, self.open(*kind, folders_in_use)?));
+            let open = |kind: &CacheKind| Some((*kind, self.open(*kind, new_folder)?));
             let caches: Vec<_> = kinds.iter().filter_map(open).collect();
             let members = caches
                 .iter()
@@ -116,7 +126,7 @@ impl NodeCaches {
         let measure = |kind: &CacheKind| CacheUsage {
             name: kind.name(),
             path: self.path(*kind),
-            size: self.open(*kind, &[]).map_or(0, |cache| cache.usage()),
+            size: self.open(*kind, None).map_or(0, |cache| cache.usage()),
         };
         let pools = self.pools().into_iter().map(|kinds| BudgetUsage {
             limit: Some(self.limit(&kinds)).filter(|limit| *limit < u64::MAX),
@@ -175,7 +185,7 @@ impl NodeCaches {
 
     /// Opens a cache if it exists. Errors are ignored here because the code that fills the cache
     /// reports them.
-    fn open(&self, kind: CacheKind, folders_in_use: &[Digest]) -> Option<Box<dyn Cache>> {
+    fn open(&self, kind: CacheKind, new_folder: Option<Digest>) -> Option<Box<dyn Cache>> {
         let path = self.path(kind);
         if !path.exists() {
             return None;
@@ -186,7 +196,8 @@ impl NodeCaches {
             CacheKind::Models => Box::new(muster_models::Store::new(path)),
             CacheKind::Folders => Box::new(FolderCache {
                 store: muster_folders::Store::open(&path).ok()?,
-                in_use: folders_in_use.iter().copied().collect(),
+                in_use: new_folder.into_iter().collect(),
+                when_busy: if new_folder.is_some() { WhenBusy::Wait } else { WhenBusy::Skip },
             }),
         })
     }

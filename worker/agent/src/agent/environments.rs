@@ -140,7 +140,7 @@ impl Images for MappedImages {
 
     fn enforce_budget(&self) {
         if let Some(caches) = &self.caches {
-            caches.enforce_budget(&[]);
+            caches.enforce_budget();
         }
     }
 
@@ -231,7 +231,7 @@ impl MappedImages {
                 warn!(%error, "jobs may start slowly until their environment is compiled");
             }
             if let Some(caches) = caches {
-                caches.enforce_budget(&[]);
+                caches.enforce_budget();
             }
         })?;
         Ok(())

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::blobs::other_agent;
 use super::caches::{CacheKind, NodeCaches};
+use super::folder_upkeep::{FolderUpkeep, UsedFolder};
 use super::link::{Link, explain};
 
 /// How long a parent's folder may be unavailable, as it is while a leader is elected or an agent
@@ -62,11 +63,13 @@ pub(super) struct SentFolders {
     caches: NodeCaches,
     arrivals: Arrivals,
     link: Link,
+    upkeep: FolderUpkeep,
 }
 
 impl SentFolders {
     pub(super) fn new(caches: NodeCaches, link: Link) -> Self {
-        Self { caches, arrivals: Arrivals::default(), link }
+        let upkeep = FolderUpkeep::start(caches.clone());
+        Self { caches, arrivals: Arrivals::default(), link, upkeep }
     }
 
     /// The store as a source for other agents.
@@ -92,15 +95,7 @@ impl SentFolders {
         }
 
         drop(lease);
-        let caches = self.caches.clone();
-        thread::spawn(move || {
-            // The job has priority. On Linux this call affects only the current thread.
-            let _ = rustix::process::setpriority_process(None, 19);
-            caches.enforce_budget(&[folder]);
-            // Without this copy, the next job only takes longer to start.
-            let _ = store.prepare(folder, caches.share(CacheKind::Folders));
-        });
-
+        self.upkeep.request(UsedFolder { store, folder, is_copied: true });
         Ok(())
     }
 
@@ -115,11 +110,7 @@ impl SentFolders {
         work(&store, folder);
 
         drop(lease);
-        let caches = self.caches.clone();
-        thread::spawn(move || {
-            let _ = rustix::process::setpriority_process(None, 19);
-            caches.enforce_budget(&[folder]);
-        });
+        self.upkeep.request(UsedFolder { store, folder, is_copied: false });
         Ok(())
     }
 

@@ -336,7 +336,7 @@ fn open_caches(
         Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
     // This also removes partial builds and deletions left by a killed agent.
     tasks.spawn(CACHE_CLEANUP, async move {
-        tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
+        tokio::task::spawn_blocking(move || caches.enforce_budget()).await
     });
     Ok((folders, images))
 }
