@@ -5,7 +5,9 @@ use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::{PACKAGES, PIN_MODEL, Scope};
 use muster_model::routes::notebook as route;
 use muster_model::service::Endpoint;
-use muster_model::{NameError, is_dns1035_label, is_dns1123_subdomain};
+use muster_model::{
+    NameError, StorageUri, StorageUriError, is_dns1035_label, is_dns1123_subdomain,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -115,17 +117,18 @@ impl<'a> LogsPath<'a> {
     /// # Errors
     /// When it has none of the forms, or leaves its folder.
     pub fn parse(text: &'a str) -> Result<Self, InvalidLogsPath> {
-        let (scheme, rest) = text.split_once("://").ok_or(InvalidLogsPath::Form)?;
-        if rest.split('/').any(|part| part == "..") || rest.contains(char::is_control) {
-            return Err(InvalidLogsPath::Unsafe);
-        }
-
-        let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
-        match scheme {
-            "pvc" if is_dns1123_subdomain(name) => Ok(Self::Claim { name, path }),
-            "job" if is_dns1123_subdomain(name) => Ok(Self::Job { name, path }),
-            "s3" if !name.is_empty() => Ok(Self::Bucket { uri: text, package: "boto3" }),
-            "gs" if !name.is_empty() => Ok(Self::Bucket { uri: text, package: "gcsfs" }),
+        // `StorageUri` trims the slashes of a path, but here a leading one makes it absolute.
+        let path = text.splitn(4, '/').nth(3).unwrap_or_default();
+        match StorageUri::parse(text) {
+            Ok(StorageUri::Claim { name, .. }) if is_dns1123_subdomain(name) => {
+                Ok(Self::Claim { name, path })
+            }
+            Ok(StorageUri::JobFile { job: name, .. }) if is_dns1123_subdomain(name) => {
+                Ok(Self::Job { name, path })
+            }
+            Ok(StorageUri::S3) => Ok(Self::Bucket { uri: text, package: "boto3" }),
+            Ok(StorageUri::Gcs) => Ok(Self::Bucket { uri: text, package: "gcsfs" }),
+            Err(StorageUriError::UnsafePath) => Err(InvalidLogsPath::Unsafe),
             _ => Err(InvalidLogsPath::Form),
         }
     }
@@ -252,6 +255,14 @@ mod tests {
             pod["metadata"]["name"] = "curves-0".into();
             pod["spec"]["restartPolicy"] = "Never".into();
             assert!(is_admitted(&pod), "{path}");
+        }
+    }
+
+    #[test]
+    fn the_path_in_a_job_keeps_its_slashes() {
+        for path in ["", "logs/", "/data/logs"] {
+            let text = format!("job://train/{path}");
+            assert_eq!(LogsPath::parse(&text), Ok(LogsPath::Job { name: "train", path }));
         }
     }
 
