@@ -3,9 +3,10 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
 
-use muster_tests::{Gpus, Instance, Job, Outcome, Role, image_archive, skip, until};
+use muster_tests::{
+    Gpus, Instance, Job, Outcome, Role, image_archive, skip, until, write_executable,
+};
 use serde_json::{Value, json};
 
 const GPU: &str = "nvidia.com/gpu";
@@ -103,14 +104,7 @@ fn check_isolation(flags: &[&str], error: &str) {
     let wrapper = gpus.path().join("muster");
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
-
-    // Write the file from another process: it could not be executed if this one forked while
-    // holding it open.
-    let written = Command::new("sh")
-        .args(["-c", "echo \"$0\" >$1; chmod +x $1", &text])
-        .arg(&wrapper)
-        .status();
-    assert!(written.expect("a shell").success());
+    write_executable(&wrapper, &text);
 
     instance.binary = Some(wrapper);
     instance.start(Role::Up);

@@ -17,7 +17,7 @@ use std::process::Command;
 
 use muster_tests::{
     Gpus, Instance, Job, Outcome, Role, image_archive, muster_binary, replica_processes, skip,
-    until,
+    until, write_executable,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -193,11 +193,7 @@ fn write_wrapper(folder: &Path) {
 
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
-    // Write the file from another process: it could not be executed if this one forked while
-    // holding it open.
-    let mut write = Command::new("sh");
-    write.args(["-c", "echo \"$0\" >$1; chmod +x $1", &text]).arg(folder.join("muster"));
-    assert!(write.status().expect("a shell").success());
+    write_executable(&folder.join("muster"), &text);
 }
 
 fn annotate(job: Job, name: &str, value: &str) -> Job {

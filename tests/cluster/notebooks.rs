@@ -1,6 +1,6 @@
 //! Notebooks: their life with kubectl, and JupyterLab in a browser.
 
-use muster_tests::{Browser, Instance, Role, Tab, until};
+use muster_tests::{Browser, Instance, Role, Tab, until, write_executable};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
@@ -65,11 +65,7 @@ pub(crate) fn up_in_container(mut instance: Instance) -> Option<Instance> {
     let folder = tempfile::tempdir().unwrap();
     let wrapper = folder.path().join("muster");
     let binary = muster_tests::muster_binary().display();
-    // A file that this process has open for writing could not be executed.
-    let mut write = std::process::Command::new("sh");
-    write.args(["-c", "echo \"$0\" >$1; chmod +x $1"]);
-    write.arg(format!("#!/bin/sh\n{IN_CONTAINER} {binary} \"$@\"")).arg(&wrapper);
-    assert!(write.status().unwrap().success());
+    write_executable(&wrapper, &format!("#!/bin/sh\n{IN_CONTAINER} {binary} \"$@\""));
 
     instance.binary = Some(wrapper);
     instance.start(Role::Up);

@@ -28,6 +28,14 @@ pub fn muster_binary() -> &'static PathBuf {
     })
 }
 
+/// Writes a script that can be started at once, such as a wrapper of the binary.
+pub fn write_executable(path: &Path, script: &str) {
+    // Another process writes it: it could not be executed if this one forked while holding it open.
+    let mut write = Command::new("sh");
+    write.args(["-c", "echo \"$0\" >$1; chmod +x $1", script]).arg(path);
+    assert!(write.status().expect("a shell").success());
+}
+
 fn named_binary() -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os("MUSTER_TEST_BINARY")?);
     assert!(

@@ -30,7 +30,7 @@ mod wait;
 
 pub use binary::{
     OperatorBinaries, Outcome, muster, muster_binary, operator_binaries, released_binary,
-    remove_user_settings,
+    remove_user_settings, write_executable,
 };
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;

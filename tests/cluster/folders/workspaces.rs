@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Instance, Job, Outcome, Role, muster_binary, skip, until};
+use muster_tests::{Instance, Job, Outcome, Role, muster_binary, skip, until, write_executable};
 use serde_json::json;
 
 /// Enough for the jobs of a folder to share one copy of it.
@@ -37,10 +37,7 @@ fn up_as_user() -> Instance {
         "#!/bin/sh\nexec unshare --user --map-user=4321 --map-group=4321 '{}' \"$@\"",
         muster_binary().display()
     );
-    // A file that this process has open for writing could not be executed.
-    let mut write = Command::new("sh");
-    write.args(["-c", "echo \"$0\" >$1; chmod +x $1", &script]).arg(&wrapper);
-    assert!(write.status().unwrap().success());
+    write_executable(&wrapper, &script);
 
     instance.binary = Some(wrapper);
     instance.start(Role::Up);

@@ -1,9 +1,8 @@
 //! An ordinary user who may not mount anything.
 
 use std::fs;
-use std::process::Command;
 
-use muster_tests::{Instance, Outcome, Role, muster_binary, skip};
+use muster_tests::{Instance, Outcome, Role, muster_binary, skip, write_executable};
 use serde_json::{Value, json};
 
 /// Starts Muster as uid 4321, with a limit of zero for one kind of namespaces.
@@ -21,10 +20,7 @@ pub(crate) fn up_without(kind: &str) -> Option<Instance> {
             exec setpriv --inh-caps=-all --ambient-caps=-all \"$@\"' sh '{}' \"$@\"",
         muster_binary().display()
     );
-    // A file that this process has open for writing could not be executed.
-    let mut write = Command::new("sh");
-    write.args(["-c", "echo \"$0\" >$1; chmod +x $1", &script]).arg(&wrapper);
-    assert!(write.status().unwrap().success());
+    write_executable(&wrapper, &script);
 
     instance.binary = Some(wrapper);
     instance.start(Role::Up);
