@@ -8,6 +8,7 @@ use muster_model::annotations::RESUME;
 use muster_model::steps::REFRESH_PREFIX;
 use serde_json::Value;
 
+use crate::cluster::workspace::manifests::annotate;
 use crate::exit::Failure;
 use crate::output::Spinner;
 use crate::target::get_request;
@@ -18,20 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Turns a job's manifest into a request to run again.
 pub(crate) fn request(manifest: &mut Value) {
-    annotate(manifest, jiff::Timestamp::now().to_string());
+    annotate(manifest, RESUME, jiff::Timestamp::now().to_string());
 }
 
 /// Like [`request`], but the job also downloads its models and data sets again.
 pub(crate) fn request_with_current_files(manifest: &mut Value) {
-    annotate(manifest, format!("{REFRESH_PREFIX}{}", jiff::Timestamp::now()));
-}
-
-fn annotate(manifest: &mut Value, request: String) {
-    let annotations = &mut manifest["metadata"]["annotations"];
-    // Anything else is refused when the manifest is validated.
-    if annotations.is_null() || annotations.is_object() {
-        annotations[RESUME] = request.into();
-    }
+    annotate(manifest, RESUME, format!("{REFRESH_PREFIX}{}", jiff::Timestamp::now()));
 }
 
 pub(crate) async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
