@@ -19,7 +19,7 @@ mod workspace;
 use std::io;
 use std::path::Path;
 
-pub use ask::{Answer, Holder, Node};
+pub use ask::{Answer, DIGEST_TIMEOUT, Holder, Node, SEARCH_TIMEOUT};
 pub use destination::{StagingDirectory, mark_downloaded_link};
 pub use download::{Download, Downloaded};
 pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row};

@@ -7,6 +7,7 @@
 //! its parent, and follow no link. The stream keeps links, modes, modification times and empty
 //! directories, and owners if the receiver is root. It leaves out sockets, pipes and devices.
 
+pub mod chunks;
 mod files;
 mod receive;
 mod record;
@@ -17,6 +18,7 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tokio::task::JoinError;
 use tonic::Status;
 
 pub(crate) use files::{Attributes, Missed, read_file, write_file};
@@ -44,6 +46,12 @@ pub enum Error {
 impl Error {
     fn io(path: &Path) -> impl FnOnce(io::Error) -> Self + use<'_> {
         move |source| Self::Io { path: path.to_owned(), source }
+    }
+}
+
+impl From<JoinError> for Error {
+    fn from(_: JoinError) -> Self {
+        Self::Incomplete
     }
 }
 

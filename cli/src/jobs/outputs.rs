@@ -4,10 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use muster_client::{Client, Error as ClientError, api};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use muster_client::{Client, Error as ClientError, ServerStream, api};
 use muster_disk::human_size;
 use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node, Row};
+use muster_folders::tree::chunks::Bytes;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::{Value, json};
@@ -34,7 +35,8 @@ pub(crate) enum Known {
     Listed(Listing),
     /// The nodes keep no files for such a job.
     Nothing,
-    /// The cluster is too old or too slow to list them, or the caller may not read them.
+    /// The job has a private workspace, but the cluster is too old or too slow to list it, or the
+    /// caller may not read it.
     Unknown,
 }
 
@@ -98,25 +100,37 @@ impl Holder for RemoteNode {
         let client = self.client.clone();
         let request = api::AskOutputsRequest { question: Some(question), ..self.request.clone() };
         let opening = Box::pin(async move { client.ask_outputs(request).await });
-        let pieces = stream::once(opening).map_ok(|pieces| {
-            stream::try_unfold(pieces, |mut pieces| async {
-                Ok(pieces.next().await?.map(|piece| (piece.data, pieces)))
-            })
-        });
+        let pieces = stream::once(opening).map_ok(|pieces| data_of(pieces, |piece| piece.data));
         pieces.try_flatten().map_err(|error: ClientError| io::Error::other(error)).boxed()
     }
+}
+
+/// Returns the bytes in the messages of a stream.
+pub(crate) fn data_of<T>(
+    pieces: ServerStream<T>,
+    data: fn(T) -> Bytes,
+) -> impl Stream<Item = Result<Bytes, ClientError>> {
+    stream::try_unfold(pieces, move |mut pieces| async move {
+        Ok(pieces.next().await?.map(|piece| (data(piece), pieces)))
+    })
 }
 
 /// Lists the outputs for a command that goes on without them.
 pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
     let listing = async {
         match Outputs::find(client, job, "").await {
-            Ok(Some(outputs)) if outputs.may_exist => Known::Listed(outputs.nodes.list().await),
-            Ok(Some(_)) => Known::Nothing,
-            Ok(None) | Err(_) => Known::Unknown,
+            Ok(Some(outputs)) if outputs.may_exist => {
+                Some(Known::Listed(outputs.nodes.list().await))
+            }
+            Ok(Some(_)) => Some(Known::Nothing),
+            Ok(None) | Err(_) => None,
         }
     };
-    tokio::time::timeout(MENTION_TIMEOUT, Box::pin(listing)).await.unwrap_or(Known::Unknown)
+    match tokio::time::timeout(MENTION_TIMEOUT, Box::pin(listing)).await {
+        Ok(Some(known)) => known,
+        _ if has_private_workspace(client, job).await => Known::Unknown,
+        _ => Known::Nothing,
+    }
 }
 
 /// Names the files that the deletion of a job takes along.
@@ -124,10 +138,10 @@ pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
     let name = &job.name;
     let listing = match known(client, job).await {
         Known::Listed(listing) => listing,
-        Known::Unknown if has_private_workspace(client, job).await => {
+        Known::Unknown => {
             return print_message(format!("warning: any files that {name} wrote are deleted too"));
         }
-        Known::Unknown | Known::Nothing => return,
+        Known::Nothing => return,
     };
 
     if listing.files().next().is_some() {

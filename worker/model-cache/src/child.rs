@@ -21,6 +21,9 @@ const MAX_REPORT_BYTES: u64 = 1 << 20;
 pub enum TaskError {
     #[error("{0}")]
     Failed(String),
+    /// Another attempt would fail in the same way.
+    #[error("{0}")]
+    Permanent(String),
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("`muster fetch-model` has crashed")]

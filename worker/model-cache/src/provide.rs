@@ -112,6 +112,13 @@ pub enum Error {
     NoModel,
 }
 
+impl Error {
+    /// Whether another start of the replica would fail in the same way.
+    pub fn is_permanent(&self) -> bool {
+        matches!(self, Self::Outputs { source: TaskError::Permanent(_), .. })
+    }
+}
+
 /// Whether a pod has to pass through [`provide`].
 pub fn is_needed(pod: &PodSpec) -> bool {
     pod.models().next().is_some() || pod.containers.iter().any(server::is_unconfigured)

@@ -1,6 +1,6 @@
 //! Streams the outputs of a listing, for readers that have no directory to put them in.
 
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt as _, stream};
@@ -13,15 +13,13 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::ask::{Answer, Failure, Reader};
+use super::ask::{Answer, Failure};
 use super::listing::Listing;
 use super::{join, with_path};
 use crate::tree;
+use crate::tree::chunks::{CHUNK_BYTES, ChunkReader, ChunkWriter, WRITE_AHEAD};
 
-const CHUNK_BYTES: usize = 256 << 10;
-const CHANNEL_CAPACITY: usize = 4;
-
-type Output = BufWriter<ChunkWriter>;
+type Output = ChunkWriter<Bytes>;
 
 impl Listing {
     /// Streams a tar archive whose one entry at the top is called `name`. The stream ends with an
@@ -45,7 +43,7 @@ impl Listing {
             let mut archive = spawn_blocking(move || start_archive(output, others)).await??;
             for (node, batch) in self.batches(files) {
                 let paths: Vec<_> = batch.iter().filter_map(|at| places[*at].clone()).collect();
-                let read = move |input: &mut Reader| {
+                let read = move |input: &mut ChunkReader| {
                     for path in paths {
                         append_file(&mut archive, input, &path).map_err(with_path(&path))?;
                     }
@@ -62,7 +60,7 @@ impl Listing {
     pub fn into_content(self) -> Answer {
         produce(move |mut output| async move {
             let first = self.outputs.first().ok_or(ErrorKind::NotFound)?;
-            let read = move |input: &mut Reader| {
+            let read = move |input: &mut ChunkReader| {
                 let copy = |_, content: &mut dyn io::Read| io::copy(content, &mut output).map(drop);
                 tree::read_file(input, copy)?.map_err(io::Error::other)?;
                 output.flush()
@@ -90,7 +88,11 @@ fn start_archive(
     Ok(archive)
 }
 
-fn append_file(archive: &mut Builder<Output>, input: &mut Reader, path: &Path) -> io::Result<()> {
+fn append_file(
+    archive: &mut Builder<Output>,
+    input: &mut ChunkReader,
+    path: &Path,
+) -> io::Result<()> {
     let verdict = tree::read_file(input, |attributes, content| {
         let mut header = header(EntryType::Regular, attributes.mode);
         header.set_size(attributes.size);
@@ -113,29 +115,12 @@ fn produce<F>(work: impl FnOnce(Output) -> F) -> Answer
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    let working = work(BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender)));
+    let (sender, chunks) = mpsc::channel(WRITE_AHEAD);
+    let working = work(ChunkWriter::new(sender, CHUNK_BYTES, Bytes::from));
     let failure =
         stream::once(Box::pin(working)).filter_map(|ended| async { ended.err().map(Err) });
     // The receiver comes first, so that it is closed before an unfinished archive is dropped.
     stream::select(ReceiverStream::new(chunks).map(Ok), failure).boxed()
-}
-
-struct ChunkWriter(mpsc::Sender<Bytes>);
-
-impl Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // An archive writes its end when it is dropped, even on a thread that must not block.
-        if self.0.is_closed() {
-            return Err(ErrorKind::BrokenPipe.into());
-        }
-        self.0.blocking_send(Bytes::copy_from_slice(bytes)).map_err(|_| ErrorKind::BrokenPipe)?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 impl From<Failure> for io::Error {

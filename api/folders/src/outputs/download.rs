@@ -14,10 +14,11 @@ use muster_outputs::{Output, Rivals};
 use muster_proto::v1::outputs_question::Operation;
 use tokio::task::spawn_blocking;
 
-use super::ask::{Failure, Reader};
+use super::ask::Failure;
 use super::destination::{Links, StagingDirectory, create_file, mark_downloaded_link};
 use super::listing::{Listing, MAX_CONCURRENT_QUESTIONS};
 use super::{Error, Gap, join, with_path};
+use crate::tree::chunks::ChunkReader;
 use crate::tree::{self, Missed};
 
 /// How often a file is read if it changes meanwhile.
@@ -171,7 +172,7 @@ impl Download {
                         to: self.to.clone(),
                         on_bytes: Arc::clone(&self.on_bytes),
                     };
-                    let read = move |input: &mut Reader| receiver.read(input, targets);
+                    let read = move |input: &mut ChunkReader| receiver.read(input, targets);
                     node.ask(Operation::Read, listing.path.as_deref(), &files, read).await
                 });
             }
@@ -217,7 +218,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn read(&self, input: &mut Reader, targets: Places) -> io::Result<Vec<(usize, Missed)>> {
+    fn read(&self, input: &mut ChunkReader, targets: Places) -> io::Result<Vec<(usize, Missed)>> {
         let mut missed = Vec::new();
         for (position, place) in targets {
             let path = join(&self.top, &place);

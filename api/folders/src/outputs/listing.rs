@@ -18,10 +18,11 @@ use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
 use muster_proto::v1::outputs_question::Operation;
 
-use super::ask::{Failure, Node, Reader, batches};
+use super::ask::{Failure, Node, batches};
 use super::serve::DIGEST_BYTES;
 use super::wire::{decode_entry, decode_fence, decode_path, read_message};
 use super::{Error, Gap, join};
+use crate::tree::chunks::ChunkReader;
 
 /// How many questions are open at the same time.
 pub(super) const MAX_CONCURRENT_QUESTIONS: usize = 8;
@@ -129,7 +130,7 @@ impl JobNodes {
         for node in nodes {
             let total = Arc::clone(&total);
             questions.push(async move {
-                let read = move |input: &mut Reader| Answered::read(input, &total, limit);
+                let read = move |input: &mut ChunkReader| Answered::read(input, &total, limit);
                 node.ask(Operation::List, path, &[], read).await
             });
         }
@@ -204,7 +205,7 @@ impl Answered {
     }
 
     /// `total` counts the entries of all nodes.
-    fn read(input: &mut Reader, total: &AtomicUsize, max_entries: usize) -> io::Result<Self> {
+    fn read(input: &mut ChunkReader, total: &AtomicUsize, max_entries: usize) -> io::Result<Self> {
         let header: wire::OutputsHeader = read_message(input)?;
         let mut entries = Vec::new();
         let mut closed = Vec::new();
@@ -389,7 +390,8 @@ impl Listing {
             questions.push(async move {
                 let files = self.locations(&batch);
                 let mut bytes = vec![0; files.len() * DIGEST_BYTES];
-                let read = move |input: &mut Reader| input.read_exact(&mut bytes).map(|()| bytes);
+                let read =
+                    move |input: &mut ChunkReader| input.read_exact(&mut bytes).map(|()| bytes);
                 (batch, node.ask(Operation::Digest, self.path.as_deref(), &files, read).await)
             });
         }

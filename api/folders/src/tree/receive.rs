@@ -2,29 +2,28 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead, ErrorKind, Read, Write as _};
+use std::io::{self, BufRead as _, ErrorKind, Write as _};
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt as _, stream};
 use muster_blobs::Chunks;
 use muster_disk::Durability;
-use prost::bytes::{Buf as _, Bytes};
+use prost::bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_stream::StreamExt as _;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::chunks::{ChunkReader, read_stream};
 use super::record::{Kind, Record};
 use super::{Error, MAX_DEPTH, too_deep};
 
 /// How long a source may be silent. A machine that loses its power does not close its connections.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-const CHANNEL_CAPACITY: usize = 8;
 /// A copy has no set-user-ID or set-group-ID programs.
 const FILE_MODE_MASK: u32 = 0o777;
 const DIRECTORY_MODE_MASK: u32 = 0o3777;
@@ -74,18 +73,13 @@ impl Staging {
     /// # Errors
     /// If the stream breaks, is damaged, or cannot be written.
     pub async fn receive(self, chunks: Chunks) -> Result<Self, Error> {
-        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         // The thread owns the directory, so that it is deleted only after the last write.
-        let writing = tokio::task::spawn_blocking(move || self.write(receiver));
-        let forwarded = forward(chunks, sender).await;
-        let written = writing.await.map_err(|_| Error::Incomplete)?;
-        forwarded?;
-        written
+        read_stream(verified(chunks), move |input| self.write(input)).await?
     }
 
-    fn write(mut self, messages: mpsc::Receiver<Message>) -> Result<Self, Error> {
+    fn write(mut self, input: &mut ChunkReader) -> Result<Self, Error> {
         let mut writer = Writer {
-            input: Input { messages, chunk: Bytes::new(), hasher: Xxh3::new(), digest: None },
+            input,
             summary: &mut self.summary,
             path: PathBuf::new(),
             keeps_owners: rustix::process::geteuid().is_root(),
@@ -98,7 +92,10 @@ impl Staging {
                 _ => Error::Io { path: self.target.join(writer.path), source },
             });
         }
-        writer.input.verify()?;
+        // The digest is checked at the end of the stream, so this must wait for it.
+        if !writer.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
+            return Err(Error::Damaged);
+        }
         Ok(self)
     }
 
@@ -167,79 +164,24 @@ fn unlock_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
     open_directory(directory, OsStr::new("."))
 }
 
-enum Message {
-    Data(Bytes),
-    Digest(Vec<u8>),
-}
-
-/// Passes a stream on to the writing thread, until one of them ends.
-async fn forward(mut chunks: Chunks, sender: mpsc::Sender<Message>) -> Result<(), Error> {
-    while let Some(chunk) = timeout(STALL_TIMEOUT, chunks.next()).await.or(Err(Error::Stalled))? {
-        let chunk = chunk?;
-        if !chunk.digest.is_empty() {
-            // If the thread has failed, it reports why.
-            let _ = sender.send(Message::Digest(chunk.digest)).await;
-            break;
+/// Returns the data of a stream, followed by an error unless it ends with their digest.
+fn verified(chunks: Chunks) -> impl Stream<Item = Result<Bytes, Error>> {
+    stream::try_unfold((chunks, Box::new(Xxh3::new())), |(mut chunks, mut hasher)| async move {
+        let next = timeout(STALL_TIMEOUT, chunks.next()).await.or(Err(Error::Stalled))?;
+        let chunk = next.ok_or(Error::Incomplete)??;
+        if chunk.digest.is_empty() {
+            hasher.update(&chunk.data);
+            Ok(Some((chunk.data, (chunks, hasher))))
+        } else if chunk.digest == hasher.digest128().to_be_bytes() {
+            Ok(None)
+        } else {
+            Err(Error::Damaged)
         }
-        if sender.send(Message::Data(chunk.data)).await.is_err() {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// The bytes of a stream, which are hashed as they arrive.
-struct Input {
-    messages: mpsc::Receiver<Message>,
-    chunk: Bytes,
-    hasher: Xxh3,
-    digest: Option<Vec<u8>>,
-}
-
-impl Input {
-    /// Checks that the stream ends here, with the digest of what was read.
-    fn verify(&mut self) -> Result<(), Error> {
-        if !self.fill_buf().is_ok_and(<[u8]>::is_empty) {
-            return Err(Error::Damaged);
-        }
-        match &self.digest {
-            Some(digest) if *digest == self.hasher.digest128().to_be_bytes() => Ok(()),
-            Some(_) => Err(Error::Damaged),
-            None => Err(Error::Incomplete),
-        }
-    }
-}
-
-impl BufRead for Input {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        while self.chunk.is_empty() {
-            match self.messages.blocking_recv() {
-                Some(Message::Data(data)) => {
-                    self.hasher.update(&data);
-                    self.chunk = data;
-                }
-                Some(Message::Digest(digest)) => self.digest = Some(digest),
-                None => break,
-            }
-        }
-        Ok(&self.chunk)
-    }
-
-    fn consume(&mut self, amount: usize) {
-        self.chunk.advance(amount);
-    }
-}
-
-impl Read for Input {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.fill_buf()?.read(buffer)?;
-        self.consume(length);
-        Ok(length)
-    }
+    })
 }
 
 struct Writer<'s> {
-    input: Input,
+    input: &'s mut ChunkReader,
     summary: &'s mut Summary,
     /// The entry that is being written, relative to the tree.
     path: PathBuf,
@@ -254,7 +196,7 @@ impl Writer<'_> {
         // An earlier stream may have made it read-only.
         directory.set_permissions(Permissions::from_mode(0o700))?;
         loop {
-            let record = Record::read(&mut self.input)?;
+            let record = Record::read(self.input)?;
             let kind = Kind::try_from(record.kind).or(Err(ErrorKind::InvalidData))?;
             if kind == Kind::End {
                 return self.set_attributes(directory, &record, DIRECTORY_MODE_MASK);

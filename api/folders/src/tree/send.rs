@@ -14,10 +14,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::chunks::CHUNK_BYTES;
 use super::record::{Kind, Record};
 use super::{MAX_DEPTH, too_deep};
 
-const CHUNK_BYTES: usize = 256 << 10;
 /// Keeps a stream of many small files from looking stalled.
 const MAX_RECORDS_PER_CHUNK: usize = 256;
 const CHANNEL_CAPACITY: usize = 8;

@@ -13,6 +13,7 @@ use super::{Copied, Location, archives, is_kind};
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::jobs::outputs::data_of;
 use crate::output::Spinner;
 
 /// What `muster cp` copies from.
@@ -115,7 +116,7 @@ impl Stored<'_> {
         let scheme = if muster_model::has_scheme(self.text) { "" } else { "model://" };
         let address = format!("{scheme}{}", self.text);
         let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
-        let mut pieces = match connect(global)?.read_address(request).await {
+        let pieces = match connect(global)?.read_address(request).await {
             Err(error) if error.is_unimplemented() => {
                 let message = format!(
                     "{} can be copied only from version 0.5 on; upgrade the coordinator",
@@ -126,11 +127,8 @@ impl Stored<'_> {
             pieces => pieces?,
         };
 
-        let next = async || {
-            let piece = pieces.next().await?;
-            Ok(piece.map(|piece| api::FilesPiece { data: piece.data.into() }))
-        };
-        Ok(archives::unpack_pieces(next, staging, u64::MAX, counter).await??)
+        let pieces = data_of(pieces, |piece| piece.data.into());
+        Ok(archives::unpack_pieces(pieces, staging, u64::MAX, counter).await??)
     }
 
     /// Uses the credentials in the variables of this shell.

@@ -2,23 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use futures_util::Stream;
 use muster_client::{Client, api};
 use muster_folders::outputs::StagingDirectory;
+use muster_folders::tree::chunks::{Bytes, read_stream};
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
-use tokio::sync::mpsc;
 
 use super::progress::Counter;
 use super::{Copied, staging};
 use crate::exit::Failure;
+use crate::jobs::outputs::data_of;
 use crate::json::decode;
 use crate::target::get_request;
-
-/// How many received pieces may wait to be written.
-const CHANNEL_CAPACITY: usize = 16;
 
 /// The copies of a job's folder on the nodes of its last placement.
 pub(crate) struct Archives<'a> {
@@ -168,54 +167,19 @@ async fn unpack(
     max_bytes: u64,
     counter: &Counter,
 ) -> Result<io::Result<Copied>, muster_client::Error> {
-    let mut stream = client.files(request).await?;
-    unpack_pieces(async || stream.next().await, to, max_bytes, counter).await
+    let pieces = data_of(client.files(request).await?, |piece| piece.data);
+    unpack_pieces(pieces, to, max_bytes, counter).await
 }
 
-/// Unpacks the archive whose pieces `next` returns into an empty directory.
+/// Unpacks an archive into an empty directory.
 pub(super) async fn unpack_pieces(
-    mut next: impl AsyncFnMut() -> Result<Option<api::FilesPiece>, muster_client::Error>,
+    pieces: impl Stream<Item = Result<Bytes, muster_client::Error>>,
     to: &Path,
     max_bytes: u64,
     counter: &Counter,
 ) -> Result<io::Result<Copied>, muster_client::Error> {
-    let (sender, pieces) = mpsc::channel(CHANNEL_CAPACITY);
-    let input = counter.wrap(PieceReader { pieces, current: Default::default(), offset: 0 });
     let to = to.to_owned();
-    let consuming =
-        tokio::task::spawn_blocking(move || staging::unpack_up_to(input, &to, max_bytes));
-    let ended = loop {
-        match next().await {
-            Ok(Some(piece)) => {
-                // The consumer has returned; its result says why.
-                if sender.send(piece).await.is_err() {
-                    break Ok(());
-                }
-            }
-            Ok(None) => break Ok(()),
-            Err(error) => break Err(error),
-        }
-    };
-    drop(sender);
-    let consumed = consuming.await.unwrap_or_else(|panic| Err(panic.into()));
-    ended.map(|()| consumed)
-}
-
-/// A blocking reader over the pieces that arrive from the node.
-struct PieceReader {
-    pieces: mpsc::Receiver<api::FilesPiece>,
-    current: api::FilesPiece,
-    offset: usize,
-}
-
-impl Read for PieceReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.offset == self.current.data.len() {
-            let Some(next) = self.pieces.blocking_recv() else { return Ok(0) };
-            (self.current, self.offset) = (next, 0);
-        }
-        let length = (&self.current.data[self.offset..]).read(buffer)?;
-        self.offset += length;
-        Ok(length)
-    }
+    let counter = counter.clone();
+    read_stream(pieces, move |input| staging::unpack_up_to(counter.wrap(input), &to, max_bytes))
+        .await
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_client::api::exec_end::How;
 use muster_client::{Client, api};
+use muster_folders::tree::chunks::ChunkWriter;
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
@@ -43,11 +44,12 @@ impl Remote<'_> {
     ) -> Result<Copied, Failure> {
         let present = self.compare(source, name).await?;
         let (pieces, stdin) = mpsc::channel(CHANNEL_CAPACITY);
-        let output = counter.wrap(PieceWriter(pieces.clone()));
+        let mut output = counter.wrap(ChunkWriter::new(pieces.clone(), PIECE_BYTES, |piece| piece));
         let source = source.to_owned();
         let packing = tokio::task::spawn_blocking(move || {
-            let output = io::BufWriter::with_capacity(PIECE_BYTES, output);
-            let packed = pack::pack(&source, &present, output);
+            let packed = pack::pack(&source, &present, &mut output);
+            // After an error, this ends the archive, so that tar adds no complaint of its own.
+            let _ = output.flush();
             // An empty piece ends the input. The script may have ended already.
             let _ = pieces.blocking_send(Vec::new());
             packed
@@ -128,22 +130,5 @@ impl Remote<'_> {
             }
             How::Gone(reason) => Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, reason)),
         }
-    }
-}
-
-/// A blocking writer whose bytes become the input of a program.
-struct PieceWriter(mpsc::Sender<Vec<u8>>);
-
-impl Write for PieceWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        if !piece.is_empty() && self.0.blocking_send(piece.to_vec()).is_err() {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

@@ -162,7 +162,6 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
         Known::Nothing => return,
         Known::Listed(listing) if listing.files().next().is_some() => Some(listing),
         Known::Listed(listing) if listing.gaps.is_empty() => return,
-        Known::Unknown if !matches!(Archives::of(client, job).await, Ok(Some(_))) => return,
         Known::Listed(_) | Known::Unknown => None,
     };
 

@@ -7,20 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use muster_folders::tree::chunks::{ChunkReader, read_stream, with_stall_timeout};
 use muster_folders::{Content, Digest, FolderWriter};
-use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
 use super::ImportError;
 
 pub(super) const MAX_FILES: usize = 10_000;
 /// How long a sender may be silent.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// How many chunks may wait for the disk.
-const CHANNEL_CAPACITY: usize = 8;
 
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
 /// Files by their paths in the version.
@@ -119,47 +114,21 @@ impl Receiver {
 /// precedence, also after the end of what `consume` reads: a sender that fails still ends its
 /// archive properly.
 async fn read_blocking(
-    mut chunks: Chunks,
+    chunks: Chunks,
     consume: impl FnOnce(&mut ChunkReader) -> Result<Files, ImportError> + Send + 'static,
 ) -> Result<Files, ImportError> {
-    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    let consuming = spawn_blocking(move || {
-        let mut reader = ChunkReader { chunks: receiver, current: Bytes::new() };
-        let files = consume(&mut reader)?;
-        io::copy(&mut reader, &mut io::sink())?;
+    let chunks = with_stall_timeout(chunks, STALL_TIMEOUT, || ErrorKind::TimedOut.into());
+    let read = move |reader: &mut ChunkReader| {
+        let files = consume(reader)?;
+        io::copy(reader, &mut io::sink())?;
         Ok(files)
-    });
-
-    let stalled = |_| io::Error::from(ErrorKind::TimedOut);
-    while let Some(chunk) = timeout(STALL_TIMEOUT, chunks.next()).await.map_err(stalled)? {
-        if sender.send(chunk?).await.is_err() {
-            break;
-        }
-    }
-    drop(sender);
-    consuming.await?
-}
-
-struct ChunkReader {
-    chunks: mpsc::Receiver<Bytes>,
-    current: Bytes,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() {
-            let Some(next) = self.chunks.blocking_recv() else { return Ok(0) };
-            self.current = next;
-        }
-        let length = buffer.len().min(self.current.len());
-        buffer[..length].copy_from_slice(&self.current.split_to(length));
-        Ok(length)
-    }
+    };
+    read_stream(chunks, read).await?
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
+    use futures_util::{StreamExt as _, stream};
     use muster_folders::Store;
 
     use super::*;

@@ -3,12 +3,13 @@
 mod archive;
 
 use std::ffi::OsStr;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_folders::outputs::{self, CopyRecords, Workspace};
+use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
 use muster_model::Namespace;
 use muster_outputs::versions::History;
 use muster_outputs::{Area, Location};
@@ -20,7 +21,6 @@ use super::logs;
 use super::step_folders::StepFolders;
 use crate::runtime::{LogError, LogQuery, Runtime, WorkingFolder};
 
-const MESSAGE_BYTES: usize = 256 << 10;
 const TMP_PATH: &str = "/tmp";
 
 /// Answers a question about the outputs of a job, or sends files as a tar archive.
@@ -31,7 +31,7 @@ pub(super) async fn send(
     outputs: mpsc::Sender<Output>,
 ) -> io::Result<()> {
     let answering = tokio::task::spawn_blocking(move || {
-        let writer = MessageWriter { bytes: Vec::with_capacity(MESSAGE_BYTES), outputs };
+        let writer = ChunkWriter::new(outputs, CHUNK_BYTES, |data| Output::Data(data.into()));
         answer(call, &*runtime, &steps, writer)
     });
     answering.await?
@@ -42,7 +42,7 @@ fn answer(
     mut call: wire::FilesCall,
     runtime: &dyn Runtime,
     steps: &StepFolders,
-    mut writer: MessageWriter,
+    mut writer: ChunkWriter<Output>,
 ) -> io::Result<()> {
     if let Some(claim) = call.claim {
         return answer_for_claim(claim, call.outputs.unwrap_or_default(), runtime, &mut writer);
@@ -83,7 +83,7 @@ fn answer_for_claim(
     claim: wire::ClaimWanted,
     mut question: wire::OutputsQuestion,
     runtime: &dyn Runtime,
-    writer: &mut MessageWriter,
+    writer: &mut ChunkWriter<Output>,
 ) -> io::Result<()> {
     let namespace = Namespace::new(claim.namespace).map_err(io::Error::other)?;
     let folder = runtime.claim_folder(&namespace, &claim.name, claim.account)?;
@@ -184,30 +184,5 @@ fn tmp_of_replica(runtime: &dyn Runtime, query: &LogQuery) -> io::Result<PathBuf
             "no files of {name} were kept from /tmp; Muster keeps what a program of `muster run` \
              leaves in a private /tmp, apart from caches"
         ))),
-    }
-}
-
-/// A writer that buffers bytes and sends them as call messages.
-struct MessageWriter {
-    bytes: Vec<u8>,
-    outputs: mpsc::Sender<Output>,
-}
-
-impl Write for MessageWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes.extend_from_slice(bytes);
-        if self.bytes.len() >= MESSAGE_BYTES {
-            self.flush()?;
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        if self.bytes.is_empty() {
-            return Ok(());
-        }
-        let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(MESSAGE_BYTES));
-        let sent = self.outputs.blocking_send(Output::Data(data.into()));
-        sent.map_err(|_| io::Error::other("the caller has cancelled the download"))
     }
 }

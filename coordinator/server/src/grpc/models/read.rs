@@ -1,17 +1,16 @@
 //! The `ReadAddress` call: streams the files of a version, a checkpoint or an artifact.
 
-use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use muster_apiserver::{Caller, audit, require_own_account, status_of, with_code};
 use muster_controllers::model_versions::Model;
 use muster_controllers::{OutputFiles, find_output};
 use muster_folders::Digest;
+use muster_folders::tree::chunks::write_stream;
 use muster_kinds::models::MODELS;
 use muster_model::{AccessRole, ErrorCode, Namespace, StorageUri};
 use muster_proto::v1 as wire;
 use muster_state::State;
-use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -19,9 +18,6 @@ use tonic::{Code, Status};
 use super::{ModelsApi, refused, source_status, version_status};
 use crate::grpc::apply::namespace;
 use crate::models::{ImportError, Imported, Importer};
-
-const PIECE_BYTES: usize = 256 << 10;
-const CHANNEL_CAPACITY: usize = 4;
 
 pub(super) type Pieces = ReceiverStream<Result<wire::AddressPiece, Status>>;
 
@@ -107,30 +103,12 @@ impl ModelsApi {
             return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
         }
 
-        let (sender, pieces) = mpsc::channel(CHANNEL_CAPACITY);
         let store = self.store.clone();
-        spawn_blocking(move || {
+        let piece = |data| Ok(wire::AddressPiece { data });
+        Ok(write_stream(piece, move |output| {
             let _imported = imported;
-            let output = BufWriter::with_capacity(PIECE_BYTES, PieceWriter(sender.clone()));
-            if let Err(error) = store.write_archive(&list, &path, Path::new("data"), output) {
-                let _ = sender.blocking_send(Err(Status::data_loss(error.to_string())));
-            }
-        });
-        Ok(ReceiverStream::new(pieces))
-    }
-}
-
-struct PieceWriter(mpsc::Sender<Result<wire::AddressPiece, Status>>);
-
-impl Write for PieceWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = bytes.len().min(PIECE_BYTES);
-        let piece = wire::AddressPiece { data: bytes[..length].to_vec() };
-        self.0.blocking_send(Ok(piece)).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+            let written = store.write_archive(&list, &path, Path::new("data"), output);
+            written.map_err(|error| Status::data_loss(error.to_string()))
+        }))
     }
 }

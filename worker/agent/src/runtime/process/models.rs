@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_model::{LaunchSpec, OutputsSource, Uid};
@@ -59,7 +58,6 @@ pub(super) async fn provide(
         let _guard = guard;
         let data = &shared.data;
         let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
-        let is_hopeless = AtomicBool::new(false);
         let gather = |source: &OutputsSource, path: &str, folder: &Path| {
             let gathering = Box::pin(mounted::gather(&shared, source, path, folder));
             let cancelled = async {
@@ -67,13 +65,9 @@ pub(super) async fn provide(
                     tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
                 }
             };
-            let failed = |error: mounted::Error| {
-                is_hopeless.store(error.is_permanent(), Ordering::Relaxed);
-                TaskError::Failed(error.to_string())
-            };
             Handle::current().block_on(async {
                 tokio::select! {
-                    result = gathering => result.map_err(failed),
+                    result = gathering => result.map_err(TaskError::from),
                     () = cancelled => Err(TaskError::Cancelled),
                 }
             })
@@ -98,7 +92,7 @@ pub(super) async fn provide(
         };
 
         let provided = muster_models::provide(&mut spec, &node).map_err(|error| {
-            if is_hopeless.load(Ordering::Relaxed) {
+            if error.is_permanent() {
                 Failure::permanent(error.to_string())
             } else {
                 Failure::transient(error.to_string())

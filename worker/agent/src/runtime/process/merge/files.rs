@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use muster_folders::outputs::{CopyRecords, Scan, modification_time};
+use muster_folders::outputs::{CopyRecords, Scan, modification_time, with_path};
 use muster_model::Generation;
 use muster_outputs::Class;
 use muster_outputs::versions::{Change, Choices, Kind, Version, Versions, is_within};
@@ -99,10 +99,7 @@ impl Installation<'_> {
         let mut kept = Vec::new();
         for staged in deletions.chain(writes) {
             let path = &staged.change.path;
-            let is_kept = self.apply(staged).map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-            })?;
-            if is_kept {
+            if self.apply(staged).map_err(with_path(path))? {
                 kept.push(path.strip_prefix(self.name).unwrap_or(path).to_owned());
             }
         }

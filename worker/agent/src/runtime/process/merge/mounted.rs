@@ -1,30 +1,27 @@
 //! Gathers the outputs of another job from its nodes, for a replica that mounts them.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_blobs::{BlobChunk, Chunks, Source};
 use muster_disk::{FileSystem, human_size};
 use muster_folders::outputs::{self, Answer, Download, Holder, JobNodes, Node, Rivals, Workspace};
+use muster_folders::tree::chunks::write_stream;
 use muster_model::{OutputsPeer, OutputsSource};
+use muster_models::TaskError;
 use muster_outputs::Output;
 use muster_outputs::versions::Kind;
 use muster_proto::v1 as wire;
 use prost::Message as _;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::copy::FolderCopy;
 use super::peers::{CopySource, Question, RemoteCopy};
 use crate::runtime::process::shared::Shared;
 
-const CHUNK_BYTES: usize = 256 << 10;
-const CHANNEL_CAPACITY: usize = 4;
 /// How long a node may take to accept a question. The reader limits the time for its answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,10 +38,14 @@ pub(in crate::runtime::process) enum Error {
     Io(#[from] io::Error),
 }
 
-impl Error {
-    /// Whether another start of the replica would fail in the same way.
-    pub(in crate::runtime::process) fn is_permanent(&self) -> bool {
-        matches!(self, Self::NoNodes | Self::Outputs(outputs::Error::NotFound(_)))
+impl From<Error> for TaskError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NoNodes | Error::Outputs(outputs::Error::NotFound(_)) => {
+                Self::Permanent(error.to_string())
+            }
+            _ => Self::Failed(error.to_string()),
+        }
     }
 }
 
@@ -139,14 +140,11 @@ impl Holder for Peer {
 
 /// Answers the encoded question of a node that gathers the outputs in a copy.
 pub(super) fn answer(copy: Arc<FolderCopy>, question: Vec<u8>) -> Chunks {
-    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::task::spawn_blocking(move || {
-        let mut output = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
-        if let Err(error) = write_answer(&copy, &question, &mut output) {
-            let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
-        }
-    });
-    Box::pin(ReceiverStream::new(chunks))
+    let message = |data: Vec<u8>| Ok(BlobChunk { data: data.into(), ..BlobChunk::default() });
+    Box::pin(write_stream(message, move |mut output| {
+        let written = write_answer(&copy, &question, &mut output);
+        written.map_err(|error| Status::failed_precondition(error.to_string()))
+    }))
 }
 
 /// Blocks.
@@ -165,20 +163,4 @@ fn write_answer(
     let records = super::copy_records(&copy.shared, &copy.job, &folder)?;
     let workspace = Workspace { folder, copy: Some(records), tmp: None };
     copy.as_job(|_| outputs::answer(&workspace, question, output))
-}
-
-struct ChunkWriter(mpsc::Sender<Result<BlobChunk, Status>>);
-
-impl Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let data = Bytes::copy_from_slice(&bytes[..bytes.len().min(CHUNK_BYTES)]);
-        let length = data.len();
-        let chunk = BlobChunk { data, ..BlobChunk::default() };
-        self.0.blocking_send(Ok(chunk)).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

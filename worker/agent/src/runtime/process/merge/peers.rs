@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Selection, Source};
 use muster_disk::Durability;
+use muster_folders::outputs::{DIGEST_TIMEOUT, SEARCH_TIMEOUT};
+use muster_folders::tree::chunks::CHUNK_BYTES;
 use muster_folders::tree::{self, Staging};
 use muster_model::{Fence, MergePeer, Uid};
 use muster_service::Backoff;
@@ -29,13 +31,8 @@ use crate::runtime::process::shared::Shared;
 
 /// The start of the names of these requests.
 pub(crate) const MERGE_REQUEST_PREFIX: &str = "merge:";
-const CHUNK_BYTES: usize = 256 << 10;
 /// How long a node of the gang may be unreachable, as it is while its agent restarts.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to search its copy.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a node may take to read the files that it compares.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Request {
