@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use muster_kinds::{Admission, AdmitContext, Admitted, Rejection, Resource, UnknownKind};
+use muster_model::annotations::FOLDER;
 use muster_model::{NameError, Namespace};
 use serde_json::Value;
 
 use crate::controller::View;
+use crate::folder_owners::{DIGEST_PREFIX, digests_in, namespaces_with, values_of};
 use crate::jobs::{has_default_queue, known_pod_defaults, known_pod_groups, known_runtimes};
 
 /// Why a manifest that a controller built is not admitted.
@@ -20,6 +22,11 @@ pub(crate) enum AdmissionError {
     Rejected(#[from] Rejection),
     #[error("{kind} is not a kind of job")]
     NotAJob { kind: String },
+    #[error(
+        "the folder {DIGEST_PREFIX}{digits} belongs to no object of this namespace; put it into \
+         the experiment's own annotation {FOLDER}"
+    )]
+    ForeignFolder { digits: String },
     #[error(transparent)]
     Mount(#[from] crate::MountRefusal),
 }
@@ -40,6 +47,17 @@ pub(crate) fn join(errors: &[impl ToString]) -> String {
 /// Validates a manifest, and applies its defaults, in the namespace of the reconciled object.
 pub(crate) fn admit(view: &View<'_>, manifest: &Value) -> Result<Admission, AdmissionError> {
     admit_in(view, &Namespace::new(&*view.key.namespace)?, manifest)
+}
+
+/// Like [`admit`], for the job of a trial. The folders that its experiment names were checked when
+/// that was written, unlike one from a ConfigMap, a suggestion service or several parameters.
+pub(crate) fn admit_trial(view: &View<'_>, manifest: &Value) -> Result<Admission, AdmissionError> {
+    for digits in &values_of(&manifest.to_string(), FOLDER) - &digests_in(&view.object.json) {
+        if !namespaces_with(view.state, &digits).contains(&view.key.namespace) {
+            return Err(AdmissionError::ForeignFolder { digits });
+        }
+    }
+    admit(view, manifest)
 }
 
 /// Like [`admit`], in another namespace.

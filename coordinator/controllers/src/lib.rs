@@ -18,6 +18,7 @@ mod cache;
 mod controller;
 mod experiment_results;
 mod experiments;
+pub mod folder_owners;
 mod foreground;
 mod jobs;
 mod maintenance;

@@ -1,15 +1,22 @@
 //! Decides who may use a sent folder. Its digest alone gives no access.
 //!
 //! A folder belongs to the namespaces to which it was sent, and to those with an object that has
-//! it. Each member records the former on its own disk.
+//! it, or has had it. Each member records them on its own disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
-use muster_kinds::models::MODELS;
+use muster_controllers::folder_owners::{
+    self, DIGEST_PREFIX, digests_in, digits_in, namespaces_with, values_of,
+};
+use muster_driver::{Driver, DriverError};
+use muster_kinds::experiments::EXPERIMENTS;
 use muster_model::annotations::FOLDER;
 use muster_model::{AccessRole, Namespace};
 use muster_state::{Apply, State};
@@ -18,8 +25,8 @@ use super::plan::Planned;
 use super::refusal::Refusal;
 use crate::access::Caller;
 
-const DIGEST_PREFIX: &str = "sha256:";
-const DIGEST_HEX_DIGITS: usize = 64;
+/// How often a member that does not lead looks for new folders.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The records of further folders are deleted, the least recently sent first.
 const MAX_FOLDERS: usize = 50_000;
 
@@ -47,6 +54,56 @@ impl Uploads {
 
         // Counting the records takes long, so it is done for one folder in 256.
         if digits.starts_with("00") { self.remove_oldest() } else { Ok(()) }
+    }
+
+    /// Records the folders that an older version or another member has received, so that they stay
+    /// closed after their objects are deleted.
+    ///
+    /// # Errors
+    /// When the driver stops.
+    pub async fn record_from_state(self, driver: Driver) -> Result<Infallible, DriverError> {
+        let mut recorded = BTreeSet::new();
+        let mut last_applied = None;
+        let mut was_leading = false;
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        loop {
+            ticks.tick().await;
+            let state = if driver.role().leads {
+                // A leader receives all uploads, so it only has to catch up once.
+                if was_leading {
+                    continue;
+                }
+                let Ok(state) = driver.snapshot().await else { continue };
+                was_leading = true;
+                state
+            } else {
+                was_leading = false;
+                Arc::new(driver.read_applied(State::clone))
+            };
+            if last_applied.replace(state.applied()) == Some(state.applied()) {
+                continue;
+            }
+
+            let uploads = self.clone();
+            let recording = tokio::task::spawn_blocking(move || {
+                let owned = folder_owners::all(&state);
+                uploads.record_all(owned.difference(&recorded));
+                owned
+            });
+            recorded = recording.await.map_err(|_| DriverError::Stopping)?;
+        }
+    }
+
+    fn record_all<'p>(&self, owned: impl Iterator<Item = &'p (String, String)>) {
+        for (digits, namespace) in owned {
+            let folder = format!("{DIGEST_PREFIX}{digits}");
+            if let Ok(namespace) = Namespace::new(namespace.as_str())
+                && !self.has(&folder, namespace.as_str())
+                && let Err(error) = self.record(&folder, &namespace)
+            {
+                tracing::warn!(folder, %error, "cannot record the namespace of a folder");
+            }
+        }
     }
 
     /// Whether a folder was sent to a namespace.
@@ -93,7 +150,7 @@ impl Uploads {
                 || owner == namespace
                 || caller.has_role(AccessRole::Viewer, scope.as_ref())
         };
-        // Nothing is known of a folder that an older version or another member has received.
+        // Nothing is known of a folder whose objects were all deleted under an older version.
         if owners.is_empty() || owners.iter().any(may_read) {
             return Ok(());
         }
@@ -114,17 +171,22 @@ impl Uploads {
     ) -> BTreeMap<usize, Refusal> {
         let mut refusals = BTreeMap::new();
         for (index, item) in plan.iter().enumerate() {
-            let (json, stored) = match &item.command {
-                Some(Apply::Create(job)) => (&job.manifest, None),
+            let named = match &item.command {
+                Some(Apply::Create(job)) => values_of(&job.manifest, FOLDER),
                 Some(Apply::Update(job)) => {
-                    (&job.manifest, state.job_id(&job.key).and_then(|id| state.job(id)))
+                    let stored = state.job_id(&job.key).and_then(|id| state.job(id));
+                    let before = stored.map(|job| values_of(&job.manifest, FOLDER));
+                    &values_of(&job.manifest, FOLDER) - &before.unwrap_or_default()
                 }
-                Some(Apply::PutObject(object)) => (&object.json, None),
+                // Any of its parameters may become the folder of a trial.
+                Some(Apply::PutObject(object)) if object.key.resource == EXPERIMENTS => {
+                    digests_in(&object.json)
+                }
+                Some(Apply::PutObject(object)) => values_of(&object.json, FOLDER),
                 None => continue,
             };
 
-            let before = stored.map(|job| values_of(&job.manifest, FOLDER)).unwrap_or_default();
-            for digits in values_of(json, FOLDER).difference(&before) {
+            for digits in named {
                 let folder = format!("{DIGEST_PREFIX}{digits}");
                 if let Err(refusal) = self.check(state, caller, &item.written.namespace, &folder) {
                     refusals.insert(index, refusal);
@@ -132,47 +194,5 @@ impl Uploads {
             }
         }
         refusals
-    }
-}
-
-/// Returns the namespaces whose jobs, objects or models have a folder. That of an object of the
-/// whole cluster is empty.
-fn namespaces_with(state: &State, digits: &str) -> BTreeSet<String> {
-    let has = |json: &str, key| json.contains(digits) && values_of(json, key).contains(digits);
-    let mut namespaces = BTreeSet::new();
-    for (_, job) in state.tables().jobs.iter().filter(|(_, job)| has(&job.manifest, FOLDER)) {
-        namespaces.insert(job.key.namespace.to_string());
-    }
-    for (key, object) in state.tables().objects.iter() {
-        if has(&object.json, if key.resource == MODELS { "digest" } else { FOLDER }) {
-            namespaces.insert(key.namespace.clone());
-        }
-    }
-    namespaces
-}
-
-/// Returns the digits of the digests that are values of a key anywhere in a stored JSON text.
-fn values_of(json: &str, key: &str) -> BTreeSet<String> {
-    let key = format!("\"{key}\":\"");
-    json.split(key.as_str()).skip(1).filter_map(|rest| digits_in(rest.split('"').next()?)).collect()
-}
-
-/// Returns the digits of a digest, however it is padded or capitalized.
-fn digits_in(text: &str) -> Option<String> {
-    let digits = text.split_once(DIGEST_PREFIX)?.1.get(..DIGEST_HEX_DIGITS)?;
-    digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| digits.to_ascii_lowercase())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_digest_is_found_at_any_depth_and_in_any_spelling() {
-        let template = json!({"annotations": {FOLDER: format!("\t sha256:{} ", "A".repeat(64))}});
-        let manifest = json!({FOLDER: "send", "spec": [template], "note": "b".repeat(64)});
-        assert_eq!(values_of(&manifest.to_string(), FOLDER), ["a".repeat(64)].into());
     }
 }

@@ -19,7 +19,7 @@ use super::error::StartError;
 use super::history::History;
 use super::service::Suggested;
 use super::{Experiment, ExperimentStatus};
-use crate::admission::admit;
+use crate::admission::admit_trial;
 use crate::controller::View;
 use crate::services::{suggestion_services, unreadable_service};
 use crate::trials::{API_VERSION, TRIALS};
@@ -252,7 +252,7 @@ impl Experiment<'_> {
         }
 
         muster_kinds::inherit_scheduling(object, &mut job);
-        admit(view, &job).map_err(|error| {
+        admit_trial(view, &job).map_err(|error| {
             let values = assignments
                 .iter()
                 .map(|assignment| format!("{}={}", assignment.name, assignment.value));

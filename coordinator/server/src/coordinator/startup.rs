@@ -429,6 +429,8 @@ impl Coordinator {
             Guard::new(self.token.clone(), authorities.clone(), activity.clone(), audit_log);
 
         let uploads = Uploads::new(self.config.data.join("uploads"));
+        let recording = uploads.clone().record_from_state(driver.clone());
+        tasks.spawn(FOLDERS_TASK, run_with_driver(recording));
         Ok(RestContext {
             driver: driver.clone(),
             feed: Arc::clone(&shared.feed),
