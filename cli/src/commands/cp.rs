@@ -10,8 +10,9 @@ mod staging;
 mod tests;
 mod written;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -42,9 +43,10 @@ pub(crate) struct Copy {
     /// A file or directory of this machine, or NAME:PATH for one of a notebook or a job, or
     /// JOB/RANK:PATH. PATH is relative to the notebook's home or the job's working directory, or is
     /// the checkpoint folder of a trial of pbt. It may also be job://JOB for all outputs of a job,
-    /// MODEL@VERSION, or an address with checkpoint://, run://, s3://, gs://, hf:// or https://.
+    /// MODEL@VERSION, or an address with checkpoint://, run://, pvc://, s3://, gs://, hf:// or
+    /// https://.
     #[arg(value_name = "FROM")]
-    pub(crate) from: String,
+    pub(crate) from: OsString,
     /// An existing directory, or the name of the copy. It is NAME:PATH if FROM is on this machine.
     #[arg(value_name = "TO", default_value = ".")]
     pub(crate) to: PathBuf,
@@ -128,7 +130,8 @@ struct Resolved {
 pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failure> {
     let remote_destination = args.to.to_str().and_then(Location::parse);
     let mut destination = args.to.display().to_string();
-    let source = Source::parse(&args.from, remote_destination.is_some())?;
+    let from = args.from.to_string_lossy();
+    let source = Source::parse(&from, remote_destination.is_some())?;
     if remote_destination.is_some() && !matches!(source, Source::Local) {
         print_message(format!("warning: {destination} is taken as a path of this machine"));
     }
@@ -136,12 +139,22 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     let copied = match (source, remote_destination) {
         (Source::Outputs(job), _) => download_outputs(global, job, &args.to).await?,
         (Source::InReplica(source), _) => {
-            let to = local_destination(&source.path, &source.job, &args.to)?;
+            let path = exact_path(&args.from, &source.path);
+            let to = local_destination(path, &source.job, &args.to)?;
             destination = to.display().to_string();
-            download(global, &source, &to).await?
+            download(global, &source, path, &to).await?
+        }
+        (Source::Claim { name, path }, _) => {
+            let path = exact_path(&args.from, path);
+            let to = local_destination(path, name, &args.to)?;
+            destination = to.display().to_string();
+            let client = connect(global)?;
+            let copy = written::download_claim(&client, &global.namespace, name, path, &to);
+            until_interrupted(copy).await?
         }
         (Source::Stored(address), _) => {
-            let to = local_destination(address.path(), address.title(), &args.to)?;
+            as_text(&args.from)?;
+            let to = local_destination(Path::new(address.path()), address.title(), &args.to)?;
             destination = to.display().to_string();
             until_interrupted(address.download(global, &to)).await?
         }
@@ -173,9 +186,29 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the bytes of `argument` that `path`, the end of its lossy text, stands for.
+fn exact_path<'a>(argument: &'a OsStr, path: &'a str) -> &'a Path {
+    let Some(in_path) = path.find(char::REPLACEMENT_CHARACTER) else { return Path::new(path) };
+    let in_argument = argument.to_string_lossy().find(char::REPLACEMENT_CHARACTER);
+    let start = in_argument.and_then(|offset| offset.checked_sub(in_path));
+    start.map_or(Path::new(path), |start| {
+        Path::new(OsStr::from_bytes(&argument.as_bytes()[start..]))
+    })
+}
+
+/// For the ways of copying that name a path by text.
+fn as_text(path: &OsStr) -> Result<&str, Failure> {
+    path.to_str().ok_or_else(|| {
+        Failure::usage(format!(
+            "{} is not UTF-8, so it cannot be named here; copy the directory that contains it",
+            path.display()
+        ))
+    })
+}
+
 /// As with cp, the copy goes into `to` if that is a directory, and otherwise gets it as its name.
-fn local_destination(source: &str, title: &str, to: &Path) -> Result<PathBuf, Failure> {
-    let name = Path::new(source).file_name().filter(|name| *name != "~");
+fn local_destination(source: &Path, title: &str, to: &Path) -> Result<PathBuf, Failure> {
+    let name = source.file_name().filter(|name| *name != "~");
     let name = name.unwrap_or(OsStr::new(title));
     let path = std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() })?;
     match (path.parent(), path.file_name()) {
@@ -184,13 +217,18 @@ fn local_destination(source: &str, title: &str, to: &Path) -> Result<PathBuf, Fa
     }
 }
 
-async fn download(global: &Global, source: &Location, to: &Path) -> Result<Copied, Failure> {
+async fn download(
+    global: &Global,
+    source: &Location,
+    path: &Path,
+    to: &Path,
+) -> Result<Copied, Failure> {
     let client = connect(global)?;
     let Resolved { target, is_notebook } = source.resolve(&client, global, Intent::Use).await?;
     if is_notebook {
         let staging = StagingDirectory::new(to)?;
         let counter = Counter::default();
-        let remote = Remote { client: &client, target, path: &source.path };
+        let remote = Remote { client: &client, target, path: as_text(path.as_os_str())? };
         let copy = remote.download(staging.path(), &counter);
         let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
         staging.commit(to)?;
@@ -199,7 +237,7 @@ async fn download(global: &Global, source: &Location, to: &Path) -> Result<Copie
 
     // The nodes themselves read a job's files, also when the job has ended.
     let (job, replica) = job_of(target);
-    until_interrupted(written::download_path(&client, &job, &replica, &source.path, to)).await
+    until_interrupted(written::download_path(&client, &job, &replica, path, to)).await
 }
 
 /// Copies all that a job has written into the directory `to`.
@@ -244,8 +282,8 @@ async fn upload(global: &Global, source: &Path, to: &Location) -> Result<Copied,
     }
     // As with cp, `.` and `DIRECTORY/.` stand for the entries of the directory.
     let name = match source.file_name() {
-        Some(name) if !source.to_string_lossy().ends_with("/.") => name.to_string_lossy(),
-        _ => ".".into(),
+        Some(name) if !source.to_string_lossy().ends_with("/.") => as_text(name)?,
+        _ => ".",
     };
 
     let client = connect(global)?;
@@ -253,7 +291,7 @@ async fn upload(global: &Global, source: &Path, to: &Location) -> Result<Copied,
     let remote = Remote { client: &client, target, path: &to.path };
     let counter = Counter::default();
     let message = format!("copying {}", source.display());
-    counter.show_during(&message, remote.upload(source, &name, &counter)).await
+    counter.show_during(&message, remote.upload(source, name, &counter)).await
 }
 
 /// The error for files that exceed the room for them.

@@ -22,6 +22,10 @@ pub(super) enum Source<'a> {
     InReplica(Location),
     /// All that a job has written.
     Outputs(&'a str),
+    Claim {
+        name: &'a str,
+        path: &'a str,
+    },
     Stored(Stored<'a>),
 }
 
@@ -64,10 +68,7 @@ impl<'a> Source<'a> {
             StorageUri::Path(path) => {
                 Err(Failure::usage(format!("{text} is on this machine; write {path} instead")))
             }
-            StorageUri::Claim { name, .. } => Err(Failure::usage(format!(
-                "only jobs and notebooks read a claim; copy from a notebook that mounts it, as \
-                 with `--volume {name}:/data`, and `muster cp NOTEBOOK:/data .`"
-            ))),
+            StorageUri::Claim { name, path } => Ok(Self::Claim { name, path }),
             uri => Ok(Self::Stored(Stored { text, uri })),
         }
     }

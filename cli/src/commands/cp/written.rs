@@ -1,4 +1,4 @@
-//! Downloads the files of a job from all its nodes.
+//! Downloads the files of a job or a claim from all its nodes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use muster_client::{Client, api};
 use muster_folders::outputs::{
     self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, with_path,
 };
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, SourceKind};
 use tempfile::TempDir;
 
 use super::Copied;
@@ -97,12 +97,13 @@ pub(super) async fn download_path(
     client: &Client,
     job: &api::Ref,
     replica: &str,
-    path: &str,
+    path: &Path,
     to: &Path,
 ) -> Result<Copied, Failure> {
     let outputs = Outputs::find(client, job, replica).await?;
     let Some(outputs) = outputs.filter(|outputs| !outputs.nodes.nodes.is_empty()) else {
         let counter = Counter::default();
+        let path = super::as_text(path.as_os_str())?;
         let copy = archives::download(client, job, replica, path, to, &counter);
         let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
         if replica.is_empty() && copied.files > 1 {
@@ -111,7 +112,7 @@ pub(super) async fn download_path(
         return Ok(copied);
     };
 
-    let listing = outputs.nodes.list_path(Path::new(path)).await;
+    let listing = outputs.nodes.list_path(path).await;
     let listing = listing.map_err(|error| failure(job, error))?;
     let downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
     if let Some(first) = downloaded.contested.first() {
@@ -119,6 +120,50 @@ pub(super) async fn download_path(
         print_message(format!(
             "warning: several nodes have written different versions of {}, and the copy has that \
              of the lowest rank; `muster cp job://{name} DIRECTORY` brings all versions",
+            some_paths(first, downloaded.contested.len())
+        ));
+    }
+    Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
+}
+
+/// Copies a file or a directory of a claim, which is put together from all copies of the claim.
+pub(super) async fn download_claim(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    path: &Path,
+    to: &Path,
+) -> Result<Copied, Failure> {
+    let kind = SourceKind::PersistentVolumeClaim.resource().to_owned();
+    let namespace = namespace.to_owned();
+    let mut claim = api::Ref { kind, namespace, name: name.to_owned(), ..api::Ref::default() };
+    let Some(Outputs { mut nodes, .. }) = Outputs::find(client, &claim, "").await? else {
+        return Err(Failure::usage(format!(
+            "a claim can be copied only if the coordinator and its nodes have version 0.5; until \
+             then, mount it in a notebook with `--volume {name}:/data`, and run `muster cp \
+             NOTEBOOK:/data .`"
+        )));
+    };
+
+    claim.name = format!("claim {name}");
+    let lost = std::mem::take(&mut nodes.removed_nodes);
+    if lost > 0 {
+        let nodes = counted(lost as usize, "node");
+        print_message(format!("warning: the files that claim {name} had on {nodes} are lost"));
+    }
+    let listing = match nodes.list_path(path).await {
+        Err(outputs::Error::NotFound(path)) => {
+            let message = format!("{path} does not exist in claim {name}");
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        }
+        listing => listing.map_err(|error| failure(&claim, error))?,
+    };
+
+    let downloaded = download_listing(&claim, listing, to, Rivals::Skip, None).await?;
+    if let Some(first) = downloaded.contested.first() {
+        print_message(format!(
+            "warning: the nodes of claim {name} have different versions of {}, and the copy has \
+             that of the main one; see `muster disk -o wide`",
             some_paths(first, downloaded.contested.len())
         ));
     }
