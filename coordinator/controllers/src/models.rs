@@ -59,6 +59,8 @@ pub enum ModelError {
         .pin.as_ref().map(|pin| format!(" with the pin {pin}")).unwrap_or_default()
     )]
     NoCheckpoint { job: String, pin: Option<String> },
+    #[error("experiment {0} has no best trial yet; wait for one, or name one of its trials")]
+    NoBestTrial(String),
     #[error("job {0} has not run on a node that is still in the cluster")]
     NoNode(String),
     #[error("job {0} runs as the Unix account of another user, who alone may use its files")]

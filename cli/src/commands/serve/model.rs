@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
+use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::ModelVersion;
 use muster_kinds::serving::ObservedVersion;
 use muster_model::{Address, ErrorCode, StorageUri, has_scheme, is_dns1035_label, without_query};
@@ -127,6 +128,7 @@ impl Model {
             && let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
                 StorageUri::parse(uri)
             && let Err(error) = client.get(get_request("", &global.namespace, job)).await
+            && client.get(get_request(EXPERIMENTS, &global.namespace, job)).await.is_err()
         {
             if error.is_not_found()
                 && let Ok(Some(model)) = show::find(client, &global.namespace, job).await

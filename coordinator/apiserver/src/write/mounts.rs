@@ -23,14 +23,5 @@ pub(super) fn locate(
 
     let after = job.annotations.get(AFTER).map_or("", String::as_str);
     let awaited: Vec<Dependency> = after.split(',').filter_map(|text| text.parse().ok()).collect();
-    let mut warnings = Vec::new();
-    for name in unfinished {
-        if awaited.iter().all(|dependency| dependency.name.as_str() != name) {
-            warnings.push(format!(
-                "job {name} has not ended, so its mounted files may be incomplete; to wait for \
-                 it, use `--after {name}`, or the annotation {AFTER}"
-            ));
-        }
-    }
-    Ok(warnings)
+    Ok(unfinished.iter().filter_map(|source| source.warning(&awaited)).collect())
 }

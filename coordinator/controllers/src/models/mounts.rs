@@ -1,7 +1,8 @@
 //! Locates what a job's mounts and initializers name within the cluster.
 
+use muster_model::annotations::AFTER;
 use muster_model::{
-    GangSpec, MODEL_DIR, ModelLocation, Namespace, StorageUri, UserName, VolumeSource,
+    Dependency, GangSpec, MODEL_DIR, ModelLocation, Namespace, StorageUri, UserName, VolumeSource,
 };
 use muster_state::State;
 
@@ -15,9 +16,36 @@ pub struct MountRefusal {
     pub source: Box<ModelError>,
 }
 
+/// A source of a mount that has not ended.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unfinished {
+    Job(String),
+    /// The mount has the files of the trial that is the best so far.
+    Experiment {
+        name: String,
+        trial: String,
+    },
+}
+
+impl Unfinished {
+    /// Returns the warning for a job that starts after the `awaited` ones, if it needs one.
+    pub fn warning(&self, awaited: &[Dependency]) -> Option<String> {
+        match self {
+            Self::Job(name) if awaited.iter().any(|it| it.name.as_str() == name) => None,
+            Self::Job(name) => Some(format!(
+                "job {name} has not ended, so its mounted files may be incomplete; to wait for \
+                 it, use `--after {name}`, or the annotation {AFTER}"
+            )),
+            Self::Experiment { name, trial } => Some(format!(
+                "experiment {name} has not ended, and the mount stays with {trial}, its best \
+                 trial so far; for the final one, submit after `muster wait experiment/{name}`"
+            )),
+        }
+    }
+}
+
 /// Replaces the addresses of jobs, checkpoints, artifacts and versions in the gang of a new job by
-/// what they name now. `user` owns the job. Returns the names of the mounted jobs that have not
-/// ended.
+/// what they name now. `user` owns the job. Returns the sources that have not ended.
 ///
 /// # Errors
 /// If the namespace has no such object, or the user may not read it.
@@ -26,7 +54,7 @@ pub fn locate_mounts(
     namespace: &Namespace,
     user: Option<&UserName>,
     gang: &mut GangSpec,
-) -> Result<Vec<String>, MountRefusal> {
+) -> Result<Vec<Unfinished>, MountRefusal> {
     let scope = Scope { state, namespace };
     let mut unfinished = Vec::new();
     for role in gang.all_roles_mut() {
@@ -41,11 +69,7 @@ pub fn locate_mounts(
             let refusal =
                 |source| MountRefusal { address: model.uri.clone(), source: Box::new(source) };
             let place = locate(scope, user, &model.uri).map_err(refusal)?;
-            if let StorageUri::JobFile { job, .. } = parsed
-                && !has_ended(scope, job)
-            {
-                unfinished.push(job.to_owned());
-            }
+            unfinished.extend(if_unfinished(scope, parsed).map_err(refusal)?);
 
             // Any node can gather the outputs of a job.
             model.is_copied = matches!(place.location, ModelLocation::JobFolder { .. });
@@ -64,9 +88,22 @@ pub fn locate_mounts(
     Ok(unfinished)
 }
 
-fn has_ended(scope: Scope<'_>, name: &str) -> bool {
-    let status = outputs::find_job(scope, name).ok().and_then(|job| scope.state.status(job.id));
-    status.is_some_and(|status| status.phase.is_final())
+fn if_unfinished(scope: Scope<'_>, uri: StorageUri<'_>) -> Result<Option<Unfinished>, ModelError> {
+    let (StorageUri::JobFile { job: name, .. } | StorageUri::Checkpoint { job: name, .. }) = uri
+    else {
+        return Ok(None);
+    };
+    let job = outputs::find_job(scope, name)?;
+    if job.key.name.as_str() != name {
+        let status = outputs::experiment_status(scope, name)?;
+        let has_ended = status.is_some_and(|status| status.is_completed());
+        let trial = job.key.name.to_string();
+        return Ok((!has_ended).then(|| Unfinished::Experiment { name: name.to_owned(), trial }));
+    }
+
+    let is_complete = matches!(uri, StorageUri::Checkpoint { .. })
+        || scope.state.status(job.id).is_some_and(|status| status.phase.is_final());
+    Ok((!is_complete).then(|| Unfinished::Job(name.to_owned())))
 }
 
 fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place, ModelError> {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_kinds::ResourceStatus as _;
+use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_model::copies::Durability;
 use muster_model::{
     Checkpoint, ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
@@ -12,15 +14,36 @@ use muster_state::{Job, Owned, Training};
 use super::{ModelError, Place, Scope, remote};
 use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, RunProgress, STORAGE_SECRET, run_progress};
 
-/// Returns the newest job with this name, of whatever kind.
+/// Returns the job that an address names. If no job has the name, an experiment stands for its best
+/// trial.
 pub(super) fn find_job<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Job, ModelError> {
+    if let Some(job) = newest_job(scope, name) {
+        return Ok(job);
+    }
+    let status = experiment_status(scope, name)?.ok_or_else(|| scope.missing("job", name))?;
+    let trial = status.best_trial().ok_or_else(|| ModelError::NoBestTrial(name.to_owned()))?;
+    newest_job(scope, trial).ok_or_else(|| scope.missing("job", trial))
+}
+
+pub(super) fn experiment_status(
+    scope: Scope<'_>,
+    name: &str,
+) -> Result<Option<ExperimentStatus>, ModelError> {
+    let Some(object) = scope.state.tables().objects.get(&scope.key(EXPERIMENTS, name)) else {
+        return Ok(None);
+    };
+    Ok(Some(ExperimentStatus::read(name, object.status.as_deref())?))
+}
+
+/// Returns the newest job with this name, of whatever kind.
+fn newest_job<'a>(scope: Scope<'a>, name: &str) -> Option<&'a Job> {
     let ids = scope.state.in_namespace(scope.namespace).map_while(|found| match found {
         Owned::Job(id) => Some(id),
         Owned::Object(_) => None,
     });
     let named =
         ids.filter_map(|id| scope.state.job(id)).filter(|job| job.key.name.as_str() == name);
-    named.max_by_key(|job| job.id).ok_or_else(|| scope.missing("job", name))
+    named.max_by_key(|job| job.id)
 }
 
 pub(super) fn join(folder: &str, path: &str) -> String {
