@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod service;
+mod trials;
 
 use std::fs::File;
 use std::io::Read as _;
@@ -18,7 +19,7 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::log_stream::{Printed, previous_generation, print};
 use crate::output::{LogFormatter, print_message, write_stdout};
-use crate::resolve::{Family, Intent, Replica, replica_of, resolve};
+use crate::resolve::{Family, Intent, Replica, find, replica_of, resolve};
 use crate::runs::history::RunHistory;
 use crate::runs::{self, LastRun};
 use crate::target::Target;
@@ -36,7 +37,14 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
             LastRun::File(file) => return print_saved_log(args, "the last run", &file),
         },
     };
-    let target = resolve(&client, global, target, Intent::Show, FAMILIES).await?;
+    // An experiment counts only if nothing else has the name.
+    let target = match find(&client, global, &target, Intent::Show, FAMILIES).await? {
+        Some(found) => found,
+        None => resolve(&client, global, target, Intent::Show, &[Family::Experiment]).await?,
+    };
+    if Family::Experiment.includes(&target) {
+        return Box::pin(trials::logs(&client, global, &target.name, args)).await;
+    }
     if Family::Service.includes(&target) {
         return service::logs(&client, global, &target, args).await;
     }

@@ -43,7 +43,7 @@ fn a_search_runs_a_program_and_runs_anew_when_repeated() {
     let run = search("print('training'); muster.init(); muster.step(1, loss=x * x)").ok();
     contains(&run.stdout, ": loss=0 with x=0");
     contains(&instance.muster(&["logs", best(&run)]).ok().stdout, "training");
-    contains(&instance.muster(&["logs", "train-search"]).stderr, "it is an experiment");
+    contains(&instance.muster(&["logs", "train-search"]).ok().stdout, "training");
     contains(&instance.muster(&["describe", "trial", best(&run)]).ok().stdout, "TrialSucceeded");
     let csv = instance.muster(&["experiment", "export", "train-search"]).ok().stdout;
     assert!(csv.starts_with("trial,state,x,loss\n") && csv.contains(",Succeeded,-1,1\n"), "{csv}");

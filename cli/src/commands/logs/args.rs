@@ -8,7 +8,8 @@ use crate::exit::Failure;
 /// `muster logs`
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// A job, notebook, service, pipeline run or pod, as NAME or KIND/NAME. [default: the last run]
+    /// A job, notebook, service, pipeline run or pod, or an experiment for all its trials, as NAME
+    /// or KIND/NAME. [default: the last run]
     #[arg(value_name = "NAME")]
     pub(crate) job: Option<String>,
     /// Replicas, such as worker-0; indexes of an array, such as 7 or 1-5; or tasks of a pipeline
