@@ -49,6 +49,22 @@ fn write(instance: &Instance, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
+fn a_trial_that_names_a_path_in_the_machines_tmp_is_warned() {
+    let Some(instance) = crate::volumes::without_namespaces::up_without("user") else { return };
+    let manifest = EXPERIMENT.replace("Count: 8", "Count: 1").replace("Count: 3", "Count: 1");
+
+    for (name, path, is_warned) in [("named", "/var/tmp/shard", true), ("other", "shard", false)] {
+        let manifest = manifest.replace("name: rate", &format!("name: {name}"));
+        let file = write(&instance, &manifest.replace("epoch 1:", path));
+        let run = instance.muster(&["run", &file]).ok();
+        let trial = run.stdout.split(':').next().expect("the best trial");
+        let events = instance.muster(&["describe", trial]).ok().stdout;
+        assert_eq!(events.contains(&format!("{path} is on node")), is_warned, "{events}");
+    }
+}
+
+#[test]
 fn an_experiment_of_katib_ends_with_its_best_trial() {
     let instance = Instance::up();
     let file = write(&instance, EXPERIMENT);

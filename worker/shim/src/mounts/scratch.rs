@@ -118,6 +118,38 @@ impl Scratch {
         Ok(())
     }
 
+    /// Warns a step or a trial that names a temporary path, if the directory of that path is the
+    /// machine's. In containers, each of them would have its own.
+    pub(crate) fn sharing_notice(&self, launch: &Launch, directory: &Path) -> Option<String> {
+        let spec = &launch.spec;
+        let pod = &spec.role.pod;
+        let plan = &launch.containers[pod.init_containers.len() + pod.main];
+        let is_process = plan.image.is_none() && plan.engine.is_none();
+        let is_step_or_trial =
+            spec.metrics.is_some() && pod.options().origin() == JobOrigin::Manifest;
+        if !is_process || !is_step_or_trial || has_own_tmp(directory) {
+            return None;
+        }
+
+        let main = pod.main_container();
+        let text = serde_json::to_string(&(&main.command, &main.args, &main.env)).ok()?;
+        let mut lasting = vec![directory, &launch.claims];
+        lasting.extend(spec.submit_dir.as_deref().map(Path::new));
+        lasting.extend(main.mounts.iter().map(|mount| Path::new(&mount.path)));
+        // The artifacts of a step are in a folder that is named after its job.
+        let artifacts =
+            named_paths(&text).filter(|path| path.iter().any(|it| it == &*spec.job_uid.0));
+        lasting.extend(artifacts);
+
+        let path = temporary_path(&text, &self.private, &lasting)?;
+        Some(format!(
+            "{} is on node {}'s own file system, so steps and trials that write there mix their \
+             files; use a new folder from mktemp or tempfile, an emptyDir, or an agent that is root",
+            path.display(),
+            launch.node.name
+        ))
+    }
+
     /// Replaces a directory, but keeps the entries that the replica mentions.
     fn cover(
         &self,
@@ -200,11 +232,34 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::transient(format!("{}: {error}", path.display()))
 }
 
+fn ends_path(c: char) -> bool {
+    c.is_whitespace() || "\"'`:;,=()<>|&*?${}[]\\".contains(c)
+}
+
+/// Returns the absolute paths in a text.
+fn named_paths(text: &str) -> impl Iterator<Item = &Path> {
+    text.split(ends_path).map(Path::new).filter(|path| path.is_absolute())
+}
+
+/// Returns the first path of `text` in the temporary ones of `directories`. Entries that hold one of
+/// the `lasting` paths, or are below one, do not count.
+fn temporary_path<'t>(text: &'t str, directories: &[&str], lasting: &[&Path]) -> Option<&'t Path> {
+    named_paths(text).find(|path| {
+        let mut temporary = directories.iter().filter(|directory| **directory != SHARED_MEMORY);
+        let entry = temporary.find_map(|directory| {
+            Some(Path::new(directory).join(path.strip_prefix(directory).ok()?.iter().next()?))
+        });
+        entry.is_some_and(|entry| {
+            !lasting.iter().any(|lasting| lasting.starts_with(&entry) || entry.starts_with(lasting))
+        })
+    })
+}
+
 /// Returns the existing entries of `directory` that `text` mentions.
 fn mentioned_entries(directory: &str, text: &str) -> BTreeSet<PathBuf> {
     let prefix = format!("{directory}/");
     let starts = text.match_indices(&prefix).map(|(at, _)| &text[at + prefix.len()..]);
-    let ends = |c: char| c.is_whitespace() || "/\"'`:;,=()<>|&*?${}[]\\".contains(c);
+    let ends = |c: char| c == '/' || ends_path(c);
     let names = starts.filter_map(|rest| rest.split(ends).next()).filter(|name| !name.is_empty());
     let paths =
         names.filter(|name| !matches!(*name, "." | "..")).map(|n| Path::new(directory).join(n));
@@ -214,6 +269,15 @@ fn mentioned_entries(directory: &str, text: &str) -> BTreeSet<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_path_of_the_program_in_a_temporary_directory_counts() {
+        let lasting = [Path::new("/tmp/project/code"), Path::new("/tmp/volume")];
+        let find = |text| temporary_path(text, &[TMP_DIR, VAR_TMP_DIR, SHARED_MEMORY], &lasting);
+
+        assert_eq!(find(r#"{\"folder\":\"/var/tmp/shard\"}"#), Some(Path::new("/var/tmp/shard")));
+        assert_eq!(find("/tmp /tmp/project/a /tmp/volume/b /dev/shm/c /data/tmp/d ./tmp/e"), None);
+    }
 
     #[test]
     fn what_a_text_names_and_exists_is_found() {

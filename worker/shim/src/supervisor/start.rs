@@ -162,9 +162,11 @@ impl Supervisor {
         let files_error =
             files_error.and_then(|(reason, files)| files::missing_notice(files, launch, &reason));
 
+        let scratch = common.scratch.as_ref();
         namespaces.notices.extend(
             hosts_error
                 .into_iter()
+                .chain(scratch.and_then(|scratch| scratch.sharing_notice(launch, directory)))
                 .chain(files_error)
                 .chain(image::security_context_notice(launch)),
         );
