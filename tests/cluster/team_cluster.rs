@@ -22,6 +22,7 @@ mod long_jobs;
 mod maintenance;
 mod model_pins;
 mod model_versions;
+mod moved_outputs;
 mod moving_files;
 mod names;
 mod node_health;
