@@ -28,6 +28,7 @@ import transformers
 import trl
 
 from . import Error, checkpoint, init, step
+from ._addresses import local_folder
 from ._dataset_files import (
     DataError,
     choose_columns,
@@ -463,6 +464,8 @@ def _make_base_findable(adapter: Path, model: Any) -> None:
         for file in base.iterdir():
             if file.is_file() and file != source_file and not (adapter / file.name).exists():
                 shutil.copyfile(file, adapter / file.name)
+        if folder := local_folder(address):
+            config["base_model_name_or_path"] = folder
     config_file.write_text(json.dumps(config, indent=2))
 
 

@@ -27,9 +27,10 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 29] = sources![
+const MODULE_SOURCES: [(&str, &str); 30] = sources![
     "muster":
     "__init__.py",
+    "_addresses.py",
     "_background.py",
     "_best_model.py",
     "_callbacks.py",
