@@ -7,8 +7,10 @@ use muster_model::CheckpointId;
 
 /// Entries that mark a directory as an environment or a cache.
 pub const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+/// Starts the name of an unfinished checkpoint, and of the link that it leaves once it is complete.
+const STAGING_PREFIX: &str = ".staging-step-";
 /// Muster's own directories, and the module's unfinished checkpoints.
-const INTERNAL_PREFIXES: [&str; 3] = [".muster-", ".staging-step-", ".unused-step-"];
+const INTERNAL_PREFIXES: [&str; 3] = [".muster-", STAGING_PREFIX, ".unused-step-"];
 
 /// What a directory holds. An entry has the highest class of the directories above it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,5 +68,26 @@ pub fn is_bookkeeping(path: &Path) -> bool {
     matches!(
         names[..],
         [.., ".muster-saved", ".gitignore"] | [.., ".muster-saved", _, "lock" | "snapshots.json"]
-    ) || names.windows(2).any(is_in_checkpoint)
+    ) || names.last().is_some_and(|name| name.starts_with(STAGING_PREFIX))
+        || names.windows(2).any(is_in_checkpoint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_bookkeeping_and_the_files_that_they_describe_are_not() {
+        for (path, expected) in [
+            (".muster-saved/.gitignore", true),
+            (".muster-saved/train-1/snapshots.json", true),
+            (".muster-saved/train-1/before-2/lock", false),
+            ("checkpoints/step-00000002-g1/.muster/0.json", true),
+            ("checkpoints/.staging-step-00000002-g1", true),
+            ("checkpoints/.staging-step-00000003-g1/shard-0", false),
+            (".muster/notes", false),
+        ] {
+            assert_eq!(is_bookkeeping(Path::new(path)), expected, "{path}");
+        }
+    }
 }
