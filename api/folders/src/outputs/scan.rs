@@ -100,6 +100,10 @@ impl Scan<'_> {
             }
         }
 
+        // Nothing is known about the entries of a closed directory, least of all of a closed root.
+        if skipped.contains(self.top) {
+            return Ok(());
+        }
         for path in unseen {
             if !is_within(&path, |parent| skipped.contains(parent)) {
                 let version = self.records.history.version(&path, Kind::Deleted, 0);

@@ -149,6 +149,14 @@ impl Merge<'_> {
             return Ok(());
         }
 
+        // Later readers need the account even if this start fails.
+        if self.copy.shared.config.isolates_users {
+            let recording = self.copy.blocking(|copy| {
+                isolation::record_account(&copy.shared.data, &copy.job, copy.account.as_ref())
+            });
+            recording.await?;
+        }
+
         let result = match task {
             MergeTask::Record => Ok(false),
             MergeTask::Warn { reason } => {
@@ -191,9 +199,6 @@ impl Merge<'_> {
         let opening = self.copy.blocking(move |copy| {
             if allows_root && let Some(account) = &copy.account {
                 ownership::give(&copy.root(), account)?;
-            }
-            if copy.shared.config.isolates_users {
-                isolation::record_account(&copy.shared.data, &copy.job, copy.account.as_ref())?;
             }
             copy.write_starts(&starts)
         });
