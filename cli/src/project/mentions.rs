@@ -41,7 +41,9 @@ impl Mentions {
             if code.ends_with("import_module(") || code.ends_with("__import__(") {
                 self.add_module(literal);
             }
-            literals.push(literal);
+            if may_name_input(&code, literal, after) {
+                literals.push(literal);
+            }
             rest = after;
         }
         code.push_str(rest);
@@ -73,6 +75,27 @@ impl Mentions {
         let mut parts = self.words.iter().flat_map(|word| word.split('/'));
         self.modules.contains(name) || parts.any(|part| part == name)
     }
+}
+
+/// Whether a program may read a path in a literal, given the code before it and the text after it.
+fn may_name_input(before: &str, literal: &str, after: &str) -> bool {
+    let line = before.rsplit('\n').next().unwrap_or_default();
+    let before = before.trim_end();
+    let is_docstring = line.trim().is_empty()
+        && after.lines().next().is_none_or(|rest| rest.trim().is_empty())
+        && !before.ends_with('\\')
+        && before.matches(['(', '[', '{']).count() == before.matches([')', ']', '}']).count();
+
+    let is_printed = before.ends_with("print(") && after.starts_with([')', ',']);
+    let is_in_artifact =
+        before.ends_with(".path) /") || (before.ends_with(".path,") && line.contains("path.join("));
+
+    // A file in a folder needs that folder, even if it is only written.
+    let mode = after.strip_prefix(',').unwrap_or_default().trim_start();
+    let is_overwritten = before.ends_with("open(")
+        && !literal.contains('/')
+        && (mode.starts_with("'w") || mode.starts_with("\"w"));
+    !(is_docstring || is_printed || is_in_artifact || is_overwritten)
 }
 
 /// Splits a text that starts with a quote into the content of that literal, and the rest.
@@ -112,8 +135,28 @@ mod tests {
     fn only_the_literals_of_python_name_paths() {
         let variable = "results = [] # don't use results\nprint('a\\'b', results)";
         assert!(!python(variable).has_name("results"));
-        for source in ["open(f'results/{n}')", "Path(\"results\")", "'''\ncat './results/a'\n'''"] {
+        for source in ["open(f'results/{n}')", "Path(\"results\")", "run('''\ncat results/a\n''')"]
+        {
             assert!(python(source).has_name("results"), "{source}");
+        }
+    }
+
+    #[test]
+    fn a_literal_that_cannot_be_read_from_names_no_path() {
+        for (source, is_named) in [
+            ("def f():\n    '''Like a.csv.'''\n    pass", false),
+            ("print('wrote a.csv')", false),
+            ("open('a.csv', 'wb')", false),
+            ("open(os.path.join(model.path, 'a.csv'))", false),
+            ("Path(model.path) / 'a.csv'", false),
+            ("files = {1:\n    'a.csv'\n}", true),
+            ("name = \\\n    'a.csv'\n", true),
+            ("print(f'{open(\"a.csv\").read()}')", true),
+            ("open('a.csv', 'a')", true),
+            ("copy(model.path, 'a.csv')", true),
+            ("open('out/a.csv', 'w')", true),
+        ] {
+            assert_eq!(python(source).has_name("a.csv"), is_named, "{source}");
         }
     }
 }
