@@ -22,7 +22,8 @@ use crate::jobs::outputs::{self, Known};
 use crate::jobs::{indexes, time_limit, training};
 use crate::output::age;
 use crate::output::{
-    TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
+    TableOptions, TextTable, counted, line, print_field, print_message, print_rows, print_value,
+    table_of,
 };
 use crate::resolve::{Family, Intent, notebook_pod, resolve};
 use crate::target::get_request;
@@ -51,6 +52,13 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         (Some(_), Some(job)) => outputs::known(&client, job).await,
         _ => Known::Nothing,
     };
+    if matches!(outputs, Known::Unknown) {
+        print_message(
+            "the job's outputs are not listed: that takes the role of an editor, and nodes of \
+             version 0.5 that list them within ten seconds",
+        );
+    }
+
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
         let mut description = json!({"object": object, "events": events});

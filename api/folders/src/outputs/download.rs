@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 use muster_blobs::Digest;
 use muster_outputs::versions::Kind;
-use muster_outputs::{Output, Rivals};
+use muster_outputs::{Output, Rivals, is_bookkeeping};
 use muster_proto::v1::outputs_question::Operation;
 use tokio::task::spawn_blocking;
 
@@ -65,7 +65,9 @@ impl Download {
         let mut places = Places::new();
         for (position, place) in listing.places(self.rivals).into_iter().enumerate() {
             let output = &listing.outputs[position];
-            if place != Some(output.location.shown()) {
+            // Each node has its own description of a checkpoint, and any of them will do.
+            let is_spare = place.is_none() && is_bookkeeping(&listing.path_of(output));
+            if place != Some(output.location.shown()) && !is_spare {
                 result.contested.push(listing.path_of(output));
             }
             places.extend(place.map(|place| (position, place)));
