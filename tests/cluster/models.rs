@@ -112,6 +112,22 @@ fn shell(script: &str) -> String {
     Outcome::of(output.expect("a shell")).ok().stdout
 }
 
+/// `muster cp` reads other servers with the variables of the shell.
+fn assert_copies(instance: &Instance, bucket: &str, storage: &Storage) {
+    let to = tempfile::tempdir().expect("a directory");
+    for (address, file, content) in [
+        ("s3://runs/v1", "v1/weights", "from a bucket"),
+        ("s3://runs/v1/weights", "weights", "from a bucket"),
+        ("hf://team/model", "model/weights", "from the hub"),
+    ] {
+        let mut copy = instance.command(&["cp", address, "."]);
+        copy.env("AWS_ENDPOINT_URL", format!("http://{bucket}")).env("HF_ENDPOINT", &storage.url);
+        copy.env("AWS_ACCESS_KEY_ID", "tester").env("AWS_SECRET_ACCESS_KEY", "open-sesame");
+        Outcome::of(copy.current_dir(&to).output().expect("it runs")).ok();
+        assert_eq!(fs::read_to_string(to.path().join(file)).expect("it has arrived"), content);
+    }
+}
+
 #[test]
 #[ignore = "verify: needs MinIO and curl"]
 fn models_come_from_every_source_and_private_ones_need_their_secret() {
@@ -195,6 +211,8 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
     assert_eq!(storage.requests("/resolve/"), 1);
     let message = outcome(in_other, "private").expect_err("it needs credentials");
     assert!(message.contains("anonymously") && message.contains("403"), "{message}");
+
+    assert_copies(&instance, &bucket, &storage);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! The outputs of a job come home whole, from all its nodes.
 
+mod addresses;
 mod histories;
+mod limits;
 mod page;
+mod silent_nodes;
 mod upgrade;
 
 use muster_tests::{Outcome, TeamCluster};

@@ -232,6 +232,8 @@ fn a_step_gets_the_code_that_it_imports_and_only_that_step_runs_again() {
         "from kfp import dsl
 @dsl.component(base_image='python')
 def first() -> int:
+    '''Does not use features.py.'''
+    open('features.py', 'w').close()
     return 21
 @dsl.component(base_image='python')
 def second(x: int) -> int:
@@ -253,4 +255,15 @@ def own() -> int:
     assert_eq!(run(), (json!(42), vec![json!("CACHED"), json!("CACHED")]));
     project.write("features.py", "def scale(x): return 3 * x\n");
     assert_eq!(run(), (json!(63), vec![json!("CACHED"), json!("SUCCEEDED")]));
+
+    // A schedule keeps the code that it was given.
+    project.write("features.py", "def scale(x): return 4 * x\n");
+    project.muster("pipeline schedule flows/pipeline.py --name often --every 2s").ok();
+    project.write("features.py", "def scale(x): return 5 * x\n");
+    let name = muster_tests::until("the schedule has started a run", || {
+        let runs = project.muster("pipeline runs -o name").ok().stdout;
+        runs.split(['/', '\n']).find(|name| name.starts_with("often")).map(str::to_owned)
+    });
+    let scheduled = project.muster(&format!("pipeline follow {name} -o json")).ok().json();
+    assert_eq!(scheduled["outputs"]["parameters"]["Output"], 84);
 }

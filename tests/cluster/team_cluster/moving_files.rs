@@ -160,6 +160,27 @@ fn a_digest_gives_no_access_to_a_member_who_has_left_the_team() {
     let refused = cluster.shell("muster apply -n speech -f ../copy.json");
     assert!(refused.stderr.contains("was not sent to namespace speech"), "{refused:?}");
 
+    // Nor does it as a parameter of an experiment, whether whole or in pieces.
+    let digest = annotations["muster.dev/folder"].as_str().unwrap();
+    let search = |value: &str, folder: &str| {
+        let line = "search -n speech a=x,y --maximize b --dry-run -o json --image python -- true";
+        let mut search = run(&cluster, line).json();
+        search["spec"]["parameters"][0]["feasibleSpace"]["list"] =
+            json!([value, format!("{value} ")]);
+        search["metadata"] = json!({"name": "peek"});
+        search["spec"]["trialTemplate"]["trialSpec"]["metadata"]["annotations"] =
+            json!({"muster.dev/folder": folder});
+        cluster.write("../search.json", &search.to_string());
+        cluster.shell("muster apply -n speech -f ../search.json")
+    };
+    let whole = search(digest, "${trialParameters.a}");
+    assert!(whole.stderr.contains("was not sent to namespace speech"), "{whole:?}");
+    search(digest.trim_start_matches("sha256:"), "sha256:${trialParameters.a}").ok();
+    muster_tests::until("the experiment has failed", || {
+        let status = run(&cluster, "get -n speech experiment peek -o json").stdout;
+        status.contains("belongs to no object of this namespace").then_some(())
+    });
+
     // Whoever has the files can send them.
     run(&cluster, "run -n speech --image python -- sh train.sh");
     run(&cluster, "apply -n speech -f ../copy.json");
