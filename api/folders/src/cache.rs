@@ -26,7 +26,8 @@ pub struct FolderCache {
 pub enum WhenBusy {
     /// It evicts nothing. For callers that must not be delayed.
     Skip,
-    /// It waits until they have finished. The caller must not hold a [`CacheLock`].
+    /// It waits until they have finished. The folder that was used last is kept, because it may
+    /// have come into use meanwhile. The caller must not hold a [`CacheLock`].
     Wait,
 }
 
@@ -45,7 +46,17 @@ impl FolderCache {
 
     /// The folders that must not be evicted.
     fn held(&self) -> io::Result<HashSet<Digest>> {
-        Ok(&self.store.kept()? | &self.in_use)
+        let mut held = &self.store.kept()? | &self.in_use;
+        if self.when_busy == WhenBusy::Wait {
+            let complete = self.store.marked("folders")?.into_iter();
+            held.extend(complete.max_by_key(|folder| self.last_used(*folder)));
+        }
+        Ok(held)
+    }
+
+    fn last_used(&self, folder: Digest) -> SystemTime {
+        let marker = fs::metadata(self.store.marker_path(folder));
+        marker.and_then(|marker| marker.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
     }
 
     /// The folders that are complete or held.
@@ -70,15 +81,11 @@ impl Cache for FolderCache {
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
         let held = self.held()?;
-        let entries = self.folders()?.into_iter().map(|folder| {
-            let last_used =
-                fs::metadata(self.store.marker_path(folder)).and_then(|marker| marker.modified());
-            Entry {
-                id: folder.to_string(),
-                size: 0,
-                last_used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
-                is_held: held.contains(&folder),
-            }
+        let entries = self.folders()?.into_iter().map(|folder| Entry {
+            id: folder.to_string(),
+            size: 0,
+            last_used: self.last_used(folder),
+            is_held: held.contains(&folder),
         });
         let mut entries: Vec<Entry> = entries.collect();
         assign_shared_sizes(&mut entries, |entry| {
@@ -90,11 +97,13 @@ impl Cache for FolderCache {
     fn evict(&self, ids: &[String]) -> io::Result<()> {
         let Some(_lock) = self.lock(self.when_busy)? else { return Ok(()) };
         self.store.drop_copies();
+        let held = self.held()?;
         for folder in ids.iter().filter_map(|id| id.parse().ok()) {
-            let _ = fs::remove_file(self.store.marker_path(folder));
+            if !held.contains(&folder) {
+                let _ = fs::remove_file(self.store.marker_path(folder));
+            }
         }
 
-        let held = self.held()?;
         let mut needed = HashSet::new();
         for folder in self.folders()? {
             match self.files(folder) {

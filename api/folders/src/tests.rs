@@ -405,25 +405,40 @@ fn nothing_is_evicted_while_the_kept_folders_or_their_lists_are_unreadable() {
     }
 }
 
+/// Stores a folder with one file, and marks it as used.
+fn write_folder(writer: &mut FolderWriter, text: &str) -> Digest {
+    let (content, _) = writer.store(Path::new("file"), text.as_bytes()).unwrap();
+    writer.insert("file".into(), content, 0o644);
+    writer.finish().unwrap()
+}
+
 #[test]
-fn a_busy_store_is_shrunk_once_it_is_free_by_those_who_wait() {
+fn an_eviction_that_waits_for_a_busy_store_keeps_the_folder_that_arrives_meanwhile() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
-    let writer = FolderWriter::new(&store).unwrap();
-    let folder = writer.finish().unwrap();
+    let mut writer = FolderWriter::new(&store).unwrap();
+    let old = write_folder(&mut writer, "old");
     let shrink = |when_busy| {
         let cache = FolderCache { store: store.clone(), in_use: [].into(), when_busy };
         muster_disk::shrink(&cache, 0).unwrap();
     };
 
     shrink(WhenBusy::Skip);
-    assert_eq!(store.missing(folder).unwrap(), []);
+    assert!(store.part_path(old).exists());
 
-    std::thread::scope(|scope| {
-        scope.spawn(|| shrink(WhenBusy::Wait));
+    let (done, is_done) = std::sync::mpsc::channel();
+    let new = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            shrink(WhenBusy::Wait);
+            done.send(()).unwrap();
+        });
+        assert!(is_done.recv_timeout(std::time::Duration::from_millis(100)).is_err());
+        let new = write_folder(&mut writer, "new");
         drop(writer);
+        new
     });
-    assert_eq!(store.missing(folder).unwrap(), [folder]);
+    assert_eq!(store.missing(old).unwrap(), [old]);
+    assert_eq!(store.missing(new).unwrap(), []);
 }
 
 #[test]
