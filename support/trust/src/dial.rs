@@ -25,6 +25,8 @@ use crate::tls::{self, TrustAnchor};
 
 /// How much of a stream may be on its way. It fills a fast link with a long round trip.
 const WINDOW_BYTES: u32 = 8 << 20;
+/// How many streams whose readers have paused it takes to block a connection.
+const MAX_PAUSED_STREAMS: u32 = 4;
 /// Frames of the default size of 16 kB cost a system call each.
 const FRAME_BYTES: u32 = 256 << 10;
 
@@ -108,7 +110,7 @@ impl Dialer {
         Ok(endpoint
             .max_frame_size(FRAME_BYTES)
             .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES))
+            .initial_connection_window_size(MAX_PAUSED_STREAMS * WINDOW_BYTES))
     }
 
     /// A channel that connects on first use.
