@@ -87,10 +87,15 @@ fn shell_with(client: &Command, project: &std::path::Path, script: &str) -> Comm
 enum Event {
     Kill,
     Drain,
+    MoveData,
     Suspend,
     EditAndResume,
     RestartAgents,
 }
+
+/// What can happen in every setting. Data moves only between several nodes.
+const EVENTS: [Event; 5] =
+    [Event::Kill, Event::Drain, Event::Suspend, Event::EditAndResume, Event::RestartAgents];
 
 struct History<'s> {
     setting: &'s mut dyn Setting,
@@ -192,6 +197,12 @@ impl History<'_> {
                 self.setting.admin(&["nodes", "drain", node]).ok();
                 self.setting.admin(&["nodes", "uncordon", node]).ok();
             }
+            Event::MoveData => {
+                let rank = self.random.below(self.ranks) as usize;
+                let node = summary["replicas"][rank]["node"].as_str().unwrap();
+                self.setting.admin(&["nodes", "drain", node, "--move-data"]).ok();
+                self.setting.admin(&["nodes", "uncordon", node]).ok();
+            }
             Event::Suspend => {
                 self.suspend();
                 self.setting.shell("muster resume train").ok();
@@ -226,7 +237,7 @@ impl History<'_> {
 }
 
 /// Runs a history in which each event happens once, in a random order.
-fn run_history(setting: &mut dyn Setting, seed: u64, ranks: u64, options: &str) {
+fn run_history(setting: &mut dyn Setting, seed: u64, ranks: u64, options: &str, events: &[Event]) {
     let mut history = History {
         setting,
         random: SeededRng::from_seed(seed),
@@ -240,8 +251,7 @@ fn run_history(setting: &mut dyn Setting, seed: u64, ranks: u64, options: &str) 
     history.submit("");
     history.wait_for_start(0);
 
-    let mut events =
-        vec![Event::Kill, Event::Drain, Event::Suspend, Event::EditAndResume, Event::RestartAgents];
+    let mut events = events.to_vec();
     while !events.is_empty() {
         for _ in 0..4 {
             history.change_file();
@@ -260,28 +270,40 @@ fn run_history(setting: &mut dyn Setting, seed: u64, ranks: u64, options: &str) 
 #[test]
 #[ignore = "verify: starts daemons"]
 fn on_one_machine() {
-    run_history(&mut Instance::up(), 1, 2, "--workspace private");
+    run_history(&mut Instance::up(), 1, 2, "--workspace private", &EVENTS);
 }
 
 #[test]
 #[ignore = "verify: needs root"]
 fn as_a_user_without_namespaces() {
     let Some(mut instance) = up_without("user") else { return };
-    run_history(&mut instance, 2, 2, "--workspace private");
+    run_history(&mut instance, 2, 2, "--workspace private", &EVENTS);
 }
 
 #[test]
 #[ignore = "verify: needs root"]
 fn on_nodes_that_share_a_folder() {
     let Some(mut machines) = Machines::start(1, 3) else { return };
-    run_history(&mut machines, 3, 2, "--workspace shared");
-    run_history(&mut machines, 4, 2, "--workspace private");
+    run_history(&mut machines, 3, 2, "--workspace shared", &EVENTS);
+    run_history(&mut machines, 4, 2, "--workspace private", &EVENTS);
 }
 
 #[test]
 #[ignore = "verify: needs root"]
 fn as_a_member_on_nodes_that_share_nothing() {
     let Some(mut cluster) = TeamCluster::up() else { return };
-    run_history(&mut cluster, 5, 2, "");
-    run_history(&mut cluster, 6, 1, "");
+    run_history(&mut cluster, 5, 2, "", &EVENTS);
+    run_history(&mut cluster, 6, 1, "", &EVENTS);
+}
+
+#[test]
+#[ignore = "long: needs root, and runs several histories"]
+fn with_moves_of_data() {
+    use Event::{EditAndResume, Kill, MoveData};
+
+    let Some(mut machines) = Machines::start(1, 3) else { return };
+    let events = [MoveData, MoveData, MoveData, Kill, EditAndResume];
+    for seed in 7..13 {
+        run_history(&mut machines, seed, 1 + seed % 3, "--workspace private", &events);
+    }
 }

@@ -127,6 +127,11 @@ async fn copy(context: &DataContext, this: &Move) -> Result<(), MoveError> {
         return copied.map(|_| ()).map_err(failed);
     }
 
+    let is_starting = || context.driver.read_applied(|state| state.is_read_by_start(&this.key));
+    while is_starting() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
     let request = question::About::Transfer(request(context, this).await?);
     let mut next_report = Instant::now() + PROGRESS_INTERVAL;
     loop {
@@ -135,10 +140,12 @@ async fn copy(context: &DataContext, this: &Move) -> Result<(), MoveError> {
             if let Some(error) = transfer.error {
                 return Err(failed(error));
             }
-            if transfer.is_done {
+            // The job may have been placed meanwhile. The target remembers the transfer for as long
+            // as it is asked about it.
+            if transfer.is_done && !is_starting() {
                 return Ok(());
             }
-            if next_report <= Instant::now() {
+            if !transfer.is_done && next_report <= Instant::now() {
                 let key = this.key.clone();
                 let copied = transfer.copied;
                 context.submit(DataCommand::MoveProgress { key, id: this.id, copied }).await?;

@@ -1,7 +1,7 @@
 //! Decides the commands that record, move and delete data.
 
 use muster_model::data::{DataKind, DataRefusal};
-use muster_model::{ISOLATION_LABEL, NodeId, Reason};
+use muster_model::{GangPhase, ISOLATION_LABEL, NodeId, Reason};
 
 use super::{DataKey, DataPhase, DataRecord, DataRole, DataUpdate, NodeStorage, Place};
 use crate::command::Accepted;
@@ -53,6 +53,9 @@ pub(crate) fn decide(draft: &mut Draft<'_>, command: &DataCommand) -> Result<Acc
         DataCommand::FinishMove { key, id } => {
             let (record, to) = moving(state, key, *id)?;
             state.check_move(key, to).map_err(|reason| refused(key, reason))?;
+            if state.is_read_by_start(key) {
+                return Err(Reason::StalePlan { reason: "the job is starting".into() });
+            }
             finish_move(draft, key, record, to);
         }
         DataCommand::FailMove { key, id, error } => {
@@ -270,6 +273,13 @@ impl State {
             Some(node) if node.phase.is_ready() => Ok(()),
             _ => Err(DataRefusal::NoTarget),
         }
+    }
+
+    /// Whether this is the outputs of a gang that is being prepared. Its nodes have been told where
+    /// to fetch them, so they must stay there until it has started.
+    pub fn is_read_by_start(&self, key: &DataKey) -> bool {
+        let gang = self.job_of_data(key).and_then(|job| self.gang(job));
+        key.kind == DataKind::Outputs && gang.is_some_and(|gang| gang.phase == GangPhase::Preparing)
     }
 
     /// Whether moved data goes into a subdirectory if the target has a directory of its own. The

@@ -593,3 +593,36 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn outputs_stay_on_their_node_while_their_job_is_prepared_on_another() {
+    let (mut world, nodes) = listed_world(&[8, 8, 8]);
+    let job = world.submit("train", &Shape::ddp(1));
+    settle(&mut world);
+    let from = nodes_of(&world, job)[0];
+
+    let name = world.state.job(job).unwrap().uid.0.clone();
+    let key = DataKey { kind: DataKind::Outputs, name, ..key(from) };
+    let DataKey { kind, namespace, name, .. } = key.clone();
+    let items = vec![FoundData { kind, namespace, name, owner: None, bytes: Some(1) }];
+    let volume = format!("volume-{from}");
+    let inventory = Inventory { node: from, volume, lists_claims: true, items, is_exact: true };
+    world.suspend("train", true).unwrap();
+    settle(&mut world);
+    let updates = RecordsByPlace::of(&world.state).updates(&inventory);
+    data(&mut world, DataCommand::Update(updates)).unwrap();
+
+    world.cordon(from, true).unwrap();
+    data(&mut world, DataCommand::StartMove { key: key.clone(), targets: nodes }).unwrap();
+    let phase = world.state.tables().data.get(&key).unwrap().phase;
+    let DataPhase::Moving { id, .. } = phase else { panic!("{phase:?}") };
+    let finish = DataCommand::FinishMove { key, id };
+
+    world.suspend("train", false).unwrap();
+    while world.plan() {}
+    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
+    assert!(matches!(data(&mut world, finish.clone()), Err(Reason::StalePlan { .. })));
+
+    settle(&mut world);
+    data(&mut world, finish).unwrap();
+}
