@@ -246,8 +246,9 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let [kind, job, replica, path] = ["", job, "", ""].map(str::to_owned);
     let source = Location { kind, job, replica, path };
     let (job, _) = job_of(source.resolve(&client, global, Intent::Use).await?.target);
-    let copied = until_interrupted(written::download_outputs(&client, &job, to)).await?;
-    copied.map(|(copied, _)| copied).ok_or_else(|| {
+    let download = written::download_outputs(&client, &job, to, written::TmpOfShared::Required);
+    let (copied, _) = until_interrupted(download).await?;
+    copied.ok_or_else(|| {
         Failure::usage(format!(
             "{0} ran in a folder that the nodes share, so its files are already there; `muster cp \
              {0}:PATH` copies one of them",

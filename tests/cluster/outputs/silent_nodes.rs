@@ -1,8 +1,9 @@
 //! Nodes that have files of a job, and do not answer.
 
+use std::fs;
 use std::process::Stdio;
 
-use muster_tests::{Instance, Outcome, Role, TeamCluster, until};
+use muster_tests::{Instance, Machines, Outcome, Role, TeamCluster, until};
 
 /// Saves a checkpoint and waits, or resumes from it.
 const WITH_MODULE: &str = r#"
@@ -99,4 +100,32 @@ fn a_copy_from_a_shared_workspace_fails_without_its_node() {
     let mut copy = instance.command(&["cp", "job://train", "got"]);
     let copied = Outcome::of(copy.current_dir(&project).output().unwrap());
     assert!(copied.code == 3 && copied.stderr.contains("cannot be read"), "{copied:#?}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_run_in_a_shared_workspace_keeps_its_exit_code_and_its_job_without_an_earlier_node() {
+    let Some(mut machines) = Machines::start(1, 2) else { return };
+    let project = machines.shared().join("project");
+    fs::create_dir(&project).unwrap();
+    let script = "[ -e started ] || { echo $MUSTER_NODE >started; exec sleep 600; }
+        touch moved; until [ -e end ]; do sleep 0.1; done";
+    fs::write(project.join("train.sh"), script).unwrap();
+    let mut run = machines.client(0);
+    run.args(["run", "--image", "busybox", "--fetch", "got", "--rm", "--", "sh", "train.sh"]);
+    let mut run = machines.on(0, &run);
+    let run = run.current_dir(&project).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+
+    let started = || fs::read_to_string(project.join("started")).ok();
+    let node = until("the job runs", || started().filter(|text| text.ends_with('\n')));
+    let node = node.trim();
+    machines.muster(&["nodes", "drain", node]).ok();
+    until("the job has moved", || project.join("moved").exists().then_some(()));
+    machines.kill(node.trim_start_matches("node-").parse().unwrap());
+    fs::write(project.join("end"), "").unwrap();
+
+    let ended = Outcome::of(run.unwrap().wait_with_output().unwrap()).ok();
+    let named = format!("on node {node} cannot be read");
+    assert!(ended.stderr.contains(&named) && ended.stderr.contains("--rm keeps"), "{ended:#?}");
+    machines.muster(&["get", "train"]).ok();
 }

@@ -36,16 +36,25 @@ pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coverage {
     AllNodes,
-    /// A node whose files a restart has taken over did not answer, so the job must not be deleted.
+    /// A node that the copy can do without did not answer, so the job must not be deleted.
     SomeNodes,
+}
+
+/// Whether a copy from a shared workspace needs all nodes, which have only files from `/tmp`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TmpOfShared {
+    Required,
+    /// A run that has survived the loss of a node must keep its exit code.
+    Optional,
 }
 
 /// `muster run --fetch`: copies all outputs of a job into a directory, and says so.
 pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<Coverage, Failure> {
     let name = &job.name;
-    let Some((Copied { files, .. }, coverage)) = download_outputs(client, job, to).await? else {
+    let (copied, coverage) = download_outputs(client, job, to, TmpOfShared::Optional).await?;
+    let Some(Copied { files, .. }) = copied else {
         print_message(format!("nothing to fetch: {name} ran in a folder that the nodes share"));
-        return Ok(Coverage::AllNodes);
+        return Ok(coverage);
     };
     let verb = if files == 1 { "is" } else { "are" };
     let files = counted(files, "file");
@@ -58,16 +67,27 @@ pub(super) async fn download_outputs(
     client: &Client,
     job: &api::Ref,
     to: &Path,
-) -> Result<Option<(Copied, Coverage)>, Failure> {
+    tmp: TmpOfShared,
+) -> Result<(Option<Copied>, Coverage), Failure> {
+    let in_place = (None, Coverage::AllNodes);
     let Some(outputs) = Outputs::find(client, job, "").await? else {
-        let Some(archives) = Archives::of(client, job).await? else { return Ok(None) };
+        let Some(archives) = Archives::of(client, job).await? else { return Ok(in_place) };
         let files = archives.fetch(&directory(to)?, u64::MAX).await?;
-        return Ok(Some((Copied { files, bytes: 0 }, Coverage::AllNodes)));
+        return Ok((Some(Copied { files, bytes: 0 }), Coverage::AllNodes));
     };
-    let Some(listing) = outputs.list(job).await else { return Ok(None) };
+    let Some(mut listing) = outputs.list(job).await else { return Ok(in_place) };
 
     let has_all_nodes = listing.require_all_nodes().is_ok();
     let coverage = if has_all_nodes { Coverage::AllNodes } else { Coverage::SomeNodes };
+    if tmp == TmpOfShared::Optional && !outputs.nodes.has_copies {
+        for gap in listing.gaps.extract_if(.., |gap| matches!(gap, Gap::Node { .. })) {
+            print_message(format!("warning: {} may have left files in /tmp, but {gap}", job.name));
+        }
+        if listing.gaps.is_empty() && listing.files().next().is_none() {
+            return Ok((None, coverage));
+        }
+    }
+
     let has_tmp = listing.files().any(|output| output.location.area == Area::Tmp);
     let downloaded = download_listing(job, listing, &directory(to)?, Rivals::Keep, None).await?;
     if let Some(first) = downloaded.contested.first() {
@@ -84,7 +104,7 @@ pub(super) async fn download_outputs(
             to.join(TMP_FOLDER).display()
         ));
     }
-    Ok(Some((Copied { files: downloaded.files, bytes: downloaded.bytes }, coverage)))
+    Ok((Some(Copied { files: downloaded.files, bytes: downloaded.bytes }), coverage))
 }
 
 /// Creates a directory, and returns its path without links.
