@@ -50,7 +50,7 @@ impl Version {
     }
 
     /// Whether two nodes may have written these in the same start.
-    fn is_concurrent_with(&self, other: &Self) -> bool {
+    pub fn is_concurrent_with(&self, other: &Self) -> bool {
         let is_unknown = self.fence.is_none() || other.fence.is_none();
         self.kind.is_file_or_link()
             && other.kind.is_file_or_link()

@@ -1,6 +1,6 @@
 //! A drain moves outputs and claims, and the same addresses still name them.
 
-use muster_tests::TeamCluster;
+use muster_tests::{TeamCluster, until};
 use serde_json::json;
 
 use super::{apply, run};
@@ -84,20 +84,29 @@ fn saved_copies_are_listed_without_their_records_and_copied_with_them() {
 
 #[test]
 #[ignore = "verify: needs root"]
-fn a_gang_resumes_with_its_joined_outputs() {
+fn a_gang_resumes_with_its_joined_outputs_and_warns_of_those_under_one_name() {
     let Some(cluster) = TeamCluster::up() else { return };
     let script = "if [ -e part-$RANK ]; then echo resumes with $(cat part-*); exit; fi
-        echo part-$RANK >part-$RANK; echo saved; exec sleep 600";
+        echo part-$RANK >part-$RANK; echo $RANK >state; echo saved; exec sleep 600";
     cluster.write("train.sh", script);
-    run(&cluster, "run --detach --nodes 2 --image python -- sh train.sh");
-    cluster.wait_for_logs("train", "saved", 2);
+    let names = ["running", "suspended"];
+    for name in names {
+        run(&cluster, &format!("run -d --name {name} --nodes 2 --image python -- sh train.sh"));
+        cluster.wait_for_logs(name, "saved", 2);
+    }
+    run(&cluster, "suspend suspended");
 
     drain(&cluster, "node-1");
-    cluster.admin(&["nodes", "uncordon", "node-1"]).ok();
+    run(&cluster, "resume suspended");
 
-    cluster.wait_for_logs("train", "resumes with part-0 part-1", 2);
-    let events = run(&cluster, "describe train").stdout;
-    assert!(!events.contains("cannot be reached"), "{events}");
+    for name in names {
+        cluster.wait_for_logs(name, "resumes with part-0 part-1", 2);
+        let events = until("the job warns that a rank has got the state of another", || {
+            let events = run(&cluster, &format!("describe {name}")).stdout;
+            events.contains("several nodes have written state,").then_some(events)
+        });
+        assert!(!events.contains("cannot be reached"), "{events}");
+    }
 }
 
 #[test]

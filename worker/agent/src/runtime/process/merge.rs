@@ -237,7 +237,8 @@ impl Merge<'_> {
         if let Some(text) = loss_notice(&last_starts, self.checkpoints.is_some()) {
             self.notify(text).await;
         }
-        if found.is_empty() {
+        let is_joined = starts.last.as_ref().is_some_and(|start| !start.taken_over.is_empty());
+        if found.is_empty() && !is_joined {
             return Ok(false);
         }
 
@@ -262,6 +263,9 @@ impl Merge<'_> {
         let mut copies = vec![&own.versions];
         copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));
         let choices = versions::choose(&copies, self.gang);
+        if latest_start(&last_starts).is_some_and(|start| start.nodes.len() > self.gang.len()) {
+            self.warn_about_fewer_nodes(&choices).await;
+        }
 
         let mut absorbed = own.absorbed.clone();
         for (remote, inventory) in &found {
@@ -459,9 +463,13 @@ fn has_previous_gang(last_starts: &BTreeMap<String, Option<Start>>, fence: Fence
     })
 }
 
+fn latest_start(last_starts: &BTreeMap<String, Option<Start>>) -> Option<&Start> {
+    last_starts.values().flatten().max_by_key(|start| start.fence)
+}
+
 /// Says which nodes' files are missing, given the latest start of each node that has answered.
 fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>, uses_module: bool) -> Option<String> {
-    let Some(latest) = last_starts.values().flatten().max_by_key(|start| start.fence) else {
+    let Some(latest) = latest_start(last_starts) else {
         return Some(
             "no node with a record of the job's earlier starts can be reached, so all ranks may \
              start without the files that it has written"

@@ -134,7 +134,10 @@ fn join(shared: &Shared, user: Option<&Uid>, mut main: Side, other: &Side) -> io
             rights = (account.uid != 0).then(|| Confinement::new(account, paths));
         }
 
-        let is_in_use = user.is_some() && main.starts.last.is_some();
+        // The start that has written the moved files has ended, also on this node.
+        let is_in_use = user.is_some()
+            && main.starts.last.is_some()
+            && main.starts.last_fence() != other.starts.last_fence();
         let union =
             Union { source: &source, target: &target, records, node: &other.node, is_in_use };
         let versions = access_files(rights.as_ref(), || union.run())??;
@@ -214,15 +217,25 @@ impl Union<'_> {
             }
 
             let action = self.apply(action, &moved, found, &aside).map_err(with_path(&path))?;
-            if matches!(action, Action::Add | Action::Replace) && moved.class.is_merged() {
+            if !moved.class.is_merged() {
+                continue;
+            }
+            if matches!(action, Action::Add | Action::Replace) {
                 let holder = own_records.history.node.clone();
                 changed.0.insert(path, Version { holder, ..moved.version });
+            } else if let (Action::SetAside, Some(own)) = (action, found)
+                && !own.is_sent
+                && own.version.is_concurrent_with(&moved.version)
+            {
+                // The next merge sees only one version, and must still warn of the other.
+                changed.0.insert(path, Version { is_per_node: true, ..own.version.clone() });
             }
         }
         Ok(changed)
     }
 
-    /// Returns what it has done, which differs if the job has just created the path.
+    /// Returns what it has done, which differs if the job has just created the path, or if there
+    /// is nothing to set aside.
     fn apply(
         &self,
         action: Action,
@@ -249,13 +262,14 @@ impl Union<'_> {
             Action::SetAside => {
                 let is_equal = own.is_some_and(|own| own.version.kind == *kind)
                     && (!matches!(kind, Kind::File { .. }) || self.has_same_content(path));
-                if !is_equal && kind.is_file_or_link() {
-                    let inside = match path.strip_prefix(&self.records[1].name) {
-                        Ok(inside) => inside.to_owned(),
-                        Err(_) => Path::new(PARENT_FOLDER).join(path),
-                    };
-                    self.add(moved, &aside.join(inside))?;
+                if is_equal || !kind.is_file_or_link() {
+                    return Ok(Action::Drop);
                 }
+                let inside = match path.strip_prefix(&self.records[1].name) {
+                    Ok(inside) => inside.to_owned(),
+                    Err(_) => Path::new(PARENT_FOLDER).join(path),
+                };
+                self.add(moved, &aside.join(inside))?;
             }
         }
         Ok(action)

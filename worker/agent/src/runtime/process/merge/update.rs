@@ -108,6 +108,25 @@ impl Merge<'_> {
         }
     }
 
+    /// Ranks that now share a node also share the paths at which they had their own versions.
+    pub(super) async fn warn_about_fewer_nodes(&self, choices: &Choices) {
+        let mut paths = Vec::new();
+        for (path, choice) in choices {
+            if choice.version.is_per_node && choice.version.kind.is_file_or_link() {
+                paths.push(path.clone());
+            }
+        }
+        if !paths.is_empty() {
+            let text = format!(
+                "several nodes have written {}, and the job now runs on fewer nodes, so a rank may \
+                 get the version of another. Ranks that need files of their own must put their \
+                 rank into the name",
+                self.names_in_copy(&paths)
+            );
+            self.notify(text).await;
+        }
+    }
+
     fn names_in_copy(&self, paths: &[PathBuf]) -> String {
         let mut inside = Vec::new();
         for path in paths {
