@@ -86,16 +86,33 @@ fn may_name_input(before: &str, literal: &str, after: &str) -> bool {
         && !before.ends_with('\\')
         && before.matches(['(', '[', '{']).count() == before.matches([')', ']', '}']).count();
 
-    let is_printed = before.ends_with("print(") && after.starts_with([')', ',']);
-    let is_in_artifact =
-        before.ends_with(".path) /") || (before.ends_with(".path,") && line.contains("path.join("));
+    let is_printed = name_before(before, "(") == "print" && after.starts_with([')', ',']);
+    let is_in_artifact = is_artifact(name_before(before, ".path) /"), before)
+        || (line.contains("path.join(") && is_artifact(name_before(before, ".path,"), before));
 
     // A file in a folder needs that folder, even if it is only written.
     let mode = after.strip_prefix(',').unwrap_or_default().trim_start();
-    let is_overwritten = before.ends_with("open(")
+    let is_overwritten = name_before(before, "(") == "open"
         && !literal.contains('/')
         && (mode.starts_with("'w") || mode.starts_with("\"w"));
     !(is_docstring || is_printed || is_in_artifact || is_overwritten)
+}
+
+/// Returns the identifier that stands before the `suffix` of some code, or else an empty text.
+fn name_before<'c>(code: &'c str, suffix: &str) -> &'c str {
+    let code = code.strip_suffix(suffix).unwrap_or_default();
+    code.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+}
+
+/// Whether some code declares `name` as an input or output artifact of a component.
+fn is_artifact(name: &str, code: &str) -> bool {
+    !name.is_empty()
+        && code.match_indices(':').any(|(at, _)| {
+            let annotation = code[at + 1..].trim_start();
+            let annotation = annotation.trim_start_matches("kfp.").trim_start_matches("dsl.");
+            (annotation.starts_with("Input[") || annotation.starts_with("Output["))
+                && name_before(&code[..=at], ":") == name
+        })
 }
 
 /// Splits a text that starts with a quote into the content of that literal, and the rest.
@@ -147,8 +164,12 @@ mod tests {
             ("def f():\n    '''Like a.csv.'''\n    pass", false),
             ("print('wrote a.csv')", false),
             ("open('a.csv', 'wb')", false),
-            ("open(os.path.join(model.path, 'a.csv'))", false),
-            ("Path(model.path) / 'a.csv'", false),
+            ("def f(model: Input[Model]): open(os.path.join(model.path, 'a.csv'))", false),
+            ("def f(model: dsl.Output[Model]): Path(model.path) / 'a.csv'", false),
+            ("def f(model: Input[Model]): open(os.path.join(args.path, 'a.csv'))", true),
+            ("Path(self.path) / 'a.csv'", true),
+            ("fingerprint('a.csv')", true),
+            ("popen('sort - a.csv', 'w')", true),
             ("files = {1:\n    'a.csv'\n}", true),
             ("name = \\\n    'a.csv'\n", true),
             ("print(f'{open(\"a.csv\").read()}')", true),
