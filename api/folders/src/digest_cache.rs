@@ -79,7 +79,8 @@ impl DigestCache {
         let cached = CachedFile::new(metadata, parts);
         let since = since.duration_since(UNIX_EPOCH).unwrap_or_default();
         let settled = since.saturating_sub(TIMESTAMP_GRANULARITY).as_nanos() as i128;
-        if cached.times.iter().all(|time| *time < settled) {
+        // One name that is not UTF-8 would keep the whole cache from being written.
+        if path.to_str().is_some() && cached.times.iter().all(|time| *time < settled) {
             self.0.insert(path.to_owned(), cached);
         }
     }
