@@ -65,11 +65,17 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "programs": programs(job),
         "training": training::summary(view.state, job),
         "curves": training::curves(view, job),
+        "recordsCurves": records_curves(job),
         "comparable": training::comparable(view, job),
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
         "seesOutputs": job.has_files_on_nodes() && super::outputs::require_access(view.caller, job).is_ok(),
         "seesLogs": subject.require_logs(view.caller).is_ok(),
     }))
+}
+
+fn records_curves(job: &Job) -> bool {
+    let mut pods = job.gang.roles.iter().map(|role| &role.pod);
+    pods.any(|pod| !pod.is_service() && pod.options().records_curves())
 }
 
 fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str)] = embedded![
     "connection.js",
     "comparison.js",
     "curves.js",
+    "curve-groups.js",
     "curve-points.js",
     "downloads.js",
     "drafts.js",

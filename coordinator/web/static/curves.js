@@ -1,6 +1,7 @@
 // The curves of the values that jobs or trials have reported, overlaid.
 import { html } from './vendor/lit-html.js';
 import { redraw } from './connection.js';
+import { chartGroups } from './curve-groups.js';
 import { detailedCurves, saveCsv, withOmittedCurves } from './curve-points.js';
 import { count, facts, figure } from './format.js';
 import { colour, compact, enlargedTitle, legend, lineCharts, zoomOf } from './plot.js';
@@ -84,7 +85,7 @@ function chartAxes(sources, first) {
       if (points.length > 1 || axisOf(source, name) !== 'report') names.add(name);
     }
   }
-  const rank = (/** @type {string} */ name) => (name === first ? 0 : name.includes('loss') ? 1 : 2);
+  const rank = (/** @type {string} */ name) => (name === first ? 0 : /loss/i.test(name) ? 1 : 2);
   const axes = (/** @type {string} */ name) => {
     const having = sources.filter((source) => Object.hasOwn(source.curves, name));
     return [...new Set(having.map((source) => axisOf(source, name)))].join(' or ');
@@ -130,7 +131,8 @@ function csvButton(sources, names, span) {
     await saveCsv(sources, names, span);
     change(settings, { isSaving: false });
   };
-  const label = `Save ${span ? 'this range' : names.length ? 'this curve' : 'all'} as CSV`;
+  const whole = ['all', 'this curve'][names.length] ?? 'these curves';
+  const label = `Save ${span ? 'this range' : whole} as CSV`;
   return sources.every((source) => source.job)
     ? html`<button ?disabled=${settings.isSaving} @click=${save}>
         ${settings.isSaving ? 'Saving…' : label}
@@ -146,16 +148,20 @@ function csvButton(sources, names, span) {
  */
 function chartsOf(sources, names, axis) {
   const span = zoomOf(axis);
-  const detailed = names.includes(enlargedTitle()) ? [enlargedTitle()] : names;
+  const groups = chartGroups(sources, names, axis);
+  const detailed = groups.get(enlargedTitle()) ?? names;
   const share = Math.floor(POINT_BUDGET / sources.length / detailed.length);
   const limit = Math.min(MAX_LINE_POINTS, Math.max(MIN_LINE_POINTS, share));
   const fetched = sources.map((one) => detailedCurves(one, { axis, names: detailed, span, limit }));
   const gaps = fetched.flatMap((one) => one.gaps);
 
-  const charts = names.map((name) => {
-    const lines = fetched.map(({ curves }) => curves.get(name) ?? []);
-    const series = sources.map((source, index) => {
-      const line = { name: source.name, colour: colour(index), points: lines[index] };
+  const charts = [...groups].map(([title, group]) => {
+    const hasLegend = group.length > 1;
+    const drawn = group.flatMap((name) => sources.map((source, index) => ({ name, source, index })));
+    const lines = drawn.map(({ name, index }) => fetched[index].curves.get(name) ?? []);
+    const series = drawn.map(({ name, source, index }, place) => {
+      const label = hasLegend ? name : source.name;
+      const line = { name: label, colour: colour(place), points: lines[place] };
       if (!settings.smoothing) return line;
 
       const averaged = pointsToAverage(source, fetched[index], name);
@@ -167,9 +173,10 @@ function chartsOf(sources, names, axis) {
       }
       return line;
     });
-    const controls = [displayControls(), csvButton(sources, [name], span)];
+    const controls = [displayControls(), csvButton(sources, group, span)];
     const { isLogarithmic } = settings;
-    return { title: name, note: note(lines, axis), axis, isLogarithmic, series, controls };
+    const caption = { title, note: note(lines, axis), hasLegend };
+    return { ...caption, names: group, axis, isLogarithmic, series, controls };
   });
   return { charts, gaps };
 }
@@ -214,7 +221,7 @@ function singleValues(sources, isListed) {
 }
 
 /**
- * Draws one chart for each name, or returns `null` if there is nothing to show. The chart of `first`
+ * Draws a chart for each metric, or returns `null` if there is nothing to show. The chart of `first`
  * leads.
  * @param {Source[]} summaries
  * @param {{first?: string, controls?: unknown}} options
@@ -245,7 +252,7 @@ export function overlaidCurves(summaries, { first, controls } = {}) {
     return chartsOf(sources, sharing, axis);
   });
   const charts = groups.flatMap((group) => group.charts);
-  charts.sort((a, b) => names.indexOf(a.title) - names.indexOf(b.title));
+  charts.sort((a, b) => names.indexOf(a.names[0]) - names.indexOf(b.names[0]));
   const gaps = new Set([...completed, ...groups].flatMap((one) => one.gaps));
   const entries = sources.map(({ name }, index) => ({ name, colour: colour(index) }));
   return html`<div class="actions settings">

@@ -38,6 +38,7 @@ const MIN_MARK_DISTANCE = 9;
  * @property {boolean} [isFraction]
  * @property {boolean} [isLogarithmic]
  * @property {boolean} [hasDiagonal]
+ * @property {boolean} [hasLegend] Whether the small view names its lines too.
  * @property {unknown} [controls] Shown in the large view.
  */
 

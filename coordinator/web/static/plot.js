@@ -93,11 +93,12 @@ class LineChart extends HTMLElement {
   }
 
   #draw() {
-    const { title } = this.shown;
+    const { title, series, hasLegend } = this.shown;
     const open = html`<button aria-label="Enlarge ${title}" @click=${() => this.#enlarge(this)}>
       Enlarge
     </button>`;
-    render([this.#figure(this.#view, open), this.#largeView && this.#dialog()], this);
+    const names = hasLegend ? legend(series) : null;
+    render([this.#figure(this.#view, open), names, this.#largeView && this.#dialog()], this);
     const dialog = this.querySelector('dialog');
     if (dialog && !dialog.open) dialog.showModal();
   }

@@ -15,7 +15,7 @@ export function trainingFigures({ training, curves, job }) {
   if (!training && !lines.length) return null;
   const latest = new Map(lines.map(([name, points]) => [name, points.at(-1)[1]]));
   const values = [...new Map([...Object.entries(training?.values ?? {}), ...latest])];
-  const isLoss = ([name]) => name.includes('loss');
+  const isLoss = ([name]) => /loss/i.test(name);
   const shown = values.toSorted((a, b) => isLoss(b) - isLoss(a)).slice(0, MAX_FIGURES);
   const goodput = training && training.goodput !== null && `${training.goodput} %`;
   // The values have their own list, so that one named Step does not replace that figure.
@@ -25,10 +25,16 @@ export function trainingFigures({ training, curves, job }) {
   </div>`;
 }
 
-export function curveSection({ curves, comparable }) {
+const NO_CURVES = html`<p class="lead">
+  None so far. Let the first rank print lines such as <code>step=10 loss=0.45</code>, write
+  TensorBoard's event files, or call <code>muster.step()</code>.
+</p>`;
+
+export function curveSection({ curves, comparable, job, recordsCurves }) {
   const controls = comparePicker('Compare with another job', comparable, MAX_OVERLAID - 1);
   const charts = overlaidCurves(curves, { first: 'loss', controls });
-  return section('Curves', charts, () => charts);
+  const isExpected = recordsCurves && ['Running', 'Succeeded'].includes(job.phase);
+  return section('Curves', charts || isExpected, () => charts || NO_CURVES);
 }
 
 function checkpointState({ durability, isLatest, pins, damage, uploadError }) {

@@ -154,3 +154,25 @@ fn a_smoothed_line_follows_the_mean_of_a_noisy_loss() {
     assert!(values.len() > 50, "{values:?}");
     assert!(values.iter().all(|value| (value - 1.0).abs() < 0.05), "{values:?}");
 }
+
+#[test]
+#[ignore = "verify: needs Chromium"]
+fn training_and_validation_share_a_chart_and_a_job_without_curves_gets_a_hint() {
+    let Some(browser) = Browser::start() else { return };
+    let instance = Instance::up();
+    let script = r#"for n in 1 2 3; do
+        echo "[train] epoch $n, loss: 0.$n"; echo "[val] epoch $n, loss: 1.$n"
+    done"#;
+    for (name, script) in [("both", script), ("silent", "echo port: 80")] {
+        submit(&instance, Job::shell(name, 0, script));
+        instance.wait_for_phase(name, "Succeeded");
+    }
+
+    let tab = log_in(&browser, &instance);
+    tab.go("/PyTorchJob/default/silent");
+    tab.wait_for_text("section .lead", "step=10 loss=0.45");
+    tab.go("/PyTorchJob/default/both");
+    tab.wait_for_text("line-chart .legend", "val loss");
+    tab.click("[aria-label='Enlarge loss, val loss']", "");
+    tab.wait("document.querySelectorAll('dialog .line').length == 2");
+}

@@ -383,18 +383,6 @@ impl Lines {
         }
     }
 
-    /// Like [`Self::push`], but skips the lines of a chunk without `byte`, which is much faster.
-    pub(crate) fn push_if_any_has(&mut self, byte: u8, mut chunk: &[u8], line: impl FnMut(&[u8])) {
-        if !chunk.contains(&byte)
-            && !self.rest.contains(&byte)
-            && let Some(end) = chunk.iter().rposition(|byte| matches!(byte, b'\n' | b'\r'))
-        {
-            self.rest.clear();
-            chunk = &chunk[end + 1..];
-        }
-        self.push(chunk, line);
-    }
-
     /// Returns the unterminated last line.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.rest)

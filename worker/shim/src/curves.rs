@@ -4,6 +4,8 @@
 
 mod diagnostics;
 pub(crate) mod event_files;
+mod keywords;
+mod output;
 pub(crate) mod points;
 mod printed;
 #[cfg(test)]
@@ -20,6 +22,7 @@ use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, poin
 
 use diagnostics::Diagnostics;
 use points::{Layout, PointWriter, Record};
+use printed::Notation;
 use track::Track;
 
 /// Limit for the names from each source, so that printed settings cannot displace other values.
@@ -60,6 +63,8 @@ pub(crate) struct Recorder {
     writer: PointWriter,
     has_layout_changed: bool,
     has_refused_long_name: bool,
+    /// Whether the coordinator may have curves from an earlier generation.
+    pub(crate) continues_curves: bool,
     notices: Vec<String>,
     started: Instant,
     /// When the processes were last restarted, or continued in a new generation.
@@ -84,6 +89,7 @@ impl Recorder {
             writer: PointWriter::new(log, limit_bytes),
             has_layout_changed: false,
             has_refused_long_name: false,
+            continues_curves: false,
             notices: Vec::new(),
             started: now,
             restarted_at: None,
@@ -95,30 +101,32 @@ impl Recorder {
         }
     }
 
-    /// Records the values in a line of output.
-    pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
-        if self.diagnostics.includes(line) {
-            return;
-        }
-        printed::parse(line, |name, position, value| {
-            self.record(name, Measurement { source: Source::Output, position, at, value });
-        });
+    pub(crate) fn record(&mut self, name: &str, measurement: Measurement) {
+        self.record_as(name, measurement, Notation::Explicit, None);
     }
 
-    pub(crate) fn record(&mut self, name: &str, measurement: Measurement) {
+    fn record_as(
+        &mut self,
+        name: &str,
+        measurement: Measurement,
+        notation: Notation,
+        evaluation: Option<&'static str>,
+    ) {
         self.set_aside_earlier_training(name, measurement);
 
         let Measurement { source, position, at, value } = measurement;
         let restarted_at = self.restarted_at;
         let track = match self.tracks.get_mut(name) {
-            Some(track) if track.source > source => return,
-            Some(track) if track.source == source => track,
+            Some(track) if (track.source, track.notation) > (source, notation) => return,
+            Some(track) if (track.source, track.notation) == (source, notation) => track,
             _ => match self.add_track(name, measurement) {
                 Some(track) => track,
                 None => return,
             },
         };
 
+        track.notation = notation;
+        track.evaluation = evaluation;
         let id = track.id;
         self.has_layout_changed |= track.push(measurement, restarted_at);
         let point = Point::new(position.map_or(0, |(_, step)| step), value);
@@ -207,7 +215,13 @@ impl Recorder {
         if self.has_unreported_points && now >= self.next_report {
             let interval = (now - self.started) / REPORTS_PER_AGE;
             self.next_report = now + interval.clamp(MIN_REPORT_INTERVAL, MAX_REPORT_INTERVAL);
-            return self.finish();
+            let mut report = self.finish()?;
+            // A message such as `resumed, loss 0.3` would take the steps from an earlier curve
+            // before the program reports its first real value.
+            if self.continues_curves {
+                report.curves.retain(|name, _| !self.tracks[name].is_mention());
+            }
+            return Some(report);
         }
         if self.flush_at.is_some_and(|at| at <= now) {
             self.flush();
@@ -246,9 +260,11 @@ impl Recorder {
         let mut tracks: Vec<_> = self.tracks.iter().collect();
         tracks.sort_by_cached_key(|(name, track)| {
             let rank = if track.is_line() { name.len() } else { usize::from(u16::MAX - track.id) };
-            let is_loss = name.contains("loss");
+            let is_loss = name.to_ascii_lowercase().contains("loss");
             let is_loss_line = is_loss && track.is_line();
-            (!is_loss_line, track.source != Source::Step, !track.is_line(), !is_loss, rank, *name)
+            let is_informal = track.notation == Notation::Informal;
+            let is_reported = track.source == Source::Step;
+            (!is_loss_line, !is_reported, !track.is_line(), is_informal, !is_loss, rank, *name)
         });
         // Model versions take their metrics from the summary, so it has no earlier training's.
         tracks.retain(|(_, track)| !track.is_set_aside);

@@ -203,7 +203,7 @@ impl Source {
         }
         if let (Some(lines), Some(curves)) = (&mut self.recorded, curves) {
             let now = wall_clock();
-            lines.push_if_any_has(b'=', chunk, |line| curves.line(now, line));
+            curves.read(now, lines, chunk);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Recognizes the warnings and errors of libraries, whose `name=number` is no measurement.
+//! Recognizes the warnings and errors of libraries, whose numbers are no measurements.
 
 use crate::metrics::without_colours;
 
@@ -44,7 +44,7 @@ impl Diagnostics {
             }
             Self::InTraceback if is_exception(line) => true,
             Self::AfterWarning if is_indented => true,
-            _ => line.contains('=') && is_library_message(line),
+            _ => is_library_message(line),
         }
     }
 }

@@ -1,100 +1,163 @@
-//! Finds `name=number` in a line of output. Unlike a trial, a job names no metrics, so only what is
+//! Finds the values in a line of output. Unlike a trial, a job names no metrics, so only what is
 //! clearly a name and a number counts.
+
+#[cfg(test)]
+mod tests;
+pub(super) mod vocabulary;
+mod words;
 
 use std::borrow::Cow;
 
 use muster_model::curves::Axis;
 use muster_model::names_a_secret;
 
-use crate::metrics::{split_number, without_colours};
+use self::vocabulary::{EPOCH_NAME, STEP_NAMES};
+use self::words::{Number, Separator, Word};
+use crate::metrics::without_colours;
 
-const STEP_NAMES: [&str; 4] = ["global_step", "step", "iteration", "iter"];
-const EPOCH_NAME: &str = "epoch";
-/// One of these words before a name is part of it, so that `train loss` and `val loss` stay apart.
-pub(super) const QUALIFIERS: [&str; 7] =
-    ["train", "training", "val", "valid", "validation", "eval", "test"];
-
-struct Assignment<'l> {
-    name: &'l str,
-    value: f64,
+/// How clearly a program has marked a number as a value. The clearest is the last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Notation {
+    /// `loss: 0.5` or `loss 0.5`, as ordinary messages are written too.
+    Informal,
+    /// `loss=0.5`, or any source other than the output.
+    Explicit,
 }
 
-/// Passes each name of the line to `found`, with the line's step or epoch and the value.
-pub(super) fn parse(line: &[u8], mut found: impl FnMut(&str, Option<(Axis, u64)>, f64)) {
-    if !line.contains(&b'=') {
-        return;
-    }
+/// A value in a line of output.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Printed<'l> {
+    pub(super) name: &'l str,
+    /// A word such as `val` that applies to the value and is not in its name. `None` in training.
+    pub(super) evaluation: Option<&'static str>,
+    pub(super) notation: Notation,
+    pub(super) position: Option<(Axis, u64)>,
+    pub(super) value: f64,
+}
+
+/// A word with a number after it.
+struct Pair<'l> {
+    word: Word<'l>,
+    number: Number,
+    evaluation: Option<&'static str>,
+}
+
+/// Passes each value of the line to `found`.
+pub(super) fn parse(line: &[u8], mut found: impl FnMut(Printed<'_>)) {
     let line = without_colours(line);
     let line =
         std::str::from_utf8(&line).map_or_else(|_| String::from_utf8_lossy(&line), Cow::from);
 
-    let mut assignments = Vec::new();
-    for (at, _) in line.match_indices('=') {
-        if let Some(name) = name_at_end(line[..at].trim_ascii_end())
-            && let Some(value) = value_at_start(line[at + 1..].trim_ascii_start())
-            && !looks_like_secret(name, &line[at + 1..])
+    let mut pairs = pairs(&line);
+    let assigned_position = take_position(&mut pairs, Notation::Explicit);
+    let position = match (assigned_position, take_position(&mut pairs, Notation::Informal)) {
+        (Some((Axis::Epoch, _)), step @ Some((Axis::Step, _))) => step,
+        (assigned, informal) => assigned.or(informal),
+    };
+    let is_metric = |pair: &Pair<'_>| pair.is_informal_metric(position.is_some());
+    let has_metric = pairs.iter().any(is_metric);
+
+    for pair in &pairs {
+        let notation = pair.notation();
+        let (name, position) = match notation {
+            Notation::Explicit => (Some(pair.word.with_qualifier()), assigned_position),
+            Notation::Informal if is_metric(pair) || (has_metric && pair.may_join_metric()) => {
+                (pair.word.phrase(), position)
+            }
+            Notation::Informal => continue,
+        };
+        let Some(name) = name else { continue };
+        let evaluation = match pair.evaluation {
+            Some(_) if vocabulary::has_qualifier(name) || vocabulary::is_position(name) => None,
+            evaluation => evaluation,
+        };
+        found(Printed { name, evaluation, notation, position, value: pair.number.value });
+    }
+}
+
+fn pairs(line: &str) -> Vec<Pair<'_>> {
+    let mut pairs: Vec<Pair<'_>> = Vec::new();
+    let mut evaluation = None;
+    let mut has_qualifier = false;
+    let mut is_in_warning = false;
+    let mut previous = "";
+    for word in words::of(line) {
+        let number = word.number();
+        let is_assigned = number.is_some_and(|number| number.separator == Separator::Equals);
+        if !is_assigned && vocabulary::is_qualifier(word.text()) {
+            evaluation = vocabulary::evaluation(word.text());
+            // The fields of a record have no order, so `split=val` also covers those before it.
+            if !has_qualifier && vocabulary::names_a_split(previous) {
+                for pair in &mut pairs {
+                    pair.evaluation = evaluation;
+                }
+            }
+            has_qualifier = true;
+        }
+        // `Error: 0.3` is a measurement.
+        is_in_warning |= vocabulary::begins_a_warning(word.text())
+            && number.is_none_or(|number| number.is_integer);
+        previous = word.text();
+
+        if let Some(number) = number
+            && (is_assigned || !is_in_warning)
+            && !looks_like_secret(word.text(), number)
         {
-            assignments.push(Assignment { name, value });
+            pairs.push(Pair { word, number, evaluation });
+        }
+    }
+    pairs
+}
+
+impl Pair<'_> {
+    fn notation(&self) -> Notation {
+        match self.number.separator {
+            Separator::Equals => Notation::Explicit,
+            Separator::Colon | Separator::Blank => Notation::Informal,
         }
     }
 
-    let position = take_position(&mut assignments);
-    for Assignment { name, value } in assignments {
-        found(name, position, value);
+    fn is_informal_metric(&self, has_position: bool) -> bool {
+        let is_clear = match self.number.separator {
+            Separator::Equals => false,
+            Separator::Colon => true,
+            Separator::Blank => has_position || !self.number.is_integer,
+        };
+        is_clear && !self.number.is_progress && vocabulary::is_metric(self.word.text())
+    }
+
+    /// Whether it counts beside a metric, as `lr: 0.01` does. Integers are mostly ids and sizes.
+    fn may_join_metric(&self) -> bool {
+        let Number { separator, is_integer, is_progress, .. } = self.number;
+        separator == Separator::Colon && !is_integer && !is_progress
+    }
+
+    fn is_count(&self) -> bool {
+        let Number { value, is_integer, .. } = self.number;
+        // Transformers prints fractions of epochs, of which only some are whole, as `2.0`.
+        let may_count = is_integer || self.notation() == Notation::Explicit;
+        may_count && value >= 0.0 && value.fract() == 0.0
     }
 }
 
 /// A summary is replicated, and outlives the log. Ratios and fractions are still values.
-fn looks_like_secret(name: &str, value: &str) -> bool {
-    const MIN_DIGITS: usize = 4;
-    let value = value.trim_ascii_start();
-    let digits = value.bytes().take_while(u8::is_ascii_digit).count();
-    // A full stop without a digit after it only ends a sentence.
-    let has_fraction = matches!(&value.as_bytes()[digits..], [b'.', b'0'..=b'9', ..]);
+fn looks_like_secret(name: &str, number: Number) -> bool {
     let is_ratio = || name.split(['_', '-', '.', '/']).any(|word| word.eq_ignore_ascii_case("per"));
-    digits >= MIN_DIGITS && !has_fraction && names_a_secret(name) && !is_ratio()
+    number.is_long_integer && names_a_secret(name) && !is_ratio()
 }
 
-/// Removes the assignment that says which step or epoch the line is about.
-fn take_position(assignments: &mut Vec<Assignment<'_>>) -> Option<(Axis, u64)> {
+/// Removes the pair that says which step or epoch the line is about.
+fn take_position(pairs: &mut Vec<Pair<'_>>, notation: Notation) -> Option<(Axis, u64)> {
     let find = |name: &str| {
-        assignments.iter().position(|one| {
-            one.name.eq_ignore_ascii_case(name) && one.value >= 0.0 && one.value.fract() == 0.0
+        pairs.iter().position(|pair| {
+            pair.notation() == notation
+                && pair.word.text().eq_ignore_ascii_case(name)
+                && pair.is_count()
         })
     };
     let (axis, index) = match STEP_NAMES.into_iter().find_map(find) {
         Some(index) => (Axis::Step, index),
         None => (Axis::Epoch, find(EPOCH_NAME)?),
     };
-    Some((axis, assignments.remove(index).value as u64))
-}
-
-fn name_at_end(text: &str) -> Option<&str> {
-    let is_in_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '/' | '.' | '-' | '@');
-    let before = text.trim_end_matches(is_in_name);
-    let name = &text[before.len()..];
-    // This leaves out options such as `--lr=0.1`, paths, and the queries of URLs.
-    if !name.starts_with(char::is_alphabetic) || before.ends_with(['?', '&', '$', '%']) {
-        return None;
-    }
-
-    let Some(words) = before.strip_suffix(' ') else { return Some(name) };
-    let start = words.trim_end_matches(is_in_name).len();
-    let is_qualified = !words[..start].ends_with('=')
-        && QUALIFIERS.iter().any(|word| word.eq_ignore_ascii_case(&words[start..]))
-        && !STEP_NAMES.iter().chain([&EPOCH_NAME]).any(|word| word.eq_ignore_ascii_case(name));
-    Some(if is_qualified { &text[start..] } else { name })
-}
-
-fn value_at_start(text: &str) -> Option<f64> {
-    let (number, rest) = split_number(text)?;
-    // Versions, addresses, times, hashes and values with a unit only begin like numbers.
-    let is_continued = match rest.as_bytes() {
-        [b'.' | b':' | b'-', next, ..] => next.is_ascii_alphanumeric(),
-        _ => rest.starts_with(|next: char| next.is_alphanumeric() || next == '_'),
-    };
-    if is_continued {
-        return None;
-    }
-    number.parse().or_else(|_| number.replace(',', "").parse()).ok()
+    Some((axis, pairs.remove(index).number.value as u64))
 }

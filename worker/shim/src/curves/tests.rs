@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::points::{MAX_POINT_BYTES, PointReader};
 use super::*;
+use crate::collector::Lines;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 
@@ -58,64 +59,69 @@ fn whole(name: &str) -> PointRange {
     PointRange { name: name.into(), to: u64::MAX, ..PointRange::default() }
 }
 
-fn parse(line: &[u8]) -> String {
-    let mut found = Vec::new();
-    printed::parse(line, |name, position, value| {
-        let position = position.map(|(axis, step)| format!(" at {} {step}", axis.as_str()));
-        found.push(format!("{name}: {value}{}", position.unwrap_or_default()));
-    });
-    found.join("; ")
-}
-
-#[test]
-fn only_clear_names_and_numbers_are_values() {
-    for (line, expected) in [
-        ("loss=0.45", "loss: 0.45"),
-        ("epoch=3 loss=1e-3", "loss: 0.001 at epoch 3"),
-        ("Epoch=2, step=40/100, val/acc = 93%", "Epoch: 2 at step 40; val/acc: 93 at step 40"),
-        ("epoch=0.5 loss=NaN", "epoch: 0.5; loss: NaN"),
-        ("train loss=1 val loss=-inf", "train loss: 1; val loss: -inf"),
-        ("mode=train loss=1.", "loss: 1"),
-        ("DB_PASSWORD=12345678 loss_per_token=0.5", "loss_per_token: 0.5"),
-        ("ms_per_token=1500 token=1500.2", "ms_per_token: 1500; token: 1500.2"),
-        ("super_secret=12345678 password=12345678.", ""),
-        ("train step=1 loss=2", "loss: 2 at step 1"),
-        ("5it [00:01, \x1b[31mloss\x1b[0m=tensor(0.5), tokens=1,024]", "loss: 0.5; tokens: 1024"),
-        ("--lr=0.1 v=1.2.3 at=12:30 id=3fa2 t=5ms day=2026-01-02 x==1 /a?b=1&c=2 d=info", ""),
-    ] {
-        assert_eq!(parse(line.as_bytes()), expected, "{line}");
-    }
-}
-
-#[test]
-fn no_line_makes_the_parser_panic() {
-    let words: [&[u8]; 14] = [
-        b"=",
-        b" ",
-        b"1",
-        b",",
-        b".",
-        b"e",
-        b"-",
-        b"val",
-        b"step",
-        b"nan",
-        b"\xff",
-        b"\xc3\xa9",
-        b"\x1b[",
-        b"tensor(",
-    ];
-    let mut seed = 1_u64;
-    let mut with_values = 0;
-    for _ in 0..20_000 {
-        let mut line = Vec::new();
-        for _ in 0..12 {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            line.extend_from_slice(words[(seed >> 33) as usize % words.len()]);
+/// Describes the curves of an output, which must not depend on the chunks in which it arrives.
+fn curves_of(output: &str) -> String {
+    let [first, others @ ..] = [output.len(), 1, 7, 31].map(|size| {
+        let mut lab = Lab::new(MAX_POINT_BYTES);
+        let mut lines = Lines::default();
+        for chunk in output.as_bytes().chunks(size) {
+            lab.recorder.read(NOW, &mut lines, chunk);
         }
-        with_values += usize::from(!parse(&line).is_empty());
+        lab.recorder.line(NOW, &lines.finish());
+
+        let mut curves = Vec::new();
+        for (name, curve) in lab.summary().iter() {
+            let points = lab.read(PointRange { numbered_from: Some(1), ..whole(name) });
+            let values: Vec<f64> = points.iter().map(|point| point.1).collect();
+            curves.push(format!("{name} {values:?} by {}", curve.axis.as_str()));
+        }
+        curves.join("; ")
+    });
+    assert!(others.iter().all(|other| *other == first), "{first}: {others:?}");
+    first
+}
+
+#[test]
+fn a_name_gets_its_qualifier_only_if_curves_would_be_mixed() {
+    let train = "[train] step=1 loss=1\n";
+    let val = "[val] step=1 loss=2 acc=3\n";
+    assert_eq!(curves_of(val), "acc [3.0] by step; loss [2.0] by step");
+    for lines in [[train, val, val], [val, train, val]] {
+        assert_eq!(
+            curves_of(&lines.concat()),
+            "acc [3.0, 3.0] by step; loss [1.0] by step; val loss [2.0, 2.0] by step"
+        );
     }
-    assert!(with_values > 20, "{with_values}");
+}
+
+#[test]
+fn messages_leave_a_curve_of_assigned_values_alone() {
+    let output = "start, loss: 9.0\nstep=1 loss=2\nsaved (loss 2.0)\nstep=2 loss=1";
+    assert_eq!(curves_of(output), "loss [2.0, 1.0] by step");
+}
+
+#[test]
+fn diagnostics_give_no_informal_values() {
+    let output = r#"a
+b
+  File "train.py", line 9, in <module>
+    fit(model,
+        {"loss": 0.5})
+W1230 02:00:00.123000 77 run.py:793] loss: 0.5
+train.py:3: FutureWarning: this will change
+  warn()
+  Epoch 1, LOSS: 2.5"#;
+    assert_eq!(curves_of(output), "LOSS [2.5] by epoch");
+}
+
+#[test]
+fn a_message_after_a_restart_is_not_reported_before_the_first_value() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    lab.recorder.continues_curves = true;
+    lab.recorder.line(NOW, b"resumed, loss 0.3");
+    lab.recorder.report_soon();
+    assert!(lab.recorder.poll(Instant::now()).unwrap().curves.is_empty());
+    assert!(lab.summary().get("loss").is_some());
 }
 
 #[test]

@@ -4,6 +4,7 @@ use muster_model::Timestamp;
 use muster_model::curves::{Axis, MAX_SUMMARY_POINTS, Point, ReportedCurve, Series};
 
 use super::points::{CurveLayout, Rewind};
+use super::printed::Notation;
 use super::{Measurement, Source};
 
 /// A curve that goes back more often than this has no meaningful steps.
@@ -13,6 +14,9 @@ const MAX_REWINDS: usize = 256;
 pub(super) struct Track {
     pub(super) id: u16,
     pub(super) source: Source,
+    pub(super) notation: Notation,
+    /// The word such as `val` that its values were printed with, unless that is in its name.
+    pub(super) evaluation: Option<&'static str>,
     /// Whether a later training has taken over its name.
     pub(super) is_set_aside: bool,
     /// When the latest value was measured.
@@ -29,6 +33,8 @@ impl Track {
         Self {
             id,
             source,
+            notation: Notation::Explicit,
+            evaluation: None,
             is_set_aside: false,
             last_at: Timestamp(0),
             count: 0,
@@ -40,6 +46,11 @@ impl Track {
 
     pub(super) fn is_line(&self) -> bool {
         self.count > 1
+    }
+
+    /// Whether it has only one value, which may be part of a message.
+    pub(super) fn is_mention(&self) -> bool {
+        self.notation == Notation::Informal && !self.is_line()
     }
 
     /// Whether a value of the same source is the first since `time`, and repeats a step.

@@ -43,7 +43,9 @@ impl Supervisor {
             return;
         }
 
-        self.output.curves = Some(Recorder::new(&self.launch.log.file, MAX_POINT_BYTES));
+        let mut recorder = Recorder::new(&self.launch.log.file, MAX_POINT_BYTES);
+        recorder.continues_curves = spec.fence.generation.0 > 1;
+        self.output.curves = Some(recorder);
         if self.launch.containers[self.main_index()].engine.is_none() {
             let until = Instant::now() + WATCH_DELAY;
             self.event_files = EventFiles::Awaited { started: SystemTime::now(), until };

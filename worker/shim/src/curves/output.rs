@@ -1,0 +1,68 @@
+//! Adds the values in the output of a program to their curves.
+
+use muster_model::Timestamp;
+
+use super::diagnostics::Diagnostics;
+use super::printed::{self, Printed};
+use super::{Measurement, Recorder, Source, keywords};
+use crate::collector::Lines;
+
+impl Recorder {
+    /// Records the values in the next chunk of a stream.
+    pub(crate) fn read(&mut self, at: Timestamp, lines: &mut Lines, chunk: &[u8]) {
+        let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
+        // The first line may have begun in an earlier chunk.
+        let first_length = chunk.iter().position(is_line_end).map_or(chunk.len(), |end| end + 1);
+        let (first, mut rest) = chunk.split_at(first_length);
+        lines.push(first, |line| self.line(at, line));
+
+        // Searching is much faster than parsing.
+        if matches!(self.diagnostics, Diagnostics::Outside)
+            && !keywords::occur_in(rest)
+            && let Some(end) = rest.iter().rposition(is_line_end)
+        {
+            rest = &rest[end + 1..];
+        }
+        lines.push(rest, |line| self.line(at, line));
+    }
+
+    /// Records the values in a line of output.
+    pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
+        if !self.diagnostics.includes(line) && keywords::occur_in(line) {
+            printed::parse(line, |printed| self.record_printed(at, printed));
+        }
+    }
+
+    /// A curve has the name that the program prints, because users ask for it by that name. It gets
+    /// a word such as `val` only if it would otherwise be mixed with another.
+    fn record_printed(&mut self, at: Timestamp, printed: Printed<'_>) {
+        let Printed { name, evaluation, notation, position, value } = printed;
+        let measurement = Measurement { source: Source::Output, position, at, value };
+
+        if let Some(track) = self.tracks.get(name)
+            && track.evaluation != evaluation
+        {
+            // The plain name goes to the clearer notation, and otherwise to the training.
+            if (notation, evaluation.is_none()) <= (track.notation, track.evaluation.is_none()) {
+                self.record_as(&qualified(name, evaluation), measurement, notation, None);
+                return;
+            }
+            self.rename(name, qualified(name, track.evaluation));
+        }
+        self.record_as(name, measurement, notation, evaluation);
+    }
+
+    fn rename(&mut self, name: &str, qualified: String) {
+        if !self.tracks.contains_key(&qualified)
+            && let Some(mut track) = self.tracks.remove(name)
+        {
+            track.evaluation = None;
+            self.tracks.insert(qualified, track);
+            self.has_layout_changed = true;
+        }
+    }
+}
+
+fn qualified(name: &str, evaluation: Option<&str>) -> String {
+    format!("{} {name}", evaluation.unwrap_or("train"))
+}

@@ -1,0 +1,79 @@
+//! The words that have a meaning in the output of a training.
+
+pub(super) const STEP_NAMES: [&str; 4] = ["global_step", "step", "iteration", "iter"];
+pub(super) const EPOCH_NAME: &str = "epoch";
+/// These say on which data a value was measured. Must match `curve-groups.js`.
+pub(crate) const QUALIFIERS: [&str; 7] =
+    ["train", "training", "val", "valid", "validation", "eval", "test"];
+/// Words that other logs use as well, such as `error`, `map` and `score`, are left out on purpose.
+pub(crate) const METRICS: [&str; 22] = [
+    "loss",
+    "logloss",
+    "mlogloss",
+    "nll",
+    "acc",
+    "accuracy",
+    "auc",
+    "f1",
+    "precision",
+    "recall",
+    "mae",
+    "mse",
+    "rmse",
+    "ppl",
+    "perplexity",
+    "bleu",
+    "wer",
+    "iou",
+    "miou",
+    "dice",
+    "psnr",
+    "reward",
+];
+const SPLIT_NAMES: [&str; 4] = ["split", "phase", "mode", "stage"];
+const SEVERE_LEVELS: [&str; 5] = ["warn", "warning", "error", "critical", "fatal"];
+/// Log levels, values and units, which belong to what is before them.
+const NOT_DESCRIBING: [&str; 8] = ["info", "debug", "nan", "inf", "s", "ms", "sec", "seconds"];
+
+fn is_among(words: &[&str], word: &str) -> bool {
+    words.iter().any(|known| known.eq_ignore_ascii_case(word))
+}
+
+pub(super) fn is_position(word: &str) -> bool {
+    is_among(&STEP_NAMES, word) || word.eq_ignore_ascii_case(EPOCH_NAME)
+}
+
+pub(super) fn is_qualifier(word: &str) -> bool {
+    is_among(&QUALIFIERS, word)
+}
+
+pub(super) fn has_qualifier(name: &str) -> bool {
+    name.split([' ', '_', '/', '-', '.']).any(is_qualifier)
+}
+
+/// Returns a qualifier in lower case, unless it stands for the training.
+pub(super) fn evaluation(word: &str) -> Option<&'static str> {
+    let qualifier = QUALIFIERS.into_iter().find(|known| known.eq_ignore_ascii_case(word))?;
+    (!qualifier.starts_with("train")).then_some(qualifier)
+}
+
+pub(super) fn names_a_split(word: &str) -> bool {
+    is_among(&SPLIT_NAMES, word)
+}
+
+/// Matches `val_loss`, `train.loss` and `acc5`, but not the file `loss.py`.
+pub(super) fn is_metric(word: &str) -> bool {
+    let name = word.rsplit_once('.').map_or(word, |(_, last)| last);
+    name.split(['_', '/', '-', '@']).any(|part| {
+        is_among(&METRICS, part) || is_among(&METRICS, part.trim_end_matches(char::is_numeric))
+    })
+}
+
+pub(super) fn begins_a_warning(word: &str) -> bool {
+    is_among(&SEVERE_LEVELS, word)
+        || ["Error", "Exception", "Warning"].iter().any(|end| word.ends_with(end))
+}
+
+pub(super) fn may_describe(word: &str) -> bool {
+    word.chars().all(char::is_alphabetic) && !is_among(&NOT_DESCRIBING, word)
+}
