@@ -31,6 +31,7 @@ mod scale;
 mod schemas;
 mod serve;
 mod tokens;
+mod trainer_info;
 mod watch;
 mod write;
 mod write_status;
