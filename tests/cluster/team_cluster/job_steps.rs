@@ -182,6 +182,26 @@ fn a_built_in_runtime_downloads_a_model_and_a_data_set_once() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
+fn a_repeated_job_with_another_data_file_reads_only_that_file() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let script = "echo read $(cat /workspace/dataset/*)";
+    let spread = json!({"annotations": {"muster.dev/spread": "true"}});
+    for file in ["first.txt", "second.txt"] {
+        cluster.write(file, file);
+        let spec = json!({
+            "runtimeRef": {"name": "torch-distributed"},
+            "initializer": {"dataset": {"storageUri": format!("file://{file}")}},
+            "trainer": {"numNodes": 2, "image": "busybox", "command": ["sh", "-ec", script]},
+            "podTemplateOverrides": [{"targetJobs": [{"name": "node"}], "metadata": spread}],
+        });
+        cluster.write("tune.json", &train_job("tune", &spec).to_string());
+        let outcome = run(&cluster, "run tune.json");
+        assert_eq!(outcome.stdout.matches(&format!("read {file}\n")).count(), 2, "{outcome:?}");
+    }
+}
+
+#[test]
 #[ignore = "long: waits for six restarts, and needs root"]
 fn a_download_that_keeps_failing_fails_the_job_with_its_cause() {
     let Some(cluster) = TeamCluster::up() else { return };

@@ -331,7 +331,7 @@ pub(super) fn restrict(path: &Path, extra_flags: MsFlags) -> nix::Result<()> {
 /// Whether a covered directory needs no notice, because nobody expects to create files in it and
 /// Muster has chosen the mount point: the home of a notebook, or the folder of a model.
 fn is_routine_cover(directory: &Path, mount_point: &Path) -> bool {
-    directory == Path::new("/home") || mount_point == Path::new(MODEL_DIR)
+    directory == Path::new("/home") || mount_point.starts_with(MODEL_DIR)
 }
 
 #[cfg(test)]
@@ -341,6 +341,7 @@ mod tests {
     #[test]
     fn only_the_mount_points_that_users_choose_get_a_notice() {
         assert!(is_routine_cover(Path::new("/mnt"), Path::new("/mnt/models")));
+        assert!(is_routine_cover(Path::new("/mnt"), Path::new("/mnt/models/chat.jsonl")));
         assert!(is_routine_cover(Path::new("/home"), Path::new("/home/jovyan")));
         assert!(!is_routine_cover(Path::new("/mnt"), Path::new("/mnt/data")));
     }

@@ -26,10 +26,6 @@ const CLAIM: &str = "initializer";
 /// followed by the files that came from it.
 const COPY: &str = r#"set -e
 mkdir -p "$2"
-if [ -f "$2/.source" ] && read -r old < "$2/.source" && [ "$old" != "$3" ]; then
-    echo "$2 has the files of $old; delete that folder or its claim (muster disk delete)" >&2
-    exit 1
-fi
 if [ -f "$2/.source" ]; then
     tail -n +2 "$2/.source" | while IFS= read -r file; do
         case "/$file" in */../*) continue ;; esac
