@@ -74,6 +74,7 @@ nav:
       - guides/pipelines.md
       - guides/serving.md
       - guides/notebooks.md
+      - guides/python.md
       - guides/workstation.md
       - guides/from-torchrun.md
       - guides/from-slurm.md

@@ -24,7 +24,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, SupportsFloat, TypeVar, cast
+from typing import TYPE_CHECKING, Any, SupportsFloat, TypeVar, cast
 
 from . import _process_groups, _values
 from ._connection import Error, Interrupted
@@ -46,6 +46,46 @@ __all__ = [
     "step",
     "unpin",
 ]
+
+# The client is loaded on demand, because every rank imports this module. Its names are not in
+# `__all__`, so that `from muster import *` does not replace a script's own `run`.
+if TYPE_CHECKING:
+    from .client import CommandError as CommandError
+    from .client import Job as Job
+    from .client import JobFailedError as JobFailedError
+    from .client import NotFoundError as NotFoundError
+    from .client import Point as Point
+    from .client import Run as Run
+    from .client import UnreachableError as UnreachableError
+    from .client import UsageError as UsageError
+    from .client import WaitTimeoutError as WaitTimeoutError
+    from .client import run as run
+    from .client import runs as runs
+else:
+    _CLIENT_NAMES = (
+        "CommandError",
+        "Job",
+        "JobFailedError",
+        "NotFoundError",
+        "Point",
+        "Run",
+        "UnreachableError",
+        "UsageError",
+        "WaitTimeoutError",
+        "run",
+        "runs",
+    )
+
+    def __getattr__(name: str) -> object:
+        if name not in _CLIENT_NAMES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from . import client
+
+        return getattr(client, name)
+
+    def __dir__() -> list[str]:
+        return [*globals(), *_CLIENT_NAMES]
+
 
 _MAX_NAME_CHARS = 200
 _Function = TypeVar("_Function", bound=Callable[..., Any])

@@ -16,7 +16,8 @@ HEADER = f"""# Python module
 
 This page lists the public functions and classes of the module `muster`, and of its callbacks for
 training frameworks. The [guide to checkpoints](../guides/checkpoints.md) shows them in use, and
-[checkpoints](training/checkpoints.md) has the rules."""
+[checkpoints](training/checkpoints.md) has the rules. The client has
+[its own guide](../guides/python.md)."""
 MAX_SIGNATURE_COLUMNS = 88
 SECTIONS = {"Args:": "Arguments", "Returns:": "Returns", "Raises:": "Raises"}
 

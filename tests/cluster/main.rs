@@ -56,6 +56,7 @@ mod power_cut;
 mod predictors;
 mod procedures;
 mod programs;
+mod python_client;
 mod queues;
 mod quick_start;
 mod readme;

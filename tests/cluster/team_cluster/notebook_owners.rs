@@ -284,3 +284,17 @@ fn a_teammate_does_not_get_the_owners_account_through_a_notebook() {
     let log = cluster.read("log");
     assert!(log.contains("runs as the Unix account of ada"), "{log}");
 }
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_python_client_in_a_notebook_submits_for_its_owner() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    create_notebook(&cluster, "lab");
+    let script = r#"cd; echo 'echo loss: 0.5 | tee result' >train.sh; python -c '
+import muster
+job = muster.run("sh train.sh", name="train", image="busybox")
+job.wait()
+print(job.curves()[0]["value"], job.download("result").read_text())'"#;
+    assert_eq!(in_notebook(&cluster, "lab", script).ok().stdout.trim(), "0.5 loss: 0.5");
+    assert_eq!(owner_of(&cluster, "train"), "ada");
+}

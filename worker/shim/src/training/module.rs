@@ -27,13 +27,14 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 30] = sources![
+const MODULE_SOURCES: [(&str, &str); 33] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
     "_background.py",
     "_best_model.py",
     "_callbacks.py",
+    "_command.py",
     "_connection.py",
     "_copier.py",
     "_dataset_files.py",
@@ -49,12 +50,14 @@ const MODULE_SOURCES: [(&str, &str); 30] = sources![
     "_ranks.py",
     "_readers.py",
     "_record.py",
+    "_run_options.py",
     "_saver.py",
     "_selection.py",
     "_session.py",
     "_shards.py",
     "_space.py",
     "_values.py",
+    "client.py",
     "keras.py",
     "lightning.py",
     "transformers.py",
