@@ -119,19 +119,21 @@ fn an_initializer_without_a_claim_stays_an_init_container_if_the_job_has_a_folde
 }
 
 #[test]
-fn a_download_refuses_a_folder_with_the_files_of_another_source() {
+fn a_download_replaces_the_files_of_another_source() {
     let manifest =
         with_built_in("torch-distributed", &json!({"model": {"storageUri": "hf://a/b"}}));
     let first = crate::testing::admitted(&manifest).gang.at_step(0);
     let script = &first.roles[0].pod.main_container().command[2];
 
     let root = std::env::temp_dir().join(format!("muster-download-{}", std::process::id()));
-    std::fs::create_dir_all(root.join("cache")).unwrap();
-    let succeeded = ["hf://a/b", "hf://a/b", "hf://a/c"].map(|uri| {
+    for name in ["old", "new"] {
+        std::fs::create_dir_all(root.join(name)).unwrap();
+        std::fs::write(root.join(name).join(name), "").unwrap();
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", script, "sh", "cache", "model", uri]).current_dir(&root);
-        shell.output().unwrap().status.success()
-    });
+        shell.args(["-c", script, "sh", name, "model", &format!("hf://a/{name}")]);
+        assert!(shell.current_dir(&root).output().unwrap().status.success());
+    }
+    let found = ["old", "new"].map(|name| root.join("model").join(name).exists());
     std::fs::remove_dir_all(root).unwrap();
-    assert_eq!(succeeded, [true, true, false]);
+    assert_eq!(found, [false, true]);
 }
