@@ -36,6 +36,5 @@ pub use notebook_user::{NOTEBOOK_USER_HEADER, notebook_peer, notebook_user};
 pub use provider::{canonical_user_name, provider_basis, provider_status, sign_in_status};
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
 pub use request::AccessRequest;
-pub(crate) use request::{TRAINER_INFO_NAME, TRAINER_INFO_NAMESPACE};
 pub(crate) use revocable::{RevocableBody, until_ended};
 pub use stream_caller::StreamCaller;

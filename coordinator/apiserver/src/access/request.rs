@@ -9,8 +9,8 @@ use super::rbac::Action;
 use crate::audit;
 
 /// The namespace and the name of the ConfigMap that every `TrainerClient` of Kubeflow's SDK reads.
-pub(crate) const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
-pub(crate) const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
+const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
+const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
 
 /// An operation for which a caller needs permission.
 #[derive(Debug, Clone, Copy)]

@@ -31,7 +31,6 @@ mod scale;
 mod schemas;
 mod serve;
 mod tokens;
-mod trainer_info;
 mod watch;
 mod write;
 mod write_status;

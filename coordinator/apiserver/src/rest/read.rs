@@ -249,12 +249,7 @@ pub(super) async fn get(
     context: &RestContext,
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
-    let object = match target_object(context, request).await {
-        Err(status) if status.reason == StatusReason::NotFound => {
-            Arc::new(super::trainer_info::built_in(request).ok_or(status)?)
-        }
-        found => found?,
-    };
+    let object = target_object(context, request).await?;
     if let Some(reason) = crate::objects::unreadable_reason(&object) {
         let status = ApiStatus::new(StatusReason::InternalError, reason.to_string());
         return Err(status.about(request.target.info(), &request.target.name));
