@@ -241,8 +241,8 @@ fn named_paths(text: &str) -> impl Iterator<Item = &Path> {
     text.split(ends_path).map(Path::new).filter(|path| path.is_absolute())
 }
 
-/// Returns the first path of `text` in the temporary ones of `directories`. Entries that hold one of
-/// the `lasting` paths, or are below one, do not count.
+/// Returns the first path of `text` in the temporary ones of `directories`. Entries that hold one
+/// of the `lasting` paths, or are below one, do not count.
 fn temporary_path<'t>(text: &'t str, directories: &[&str], lasting: &[&Path]) -> Option<&'t Path> {
     named_paths(text).find(|path| {
         let mut temporary = directories.iter().filter(|directory| **directory != SHARED_MEMORY);

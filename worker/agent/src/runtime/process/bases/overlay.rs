@@ -14,6 +14,8 @@ use nix::sched::{CloneFlags, unshare};
 /// Without `redirect_dir`, directories of the base could not be renamed. The other options keep
 /// every file of the upper layer complete.
 const OPTIONS: &str = "redirect_dir=on,metacopy=off,index=off";
+/// The Python module takes the source `muster` for a mount that is deleted with its replica.
+const SOURCE: &str = "muster-workspace";
 
 pub(super) fn mount(layer: &Path, base: &Path, work: &Path) -> io::Result<()> {
     fs::create_dir_all(work)?;
@@ -23,7 +25,7 @@ pub(super) fn mount(layer: &Path, base: &Path, work: &Path) -> io::Result<()> {
         directories.each_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
     let options = format!("lowerdir={lower},upperdir={upper},workdir={work},{OPTIONS}");
     let flags = MsFlags::empty();
-    Ok(nix::mount::mount(Some("muster"), layer, Some("overlay"), flags, Some(options.as_str()))?)
+    Ok(nix::mount::mount(Some(SOURCE), layer, Some("overlay"), flags, Some(options.as_str()))?)
 }
 
 pub(super) fn is_mounted(layer: &Path) -> bool {
