@@ -1380,6 +1380,9 @@ pub struct OutputsEntry {
     /// Whether several nodes have written the path in one start.
     #[prost(bool, tag = "9")]
     pub is_per_node: bool,
+    /// The modification time in nanoseconds of a file that the job is known to have written, or 0.
+    #[prost(int64, tag = "10")]
+    pub modified: i64,
     /// Without any, the path has been deleted.
     #[prost(oneof = "outputs_entry::Kind", tags = "2, 3, 4")]
     pub kind: ::core::option::Option<outputs_entry::Kind>,

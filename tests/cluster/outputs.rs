@@ -1,6 +1,7 @@
 //! The outputs of a job come home whole, from all its nodes.
 
 mod addresses;
+mod fetched_copies;
 mod histories;
 mod limits;
 mod page;

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
 use crate::parallel;
 use crate::store::{Store, files_below};
+use crate::unpacked::Unpacked;
 
 impl Store {
     /// Atomically unpacks a folder to a directory that does not exist yet.
@@ -62,6 +63,7 @@ impl Store {
     }
 
     fn apply_diff(&self, before: Option<&List>, list: &List, to: &Path) -> Result<(), Error> {
+        let unpacked = before.map(|before| Unpacked::new(before, to, None));
         let before = before.map_or(&[][..], List::entries);
         let old: HashSet<&Entry> = before.iter().collect();
         let new: HashSet<&Path> = list.entries().iter().map(|entry| &*entry.path).collect();
@@ -76,8 +78,11 @@ impl Store {
         // Iterate in reverse, so that a directory's contents are removed before the directory.
         for entry in before.iter().rev().filter(is_removed) {
             let path = to.join(&entry.path);
-            // A directory that now contains other files is kept.
-            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir(&path));
+            let Ok(found) = fs::symlink_metadata(&path) else { continue };
+            if unpacked.as_ref().is_some_and(|unpacked| unpacked.has(&entry.path, &path, &found)) {
+                // A directory that now contains other files is kept.
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir(&path));
+            }
         }
 
         let is_changed = |entry: &&Entry| !old.contains(entry);
@@ -188,7 +193,7 @@ impl Store {
             return Err(io::Error::other("a part of it is missing"));
         }
 
-        // A file without a stamp only takes longer to compare.
+        // Without stamps, files are compared by their content.
         let _ = content.stamp(&file, stamp);
         file.set_permissions(Permissions::from_mode(mode))
     }

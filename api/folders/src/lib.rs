@@ -25,6 +25,7 @@ mod scan;
 mod serve;
 mod store;
 pub mod tree;
+mod unpacked;
 mod writer;
 
 pub use archive_end::check_archive_end;

@@ -129,6 +129,14 @@ impl List {
         found.ok().map(|index| &self.0[index].kind)
     }
 
+    /// Returns a digest of the path and the content of a file.
+    pub fn fingerprint(&self, path: &Path) -> Option<Digest> {
+        let EntryKind::File { content, .. } = self.get(path)? else { return None };
+        let mut bytes = Digest::of(path.as_os_str().as_encoded_bytes()).to_bytes();
+        bytes.extend(content.digests().iter().flat_map(|part| part.to_bytes()));
+        Some(Digest::of(&bytes))
+    }
+
     /// Returns whether the list's entry at `path` matches what is on disk at `disk_path`.
     pub fn has(&self, path: &Path, disk_path: &Path) -> bool {
         match self.get(path) {

@@ -53,9 +53,9 @@ pub struct Held {
 }
 
 impl Held {
-    /// Within one start, a write wins over what was submitted, and both win over a deletion.
+    /// Within one start, a write wins over a deletion, and both win over what was submitted.
     fn precedence(&self) -> (Option<Fence>, bool, bool) {
-        (self.version.fence, self.version.kind != Kind::Deleted, !self.is_sent)
+        (self.version.fence, !self.is_sent, self.version.kind != Kind::Deleted)
     }
 }
 
@@ -76,6 +76,8 @@ pub struct Output {
     pub mode: u32,
     /// The generation in which it was written, if the node has recorded that.
     pub generation: Option<Generation>,
+    /// The modification time in nanoseconds of a file that the job is known to have written, or 0.
+    pub modified: i64,
     /// The positions of the nodes that hold it.
     pub nodes: Vec<usize>,
 }
@@ -123,6 +125,7 @@ pub fn combine(nodes: &[NodeListing]) -> Vec<Output> {
                 kind: held.version.kind.clone(),
                 mode: held.mode,
                 generation: held.version.fence.map(|fence| fence.generation),
+                modified: held.version.modified,
                 nodes,
             });
         }

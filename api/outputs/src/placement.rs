@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use crate::class::is_bookkeeping;
 use crate::listing::Output;
 use crate::versions::{Kind, is_within};
 
@@ -35,6 +36,10 @@ pub fn place(outputs: &[Output], replicas: &[&str], rivals: Rivals) -> Vec<Optio
     }
 
     for (output, place) in outputs.iter().zip(&mut places) {
+        // Each node has its own description of a checkpoint, and any of them will do.
+        if is_bookkeeping(&output.location.path) {
+            continue;
+        }
         let replica = replicas[output.nodes[0]];
         let mut folder = PathBuf::from(replica);
         let mut number = 1;
@@ -82,7 +87,7 @@ mod tests {
 
     fn output(node: usize, path: &str, kind: Kind) -> Output {
         let location = Location { area: Area::Folder, path: path.into() };
-        Output { location, kind, mode: 0o644, generation: None, nodes: vec![node] }
+        Output { location, kind, mode: 0o644, generation: None, modified: 0, nodes: vec![node] }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Uploads snapshots of folders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -304,7 +304,8 @@ fn print_summary(
     }
 
     let mut ignored = scan.left_out.clone();
-    ignored.retain(|path| !withheld.iter().any(|other| other == Path::new(path)));
+    let withheld: HashSet<&Path> = withheld.iter().map(PathBuf::as_path).collect();
+    ignored.retain(|path| !withheld.contains(Path::new(path)));
     if !ignored.is_empty() {
         text.push_str(&format!(
             "; without {} (ignored paths and virtual environments; to send an ignored path, \

@@ -103,6 +103,8 @@ pub(crate) struct Placement<'a> {
     /// Whether all nodes see the directory.
     pub(crate) is_shared: bool,
     pub(crate) workspace: Workspace,
+    /// The files that are not sent, because the job that resumes has written them since.
+    outdated: Vec<PathBuf>,
 }
 
 impl<'a> Placement<'a> {
@@ -123,7 +125,13 @@ impl<'a> Placement<'a> {
         }
 
         let workspace = choose(request.submitter, request.workspace, is_shared);
-        Ok(Self { request, directory: directory.to_owned(), is_shared, workspace })
+        Ok(Self {
+            request,
+            directory: directory.to_owned(),
+            is_shared,
+            workspace,
+            outdated: Vec::new(),
+        })
     }
 
     /// Whether the work runs in the directory itself, although the user has not asked for that.
@@ -190,6 +198,15 @@ impl<'a> Placement<'a> {
         }
 
         let (mut additions, messages) = complete;
+        if !self.outdated.is_empty() {
+            let names: Vec<String> =
+                self.outdated.iter().map(|path| path.display().to_string()).collect();
+            remarks.push(format!(
+                "without {} (the job keeps what it wrote there; `touch` a file to send yours)",
+                folder::first_names(&names)
+            ));
+            additions.withheld.extend_from_slice(&self.outdated);
+        }
         if request.submitter == Submitter::Apply {
             remarks.extend(secrets::withhold(directory, &mut additions)?);
         }
@@ -216,12 +233,14 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// Returns the placement of a job that resumes in its private workspace, which has its files.
+/// Returns the placement of a job that resumes in its private workspace, which has its files. The
+/// `outdated` files of the directory are not sent.
 pub(crate) async fn place_again<'a>(
     client: &Client,
     global: &Global,
     directory: &Path,
     request: Request<'a>,
+    outdated: Vec<PathBuf>,
 ) -> Result<Placement<'a>, Failure> {
     if request.workspace == Some(Workspace::Shared) {
         return Err(Failure::usage(
@@ -230,7 +249,7 @@ pub(crate) async fn place_again<'a>(
     }
     print_message("the job resumes in its private workspace");
     let request = Request { workspace: Some(Workspace::Private), ..request };
-    Placement::find(client, global, directory, request).await
+    Ok(Placement { outdated, ..Placement::find(client, global, directory, request).await? })
 }
 
 /// Returns the warning for trials that run in one folder. `command` starts them in private ones.

@@ -250,9 +250,9 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
-            "{0} ran in a folder that the nodes share, so its files are already there; `muster cp \
-             {0}:PATH` copies one of them",
-            job.name
+            "{0} {1}; `muster cp {0}:PATH` copies from a shared folder",
+            job.name,
+            written::NO_OUTPUTS
         ))
     })
 }

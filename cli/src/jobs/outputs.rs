@@ -158,7 +158,7 @@ pub(crate) fn warn_of_unseen_files(job: &api::Ref, listing: &Listing) {
     }
 }
 
-async fn has_private_workspace(client: &Client, job: &api::Ref) -> bool {
+pub(crate) async fn has_private_workspace(client: &Client, job: &api::Ref) -> bool {
     let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await;
     let manifest = object.ok().and_then(|object| decode::<Value>(&object.json).ok());
     manifest.is_some_and(|manifest| JobOptions::of(&manifest).folder.is_some())

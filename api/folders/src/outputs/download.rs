@@ -65,7 +65,6 @@ impl Download {
         let mut places = Places::new();
         for (position, place) in listing.places(self.rivals).into_iter().enumerate() {
             let output = &listing.outputs[position];
-            // Each node has its own description of a checkpoint, and any of them will do.
             let is_spare = place.is_none() && is_bookkeeping(&listing.path_of(output));
             if place != Some(output.location.shown()) && !is_spare {
                 result.contested.push(listing.path_of(output));

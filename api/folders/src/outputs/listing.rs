@@ -11,8 +11,8 @@ use muster_disk::human_size;
 use muster_model::Generation;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
-    Area, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_bookkeeping, is_missed,
-    place,
+    Area, Held, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_bookkeeping,
+    is_missed, place,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
@@ -57,6 +57,8 @@ pub struct Listing {
     /// The nodes that do not answer, and whose files a restart has taken over. They may still have
     /// what a restart leaves behind, such as the files from `/tmp`.
     pub superseded: Vec<Gap>,
+    /// The nodes that do not answer, and may have a later version of the one file that was listed.
+    unchecked: Vec<Gap>,
     /// How many nodes with a copy of the job's folder have been removed from the cluster.
     removed_nodes: u32,
     /// The path that each node was asked for.
@@ -91,7 +93,7 @@ impl JobNodes {
     }
 
     /// Lists a file or a directory of the job's workspace, including what was submitted. A file
-    /// that the first node has is taken from there, whatever the others have.
+    /// that the first node has is listed even if the others do not answer.
     ///
     /// # Errors
     /// If no node has the path, or none that answers.
@@ -99,6 +101,7 @@ impl JobNodes {
         let (first, others) = self.nodes.split_at(self.nodes.len().min(1));
         let mut answers = self.ask_all(first, Some(path)).await;
         let mut asked = path.to_owned();
+        let first_has_file = matches!(&answers[..], [Ok(first)] if first.file().is_some());
 
         let is_spread = path.is_relative() && (self.has_copies || path.starts_with(TMP_FOLDER));
         if is_spread && !matches!(&answers[..], [Ok(first)] if first.is_sufficient()) {
@@ -115,8 +118,11 @@ impl JobNodes {
             }
         }
 
-        let listing = self.listing(Some(asked), answers);
+        let mut listing = self.listing(Some(asked), answers);
         if !listing.outputs.is_empty() {
+            if first_has_file && listing.is_single_file() {
+                listing.unchecked = std::mem::take(&mut listing.gaps);
+            }
             return Ok(listing);
         }
         listing.require_all_nodes()?;
@@ -193,15 +199,24 @@ impl JobNodes {
         }
         let outputs = combine(&listings);
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
-        Listing { outputs, nodes: self.nodes.clone(), gaps, superseded, removed_nodes, path }
+        let nodes = self.nodes.clone();
+        Listing { outputs, nodes, gaps, superseded, unchecked: Vec::new(), removed_nodes, path }
     }
 }
 
 impl Answered {
-    /// Whether other nodes can add nothing: the path is a file, or is not in a private workspace.
+    /// Returns the entry of the path that was asked for, if that is a file.
+    fn file(&self) -> Option<&Held> {
+        self.listing.entries.first().filter(|held| held.version.kind.is_file_or_link())
+    }
+
+    /// Whether other nodes can have nothing better: the path is not in a private workspace, or is a
+    /// file that this node has written in its latest start.
     fn is_sufficient(&self) -> bool {
-        let top = self.listing.entries.first().map(|held| &held.version.kind);
-        self.header.is_found && (self.header.resolved.is_none() || top != Some(&Kind::Directory))
+        let is_latest =
+            |held: &Held| !held.is_sent && held.version.fence == self.listing.last_start;
+        self.header.is_found
+            && (self.header.resolved.is_none() || self.file().is_some_and(is_latest))
     }
 
     /// `total` counts the entries of all nodes.
@@ -248,7 +263,10 @@ impl Listing {
 
     /// Whether the path that was listed is a regular file.
     pub fn is_single_file(&self) -> bool {
-        self.path.is_some() && self.outputs.iter().all(|it| matches!(it.kind, Kind::File { .. }))
+        let is_that_file = |output: &Output| {
+            output.location.path.as_os_str().is_empty() && matches!(output.kind, Kind::File { .. })
+        };
+        self.path.is_some() && self.outputs.iter().all(is_that_file)
     }
 
     /// Returns the path of an output in the job's workspace.
@@ -319,6 +337,9 @@ impl Listing {
                 "{gap}; a restart has taken over that node's files, but not its /tmp, its caches \
                  or its older checkpoints"
             ));
+        }
+        for gap in &self.unchecked {
+            warnings.push(format!("{gap}; that node may have a later version of the file"));
         }
         if self.removed_nodes > 0 && !self.is_single_file() {
             let count = self.removed_nodes;

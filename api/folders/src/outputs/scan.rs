@@ -11,7 +11,8 @@ use muster_outputs::Class;
 use muster_outputs::versions::{Absorbed, History, Kind, Version, is_within};
 
 use super::{join, with_path};
-use crate::list::{EntryKind, List};
+use crate::list::List;
+use crate::unpacked::Unpacked;
 
 /// What a node knows about its copy of a job's folder.
 #[derive(Debug, Clone, Default)]
@@ -34,6 +35,8 @@ pub struct Found {
     pub version: Version,
     /// Whether it is still as it was submitted.
     pub is_sent: bool,
+    /// Whether it is known not to have been unpacked, which takes the list of what was sent.
+    pub(super) is_from_job: bool,
     /// The permission bits, as in chmod.
     pub mode: u32,
     /// Whether it is a directory that the job may not list.
@@ -60,6 +63,10 @@ impl Scan<'_> {
     /// # Errors
     /// If a directory cannot be read, or `visit` fails.
     pub fn run(&self, visit: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+        let CopyRecords { name, sent, verified, history, .. } = self.records;
+        let copy = self.root.join(name);
+        let unpacked = sent.as_ref().map(|list| Unpacked::new(list, &copy, *verified));
+
         let mut unseen = self.known_paths();
         let mut skipped = BTreeSet::new();
         let mut pending = vec![(self.top.to_owned(), Class::Ordinary)];
@@ -92,11 +99,18 @@ impl Scan<'_> {
 
             unseen.remove(&path);
             if let Some(kind) = self.kind_of(&absolute, &metadata)? {
-                let is_sent = self.is_sent(&path, &absolute, &metadata);
+                let is_unpacked = match (&unpacked, path.strip_prefix(name)) {
+                    (Some(unpacked), Ok(inside)) => unpacked.has(inside, &absolute, &metadata),
+                    _ => false,
+                };
+                let is_top = path.as_os_str().is_empty() || path == *name;
+                let is_sent = is_top || (is_unpacked && !history.merged.0.contains_key(&path));
+                let is_from_job = unpacked.is_some() && !is_unpacked;
+
                 let modified = modification_time(&metadata);
-                let version = self.records.history.version(&path, kind, modified);
+                let version = history.version(&path, kind, modified);
                 let mode = metadata.mode() & 0o777;
-                visit(Found { path, version, is_sent, mode, is_closed, class })?;
+                visit(Found { path, version, is_sent, is_from_job, mode, is_closed, class })?;
             }
         }
 
@@ -106,9 +120,16 @@ impl Scan<'_> {
         }
         for path in unseen {
             if !is_within(&path, |parent| skipped.contains(parent)) {
-                let version = self.records.history.version(&path, Kind::Deleted, 0);
-                let class = Class::Ordinary;
-                visit(Found { path, version, is_sent: false, mode: 0, is_closed: false, class })?;
+                let version = history.version(&path, Kind::Deleted, 0);
+                visit(Found {
+                    path,
+                    version,
+                    is_sent: false,
+                    is_from_job: true,
+                    mode: 0,
+                    is_closed: false,
+                    class: Class::Ordinary,
+                })?;
             }
         }
         Ok(())
@@ -147,30 +168,6 @@ impl Scan<'_> {
             Ok(inside) if is_copy => Kind::InnerLink(inside.into()),
             _ => Kind::Link(target.into()),
         }))
-    }
-
-    fn is_sent(&self, path: &Path, absolute: &Path, metadata: &Metadata) -> bool {
-        let records = self.records;
-        if path.as_os_str().is_empty() || path == records.name {
-            return true;
-        }
-        let (Some(sent), Ok(inside)) = (&records.sent, path.strip_prefix(&records.name)) else {
-            return false;
-        };
-        if records.history.merged.0.contains_key(path) {
-            return false;
-        }
-
-        match sent.get(inside) {
-            None => false,
-            Some(EntryKind::Directory) => metadata.is_dir(),
-            Some(EntryKind::Link(_)) => sent.has(inside, absolute),
-            Some(EntryKind::File { content, .. }) => {
-                let is_untouched = |time| content.is_untouched_since(metadata, time);
-                metadata.is_file()
-                    && (records.verified.is_some_and(is_untouched) || content.is_in(absolute))
-            }
-        }
     }
 }
 

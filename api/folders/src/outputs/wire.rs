@@ -78,7 +78,7 @@ pub(super) fn decode_fence(fence: wire::OutputsFence) -> Fence {
 }
 
 pub(super) fn encode_entry(location: &Location, found: Found) -> wire::OutputsEntry {
-    let Version { kind, fence, writer, is_per_node, .. } = found.version;
+    let Version { kind, fence, writer, is_per_node, modified, .. } = found.version;
     let kind = match kind {
         Kind::File { size } => Some(WireKind::FileSize(size)),
         Kind::Link(target) => Some(WireKind::Link(target.into_vec())),
@@ -96,6 +96,7 @@ pub(super) fn encode_entry(location: &Location, found: Found) -> wire::OutputsEn
         fence: fence.map(encode_fence),
         writer,
         is_per_node,
+        modified: if found.is_from_job { modified } else { 0 },
     }
 }
 
@@ -111,7 +112,7 @@ pub(super) fn decode_entry(entry: wire::OutputsEntry) -> io::Result<Held> {
         fence: entry.fence.map(decode_fence),
         writer: entry.writer,
         holder: String::new(),
-        modified: 0,
+        modified: entry.modified,
         is_per_node: entry.is_per_node,
     };
     let location = decode_location(entry.location.unwrap_or_default())?;

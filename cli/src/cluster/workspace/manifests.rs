@@ -131,7 +131,7 @@ impl<'a> Submission<'a> {
         let is_experiment = document["kind"] == "Experiment";
         let may_harm_files =
             is_experiment || names_any(document, &|text| has_directory(&directory, text));
-        if !needs_files && !may_harm_files {
+        if !needs_files && !may_harm_files && request.fetch.is_none() {
             return Ok(None);
         }
 
@@ -147,6 +147,19 @@ impl<'a> Submission<'a> {
         if is_experiment && placement.is_in_place_by_default() {
             let command = shell_line(&["muster", "search", &manifest.name]);
             print_message(shared_trials_warning(&command));
+        } else if may_harm_files && placement.is_in_place_by_default() {
+            print_message(format!(
+                "unlike in a container, {} can change and delete your files there; `--workspace \
+                 private` gives it a copy",
+                manifest.name
+            ));
+        }
+        if placement.workspace == Workspace::Private && !needs_files && request.fetch.is_some() {
+            print_message(format!(
+                "warning: --fetch will find nothing: {} names no file beside it, so the nodes do \
+                 not keep its working directory; add `--workspace private`",
+                manifest.name
+            ));
         }
         if placement.workspace == Workspace::Shared || !needs_files {
             return Ok(None);
@@ -240,7 +253,7 @@ pub(crate) fn annotate(document: &mut Value, key: &str, value: String) -> bool {
     true
 }
 
-fn starts_jobs(document: &Value) -> bool {
+pub(crate) fn starts_jobs(document: &Value) -> bool {
     Resource::of_manifest(document).is_ok_and(Resource::starts_jobs)
 }
 

@@ -18,6 +18,10 @@ use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
 use crate::output::{counted, print_message};
 
+/// Follows the name of a job for which the nodes keep no files.
+pub(super) const NO_OUTPUTS: &str = "had no private workspace (--workspace private), so its files \
+    are only where it wrote them, such as in a folder that the nodes share or on a volume";
+
 /// Checks before a run that the directory of `--fetch` can be created and written.
 pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
     let absolute = std::path::absolute(directory)?;
@@ -53,7 +57,7 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
     let name = &job.name;
     let (copied, coverage) = download_outputs(client, job, to, TmpOfShared::Optional).await?;
     let Some(Copied { files, .. }) = copied else {
-        print_message(format!("nothing to fetch: {name} ran in a folder that the nodes share"));
+        print_message(format!("nothing to fetch: {name} {NO_OUTPUTS}"));
         return Ok(coverage);
     };
     let verb = if files == 1 { "is" } else { "are" };
@@ -143,7 +147,29 @@ pub(super) async fn download_path(
             some_paths(first, downloaded.contested.len())
         ));
     }
+    if replica.is_empty()
+        && let Ok(inside) = path.strip_prefix("/tmp")
+    {
+        warn_of_other_tmps(job, &outputs, inside).await;
+    }
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
+}
+
+/// Warns if more than one replica may have left `path` in its own `/tmp`.
+async fn warn_of_other_tmps(job: &api::Ref, outputs: &Outputs, path: &Path) {
+    let is_on_one_replica = |listing: Listing| {
+        let kept = listing.outputs.iter().map(|output| &output.location.path);
+        let matching =
+            kept.filter(|kept| kept.file_name().is_some() && kept.iter().skip(1).eq(path));
+        listing.gaps.is_empty() && matching.count() <= 1
+    };
+    if !outputs.nodes.list_path(Path::new(TMP_FOLDER)).await.is_ok_and(is_on_one_replica) {
+        print_message(format!(
+            "warning: each replica has its own /tmp, and the copy has only the files of the first; \
+             `muster cp {}:{TMP_FOLDER} .` brings those of all",
+            job.name
+        ));
+    }
 }
 
 /// Copies a file or a directory of a claim, which is put together from all copies of the claim.

@@ -8,6 +8,7 @@ use super::rerun::Start;
 use crate::args::Global;
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::exit::Failure;
+use crate::jobs::outputs::has_private_workspace;
 use crate::jobs::training;
 use crate::output::print_message;
 use crate::target::{Target, get_request, is_job};
@@ -89,7 +90,8 @@ pub(super) async fn replace_before(
     if let Ok(Some(status)) = training::status(client, job).await
         && let Some(checkpoint) = status.checkpoints.last()
     {
-        let is_visible = status.folder.is_dir();
+        // A private workspace is deleted with its job, once its files are saved elsewhere.
+        let is_visible = status.folder.is_dir() && !has_private_workspace(client, job).await;
         let place =
             if is_visible { format!(" in {}", status.folder.display()) } else { String::new() };
         let hint = match start {

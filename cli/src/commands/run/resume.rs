@@ -21,7 +21,7 @@ use super::resume_target::{ResumeTarget, Search};
 use super::{rerun, script};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
-use crate::cluster::workspace::manifests::annotate;
+use crate::cluster::workspace::manifests::{annotate, starts_jobs};
 use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -77,13 +77,17 @@ async fn run_again(
         )));
     }
 
-    if earlier.has_sent_folder() && training.folder.is_none() {
-        let directory = training.directory.as_ref();
-        let placement = workspace::place_again(client, global, directory, request).await?;
+    let directory = training.directory.as_ref();
+    let outdated = Box::pin(earlier.outdated_files(client, directory)).await?;
+    if earlier.has_sent_folder() && (training.folder.is_none() || !outdated.is_empty()) {
+        let placement =
+            workspace::place_again(client, global, directory, request, outdated).await?;
         let texts = script::adapt_paths(&mut training, &placement);
-        let sending = Box::pin(placement.send(client, global, BTreeMap::new(), &texts));
+        let scratch = tempfile::tempdir()?;
+        let packages = training.local_packages.stage(scratch.path())?;
+        let sending = Box::pin(placement.send(client, global, packages, &texts));
         training.folder = Some(sending.await?);
-        training.workspace = options.workspace;
+        training.workspace = training.workspace.or(options.workspace);
     }
 
     training.env.extend(earlier.inherited());
@@ -121,13 +125,22 @@ pub(super) async fn manifests(
             .map_err(|error| Failure::usage(format!("{}: {error}", manifest.name)))?;
         let mut bytes = Vec::new();
         for mut document in documents.into_iter().map(|document| document.value) {
+            // Each job may need a snapshot of its own.
+            if let Some(digest) = &manifest.folder
+                && starts_jobs(&document)
+            {
+                annotate(&mut document, FOLDER, digest.clone());
+            }
             if let Some(job) = job_of(&document, global) {
                 let earlier = EarlierRun::prepare(client, job).await?;
-                if earlier.has_sent_folder() && manifest.folder.is_none() {
-                    let inside = JobOptions::of(&document).submit_dir.unwrap_or_default();
-                    let directory: PathBuf = manifest.directory.join(inside).components().collect();
+                let inside = JobOptions::of(&document).submit_dir.unwrap_or_default();
+                let directory: PathBuf = manifest.directory.join(inside).components().collect();
+                let outdated = Box::pin(earlier.outdated_files(client, &directory)).await?;
+                if earlier.has_sent_folder() && (manifest.folder.is_none() || !outdated.is_empty())
+                {
                     let placement =
-                        workspace::place_again(client, global, &directory, request).await?;
+                        workspace::place_again(client, global, &directory, request, outdated)
+                            .await?;
                     let sending = Box::pin(placement.send(client, global, BTreeMap::new(), &[]));
                     annotate(&mut document, FOLDER, sending.await?);
                 }
@@ -142,7 +155,7 @@ pub(super) async fn manifests(
 
         let name = manifest.name.clone();
         let directory = manifest.directory.clone();
-        updates.push(Manifest { name, bytes, directory, folder: manifest.folder.clone() });
+        updates.push(Manifest { name, bytes, directory, folder: None });
     }
 
     if runs.is_empty() {

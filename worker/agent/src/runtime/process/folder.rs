@@ -17,7 +17,7 @@ use muster_shim::Failure;
 use super::bases::{self, NewCopy};
 use super::directory::{self, DataDirectory};
 use super::shared::{Key, Shared};
-use super::sweep;
+use super::{merge, sweep};
 use crate::runtime::contract::{EventKind, WorkingFolder};
 use crate::runtime::images::ImageError;
 
@@ -104,10 +104,16 @@ pub(super) async fn materialize(
                 .map_err(failed)?;
             match previous.as_deref() {
                 None => create(&shared, &task_spec, &name, &target, owner.as_ref())?,
-                previous => {
-                    let updated =
-                        shared.images.materialize_folder(&task_spec, &name, previous, &target);
+                Some(previous) => {
+                    let updated = shared.images.materialize_folder(
+                        &task_spec,
+                        &name,
+                        Some(previous),
+                        &target,
+                    );
                     updated.map_err(image_failure)?;
+                    merge::forget_replaced(&shared, &task_spec.job_uid, &target, previous, &name)
+                        .map_err(failed)?;
                 }
             }
 

@@ -1,5 +1,6 @@
 //! A node's copy of a job's folder, and the agent's records about it.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -63,6 +64,9 @@ pub(super) struct Inventory {
     /// The name of the folder that was sent.
     pub(super) sent: String,
     pub(super) versions: Versions,
+    /// The [fingerprints](List::fingerprint) of the sent files that `versions` replace.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) originals: BTreeSet<String>,
     /// Says which files are left out of `versions` because they are unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) warning: Option<String>,
@@ -179,7 +183,13 @@ impl FolderCopy {
                 first.display()
             )
         });
+
+        let original = |path: &PathBuf| {
+            let inside = path.strip_prefix(&self.name).ok()?;
+            Some(records.sent.as_ref()?.fingerprint(inside)?.to_string())
+        };
         Ok(Inventory {
+            originals: versions.0.keys().filter_map(original).collect(),
             last,
             sent: self.sent_name()?,
             versions,
