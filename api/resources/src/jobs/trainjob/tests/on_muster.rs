@@ -128,7 +128,8 @@ fn a_download_replaces_the_files_of_another_source() {
     let root = std::env::temp_dir().join(format!("muster-download-{}", std::process::id()));
     for name in ["old", "new"] {
         std::fs::create_dir_all(root.join(name)).unwrap();
-        std::fs::write(root.join(name).join(name), "").unwrap();
+        let mut touch = std::process::Command::new("touch");
+        assert!(touch.arg(root.join(name).join(name)).status().unwrap().success());
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", script, "sh", name, "model", &format!("hf://a/{name}")]);
         assert!(shell.current_dir(&root).output().unwrap().status.success());
