@@ -88,11 +88,11 @@ impl Store {
         let is_changed = |entry: &&Entry| !old.contains(entry);
         let mut changed = Vec::new();
         for entry in list.entries().iter().filter(is_changed) {
-            if is_behind_link(entry) {
+            let path = to.join(&entry.path);
+            if is_behind_link(entry) || is_written_alike(entry, &path) {
                 continue;
             }
             changed.push(entry.clone());
-            let path = to.join(&entry.path);
             match fs::symlink_metadata(&path) {
                 Ok(metadata) if metadata.is_dir() && entry.kind != EntryKind::Directory => {
                     fs::remove_dir_all(&path).map_err(Error::io(&path))?;
@@ -197,6 +197,19 @@ impl Store {
         let _ = content.stamp(&file, stamp);
         file.set_permissions(Permissions::from_mode(mode))
     }
+}
+
+/// Whether a program has written the file of an entry, which the user has then fetched. It must not
+/// be unpacked, because it would stop being an output.
+fn is_written_alike(entry: &Entry, path: &Path) -> bool {
+    let EntryKind::File { content, mode } = &entry.kind else { return false };
+    // An agent takes the rights of the group away before an update.
+    fs::symlink_metadata(path).is_ok_and(|found| {
+        found.is_file()
+            && found.permissions().mode() & 0o700 == mode & 0o700
+            && content.stamp_of(&found).is_none()
+            && content.is_in(path)
+    })
 }
 
 /// Returns whether a spare copy exists, and no power cut can have torn it.

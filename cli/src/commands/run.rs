@@ -10,6 +10,7 @@ pub(crate) mod experiment;
 pub(super) mod known_names;
 mod node_files;
 mod notes;
+mod outdated;
 mod pty;
 mod refusals;
 mod rerun;

@@ -85,9 +85,7 @@ fn a_job_that_resumes_elsewhere_with_new_code_keeps_what_it_wrote_over_the_snaps
     cluster.write("step", "sent");
     let mut options = "";
     for node in ["node-1", "node-2", "node-1"] {
-        cluster.admin(&["nodes", "cordon", "node-1"]).ok();
-        cluster.admin(&["nodes", "cordon", "node-2"]).ok();
-        cluster.admin(&["nodes", "uncordon", node]).ok();
+        use_only(&cluster, node);
         cluster.write("train.sh", &format!("printf ' {node}' >>step # {options}"));
         cluster.shell(&format!("muster run {options} --image busybox -- sh train.sh")).ok();
         options = "--resume train";
@@ -95,4 +93,34 @@ fn a_job_that_resumes_elsewhere_with_new_code_keeps_what_it_wrote_over_the_snaps
 
     cluster.shell("muster cp train:step ..").ok();
     assert_eq!(cluster.read("../step"), "sent node-1 node-2 node-1");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_fetched_file_stays_an_output_and_an_edited_one_does_not() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    for (name, second_node) in [("stays", "node-1"), ("moves", "node-2")] {
+        let run = format!("muster run --name {name} --image busybox");
+        cluster.shell("rm -f model config latest").ok();
+        use_only(&cluster, "node-1");
+        cluster.write("train.sh", "echo weights >model; echo old >config; ln -s 1 latest");
+        cluster.shell(&format!("{run} -- sh train.sh; muster cp job://{name} ../{name}")).ok();
+        cluster.write("train.sh", "ln -sfn 2 latest");
+        cluster.shell(&format!("{run} --resume -- sh train.sh")).ok();
+
+        use_only(&cluster, second_node);
+        cluster.shell(&format!("mv ../{name}/* .; echo new >config")).ok();
+        cluster.write("train.sh", "echo sees $(cat config) $(readlink latest)");
+        let resumed =
+            cluster.shell(&format!("{run} --resume --fetch ../{name} -- sh train.sh")).ok();
+
+        assert!(resumed.stdout.contains("sees new 2"), "{resumed:#?}");
+        assert_eq!(cluster.shell(&format!("ls ../{name}")).ok().stdout, "latest\nmodel\n");
+    }
+}
+
+fn use_only(cluster: &TeamCluster, node: &str) {
+    cluster.admin(&["nodes", "cordon", "node-1"]).ok();
+    cluster.admin(&["nodes", "cordon", "node-2"]).ok();
+    cluster.admin(&["nodes", "uncordon", node]).ok();
 }

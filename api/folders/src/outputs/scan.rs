@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_outputs::Class;
-use muster_outputs::versions::{Absorbed, History, Kind, Version, is_within};
+use muster_outputs::versions::{Absorbed, History, Kind, Version, Versions, is_within};
 
 use super::{join, with_path};
 use crate::list::List;
@@ -25,6 +25,8 @@ pub struct CopyRecords {
     /// When the copy was last known to differ from `sent` only as `history` says.
     pub verified: Option<SystemTime>,
     pub absorbed: Absorbed,
+    /// A deletion for each output on an earlier node that a file of `sent` has replaced.
+    pub superseded: Versions,
 }
 
 /// An entry that exists, or that the job has deleted.

@@ -174,7 +174,13 @@ impl Selection<'_> {
                     Ok(inside) => Location { area: Area::Folder, path: inside.to_owned() },
                     Err(_) => Location { area: Area::Parent, path: found.path.clone() },
                 };
-                if found.is_sent && !found.is_closed { Ok(()) } else { visit(location, found) }
+                if !found.is_sent || found.is_closed {
+                    return visit(location, found);
+                }
+                match records.superseded.0.get(&found.path).cloned() {
+                    Some(version) => visit(location, Found { version, is_sent: false, ..found }),
+                    None => Ok(()),
+                }
             })?;
         }
 

@@ -1,11 +1,9 @@
 //! A job that a new run may continue.
 
 use std::cmp::Reverse;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use muster_client::{Client, JobPhase, JobPhases, api};
-use muster_folders::outputs::{Area, modification_time};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::{JobOptions, RESTART_ARGS};
@@ -16,7 +14,7 @@ use super::existing::fetch_existing;
 use super::node_files;
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::jobs::outputs::{self, Known, Outputs};
+use crate::jobs::outputs::{self, Known};
 use crate::jobs::training::{self, Checkpoint};
 use crate::jobs::{reopen, suspension};
 use crate::json::decode;
@@ -118,36 +116,6 @@ impl EarlierRun {
         let Known::Listed(listing) = outputs::known(client, &self.job).await else { return None };
         let has_files = listing.files().next().is_some();
         has_files.then(|| listing.summary())
-    }
-
-    /// Returns the files that have appeared or changed in `directory` since the run began, and that
-    /// the run has written no earlier. As in a shared folder, the later write counts. A fetched
-    /// file has the time of its original, so it never replaces what the run wrote afterwards.
-    pub(super) async fn outdated_files(
-        &self,
-        client: &Client,
-        directory: &Path,
-    ) -> Result<Vec<PathBuf>, Failure> {
-        let mut outdated = Vec::new();
-        if self.has_sent_folder()
-            && let Some(outputs) = Outputs::find(client, &self.job, "").await?
-            && let Some(listing) = outputs.list(&self.job).await
-        {
-            for output in listing.outputs {
-                if output.location.area != Area::Folder || output.modified == 0 {
-                    continue;
-                }
-                let path = output.location.path;
-                let Ok(own) = directory.join(&path).symlink_metadata() else { continue };
-                let changed_ms = own.ctime() * 1000 + own.ctime_nsec() / 1_000_000;
-                let is_new = i128::from(changed_ms) >= i128::from(self.summary.created_ms);
-                if own.is_file() && is_new && modification_time(&own) <= output.modified {
-                    outdated.push(path);
-                }
-            }
-        }
-        outdated.dedup();
-        Ok(outdated)
     }
 
     /// Whether the run has failed through no fault of its program, as at its time limit, or has

@@ -18,7 +18,7 @@ use super::earlier_run::EarlierRun;
 use super::existing::jobs_of;
 use super::refusals::with_flags;
 use super::resume_target::{ResumeTarget, Search};
-use super::{rerun, script};
+use super::{outdated, rerun, script};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::cluster::workspace::manifests::{annotate, starts_jobs};
@@ -78,7 +78,7 @@ async fn run_again(
     }
 
     let directory = training.directory.as_ref();
-    let outdated = Box::pin(earlier.outdated_files(client, directory)).await?;
+    let outdated = Box::pin(outdated::files(client, &earlier, directory)).await?;
     if earlier.has_sent_folder() && (training.folder.is_none() || !outdated.is_empty()) {
         let placement =
             workspace::place_again(client, global, directory, request, outdated).await?;
@@ -135,7 +135,7 @@ pub(super) async fn manifests(
                 let earlier = EarlierRun::prepare(client, job).await?;
                 let inside = JobOptions::of(&document).submit_dir.unwrap_or_default();
                 let directory: PathBuf = manifest.directory.join(inside).components().collect();
-                let outdated = Box::pin(earlier.outdated_files(client, &directory)).await?;
+                let outdated = Box::pin(outdated::files(client, &earlier, &directory)).await?;
                 if earlier.has_sent_folder() && (manifest.folder.is_none() || !outdated.is_empty())
                 {
                     let placement =

@@ -112,8 +112,14 @@ pub(super) async fn materialize(
                         &target,
                     );
                     updated.map_err(image_failure)?;
-                    merge::forget_replaced(&shared, &task_spec.job_uid, &target, previous, &name)
-                        .map_err(failed)?;
+                    merge::new_folder::forget_replaced(
+                        &shared,
+                        &task_spec.job_uid,
+                        &target,
+                        previous,
+                        &name,
+                    )
+                    .map_err(failed)?;
                 }
             }
 

@@ -9,6 +9,7 @@ mod copy;
 mod files;
 pub(super) mod mounted;
 pub(super) mod moved;
+pub(super) mod new_folder;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -141,31 +142,6 @@ pub(super) fn copy_records(
     Ok(records)
 }
 
-/// Forgets the merged versions that an update of the copy at `path`, from the folder `before` to
-/// `after`, has replaced. The new files would otherwise count as written by each node. Blocks.
-pub(super) fn forget_replaced(
-    shared: &Arc<Shared>,
-    job: &Uid,
-    path: &Path,
-    before: &str,
-    after: &str,
-) -> io::Result<()> {
-    let copy = FolderCopy::open(shared, job.clone(), path.file_name().unwrap_or_default().into());
-    let mut merged = copy.merged()?;
-    if merged.0.is_empty() {
-        return Ok(());
-    }
-    let Some(after) = copy.sent_files(after) else { return Ok(()) };
-
-    let before = copy.sent_files(before);
-    for entry in after.entries() {
-        if before.as_ref().and_then(|before| before.get(&entry.path)) != Some(&entry.kind) {
-            merged.0.remove(&copy.name.join(&entry.path));
-        }
-    }
-    copy.write_merged(&merged)
-}
-
 impl Merge<'_> {
     async fn run(&self, task: &MergeTask) -> Result<(), Error> {
         let fence = self.spec.fence;
@@ -284,7 +260,7 @@ impl Merge<'_> {
         if let Some(text) = warning {
             self.notify(text).await;
         }
-        self.prefer_new_folder(&own.sent, &mut found).await?;
+        self.prefer_new_folder(&own, &mut found).await?;
         let mut copies = vec![&own.versions];
         copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));
         let choices = versions::choose(&copies, self.gang);
@@ -435,33 +411,6 @@ impl Merge<'_> {
         }
         found.sort_by(|(left, _), (right, _)| left.node.cmp(&right.node));
         found
-    }
-
-    /// A job may resume with another folder, whose new and changed files a node that it has left
-    /// must not replace.
-    async fn prefer_new_folder(
-        &self,
-        folder: &str,
-        found: &mut [(RemoteCopy, Inventory)],
-    ) -> io::Result<()> {
-        if found.iter().all(|(_, inventory)| inventory.sent == folder) {
-            return Ok(());
-        }
-        let name = folder.to_owned();
-        let sent = self.copy.blocking(move |copy| Ok(copy.sent_files(&name))).await?;
-        let Some(sent) = sent else { return Ok(()) };
-
-        for (_, inventory) in found.iter_mut().filter(|(_, inventory)| inventory.sent != folder) {
-            let Inventory { versions, originals, .. } = inventory;
-            versions.0.retain(|path, _| {
-                let Ok(inside) = path.strip_prefix(&self.copy.name) else { return true };
-                match sent.fingerprint(inside) {
-                    Some(file) => originals.contains(&file.to_string()),
-                    None => sent.get(inside).is_none(),
-                }
-            });
-        }
-        Ok(())
     }
 
     async fn warn(&self, reason: &str) {

@@ -28,6 +28,7 @@ use crate::runtime::process::shared::Shared;
 pub(super) const STARTS_FILE: &str = "starts.json";
 pub(super) const ABSORBED_FILE: &str = "absorbed.json";
 pub(super) const MERGED_FILE: &str = "merged.json";
+pub(super) const SUPERSEDED_FILE: &str = "superseded.json";
 
 /// How far the starts of a job on this node have come.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -232,6 +233,7 @@ pub(super) fn read_records(
         history,
         verified: optional(&starts_file, verified)?,
         absorbed: read_record(&directory.join(ABSORBED_FILE))?,
+        superseded: read_record(&directory.join(SUPERSEDED_FILE))?,
     })
 }
 

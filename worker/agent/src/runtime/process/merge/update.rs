@@ -136,7 +136,7 @@ impl Merge<'_> {
     }
 
     /// Returns the files that several nodes have written with the same content, such as a data set.
-    async fn find_equal(
+    pub(super) async fn find_equal(
         &self,
         changes: &[Change],
         sources: &[Option<RemoteCopy>],
