@@ -1,7 +1,8 @@
 //! Measures the time from submission to completion of an empty job whose folder of 2,000 files and
 //! 100 MB is sent to its nodes, compared with the same job without a folder. The parts
-//! `transfers` and `jobs` measure large folders.
+//! `large-file`, `small-files` and `jobs` measure large folders.
 
+mod long_link;
 mod rsync;
 mod transfers;
 
@@ -75,8 +76,11 @@ fn main() {
     if is_selected("starts") {
         measure_starts();
     }
-    if is_selected("transfers") {
-        transfers::measure_transfers();
+    if is_selected("large-file") {
+        transfers::measure_large_file();
+    }
+    if is_selected("small-files") {
+        transfers::measure_small_files();
     }
     if is_selected("jobs") {
         transfers::measure_jobs();

@@ -14,8 +14,9 @@ const SSHD: &str = "/usr/sbin/sshd";
 
 pub(crate) struct Rsync {
     sshd: Child,
-    /// The command with which rsync reaches the server.
+    /// The command with which rsync reaches the server, without the port.
     ssh: String,
+    port: u16,
     _keys: TempDir,
 }
 
@@ -46,24 +47,30 @@ impl Rsync {
         sshd.args(["-D", "-f"]).arg(keys.path().join("config")).stdin(Stdio::null());
         let sshd = sshd.spawn().expect("sshd starts");
         let ssh = format!(
-            "ssh -F none -p {port} -i {folder}/user -o BatchMode=yes -o StrictHostKeyChecking=no \
+            "ssh -F none -i {folder}/user -o BatchMode=yes -o StrictHostKeyChecking=no \
              -o UserKnownHostsFile={folder}/known"
         );
-        let rsync = Self { sshd, ssh, _keys: keys };
+        let rsync = Self { sshd, ssh, port, _keys: keys };
         until("sshd listens", || TcpStream::connect(("127.0.0.1", port)).ok());
         Some(rsync)
     }
 
-    pub(crate) fn send(&self, from: &Path, to: &Path) -> Duration {
-        self.copy(&format!("{}/", from.display()), &format!("127.0.0.1:{}", to.display()))
+    pub(crate) fn port(&self) -> u16 {
+        self.port
     }
 
-    pub(crate) fn fetch(&self, from: &Path, to: &Path) -> Duration {
-        self.copy(&format!("127.0.0.1:{}/", from.display()), &to.to_string_lossy())
+    /// Sends a directory through `port`, which leads to [`Self::port`].
+    pub(crate) fn send(&self, port: u16, from: &Path, to: &Path) -> Duration {
+        self.copy(port, &format!("{}/", from.display()), &format!("127.0.0.1:{}", to.display()))
     }
 
-    fn copy(&self, from: &str, to: &str) -> Duration {
-        timed(Command::new("rsync").args(["-a", "-e", &self.ssh, from, to])).0
+    pub(crate) fn fetch(&self, port: u16, from: &Path, to: &Path) -> Duration {
+        self.copy(port, &format!("127.0.0.1:{}/", from.display()), &to.to_string_lossy())
+    }
+
+    fn copy(&self, port: u16, from: &str, to: &str) -> Duration {
+        let ssh = format!("{} -p {port} -o LogLevel=ERROR", self.ssh);
+        timed(Command::new("rsync").args(["-a", "-e", &ssh, from, to])).0
     }
 }
 
