@@ -99,6 +99,8 @@ fn a_job_that_resumes_elsewhere_with_new_code_keeps_what_it_wrote_over_the_snaps
 #[ignore = "verify: needs root"]
 fn a_fetched_file_stays_an_output_and_an_edited_one_does_not() {
     let Some(cluster) = TeamCluster::up() else { return };
+    // The folder is large enough for an overlay.
+    cluster.shell("head -c 17M /dev/zero >data.bin").ok();
     for (name, second_node) in [("stays", "node-1"), ("moves", "node-2")] {
         let run = format!("muster run --name {name} --image busybox");
         cluster.shell("rm -f model config latest").ok();

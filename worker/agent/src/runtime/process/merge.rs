@@ -260,7 +260,7 @@ impl Merge<'_> {
         if let Some(text) = warning {
             self.notify(text).await;
         }
-        self.prefer_new_folder(&own, &mut found).await?;
+        self.prefer_new_folder(&mut own, &mut found).await?;
         let mut copies = vec![&own.versions];
         copies.extend(found.iter().map(|(_, inventory)| &inventory.versions));
         let choices = versions::choose(&copies, self.gang);

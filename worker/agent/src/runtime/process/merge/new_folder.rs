@@ -1,12 +1,15 @@
 //! A job may resume with another folder. Its new and changed files replace what the job has written
 //! at their paths, unless the content is the same.
 
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use muster_folders::outputs::modification_time;
-use muster_folders::{EntryKind, List};
+use muster_folders::{EntryKind, List, tree};
 use muster_model::Uid;
 use muster_outputs::versions::{Change, Kind, Version, Versions};
 
@@ -50,12 +53,23 @@ pub(in crate::runtime::process) fn forget_replaced(
     copy.write_merged(&merged)
 }
 
+/// Makes sent files stand for the equal `versions` that the job has written, by giving them their
+/// times. This spares a transfer, and keeps the user's modes.
+fn adopt(root: &Path, versions: &Versions) -> io::Result<()> {
+    let root = File::open(root)?;
+    for (path, version) in &versions.0 {
+        let time = UNIX_EPOCH + Duration::from_nanos(version.modified.max(0).unsigned_abs());
+        tree::open_file(root.as_fd(), path)?.set_modified(time)?;
+    }
+    Ok(())
+}
+
 impl Merge<'_> {
     /// Leaves out the files of earlier nodes that the folder of the `own` copy replaces, and
     /// records that they are no longer outputs.
     pub(super) async fn prefer_new_folder(
         &self,
-        own: &Inventory,
+        own: &mut Inventory,
         found: &mut [(RemoteCopy, Inventory)],
     ) -> Result<(), Error> {
         if found.iter().all(|(_, inventory)| inventory.sent == own.sent) {
@@ -67,20 +81,25 @@ impl Merge<'_> {
 
         let fence = Some(self.spec.fence);
         let mut superseded = Versions::default();
+        let mut adopted = Versions::default();
         for (remote, inventory) in found.iter_mut().filter(|(_, other)| other.sent != own.sent) {
             let conflicts = self.conflicts(&sent, own, inventory);
             let equal = self.find_equal(&conflicts, &[Some(remote.clone())]).await?;
             for Change { path, .. } in conflicts {
-                if !equal.contains(path.as_os_str())
-                    && let Some(version) = inventory.versions.0.remove(&path)
-                    && version.kind.is_file_or_link()
-                {
+                let Some(version) = inventory.versions.0.remove(&path) else { continue };
+                if equal.contains(path.as_os_str()) {
+                    if adopted.0.get(&path).is_none_or(|other| other.fence < version.fence) {
+                        adopted.0.insert(path, version);
+                    }
+                } else if version.kind.is_file_or_link() {
                     superseded.0.insert(path, Version { kind: Kind::Deleted, fence, ..version });
                 }
             }
         }
 
+        own.versions.0.extend(adopted.0.clone());
         let recording = self.copy.blocking(move |copy| {
+            copy.as_job(|root| adopt(root, &adopted))?;
             let path = copy.records().join(SUPERSEDED_FILE);
             let mut all: Versions = read_record(&path)?;
             all.0.append(&mut superseded.0);
