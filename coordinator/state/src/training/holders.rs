@@ -166,7 +166,10 @@ impl<'d> LocalCheckpoints<'d> {
         } else {
             self.needed_besides(&BTreeSet::new())
         };
-        nodes.into_iter().filter_map(|id| Some(self.draft.node(id)?.name.clone())).collect()
+        let mut names: Vec<NodeName> =
+            nodes.into_iter().filter_map(|id| Some(self.draft.node(id)?.name.clone())).collect();
+        names.sort();
+        names
     }
 
     /// Returns one element for each rank with which a waiting gang starts: the node that the rank
