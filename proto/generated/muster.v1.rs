@@ -159,6 +159,9 @@ pub struct DataItem {
     /// Why the latest move or deletion has failed.
     #[prost(string, tag = "11")]
     pub last_error: ::prost::alloc::string::String,
+    /// Whether it belongs to runs that later ones have replaced.
+    #[prost(bool, tag = "12")]
+    pub is_of_earlier_runs: bool,
 }
 /// Nested message and enum types in `DataItem`.
 pub mod data_item {
@@ -1696,6 +1699,10 @@ pub struct ListRequest {
     /// Only objects, other than jobs, whose uid or `spec.displayName` is this. A coordinator before 0.4 ignores it.
     #[prost(string, tag = "10")]
     pub alias: ::prost::alloc::string::String,
+    /// List jobs as runs: also those that later ones have replaced, and with their `last_values`. `job` then
+    /// selects all runs of a name. A coordinator before 0.5 ignores it.
+    #[prost(bool, tag = "11")]
+    pub as_runs: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListReply {
@@ -1840,6 +1847,20 @@ pub struct JobSummary {
     /// The time limit of each index of an unfinished array.
     #[prost(uint64, optional, tag = "23")]
     pub index_time_limit_ms: ::core::option::Option<u64>,
+    /// The job is also NAME@NUMBER, and stays under that name when it is replaced. Absent if it cannot be kept.
+    #[prost(uint32, optional, tag = "24")]
+    pub run_number: ::core::option::Option<u32>,
+    /// Only in a list with `as_runs`.
+    #[prost(message, repeated, tag = "25")]
+    pub last_values: ::prost::alloc::vec::Vec<LastValue>,
+}
+/// The last point of a curve.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LastValue {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(double, tag = "2")]
+    pub value: f64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoleSummary {
@@ -1877,6 +1898,10 @@ pub struct DeleteRequest {
     /// If set, an object with another uid counts as not found.
     #[prost(string, tag = "7")]
     pub uid: ::prost::alloc::string::String,
+    /// Only frees the name of a job that has stopped, and keeps the job as NAME@NUMBER. Set it only if the
+    /// job's summary has a `run_number`, because a coordinator before 0.5 ignores it.
+    #[prost(bool, tag = "8")]
+    pub keep_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteReply {

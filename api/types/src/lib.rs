@@ -130,7 +130,7 @@ pub use model_source::{
 };
 pub use mounts::{AddressMount, MountError, OutputsPeer, OutputsSource};
 pub use names::{
-    JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,
+    JobKey, JobKind, JobName, NameError, Namespace, NodeName, RunNumber, is_dns1035_label,
     is_dns1123_subdomain,
 };
 pub use node_fault::{NodeFault, NodeFaultKind};

@@ -114,6 +114,53 @@ checked_name!(
     NameError::Subdomain
 );
 
+/// Counts the jobs that have had one name, from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RunNumber(pub u32);
+
+impl RunNumber {
+    /// The number of a job that has replaced no other.
+    pub const FIRST: Self = Self(1);
+
+    /// Splits `train@2` into the job's name and the number. Any other text has no number.
+    pub fn split(text: &str) -> (&str, Option<Self>) {
+        let Some((name, digits)) = text.split_once('@') else { return (text, None) };
+        match digits.parse() {
+            Ok(number) if !digits.starts_with(['0', '+']) => (name, Some(Self(number))),
+            _ => (text, None),
+        }
+    }
+}
+
+impl JobName {
+    /// Checks the name in a look-up, which may also be that of a run, such as `train@2`.
+    ///
+    /// # Errors
+    /// If no job can have the name.
+    pub fn for_lookup(text: &str) -> Result<Self, NameError> {
+        let (name, _) = RunNumber::split(text);
+        Self::new(name).map(|_| Self(text.to_owned()))
+    }
+
+    /// Returns the name of one run, which no new job can take.
+    #[must_use]
+    pub fn with_run(&self, number: RunNumber) -> Self {
+        Self(format!("{}@{}", self.without_run(), number.0))
+    }
+
+    /// Returns the name under which the job was submitted.
+    #[must_use]
+    pub fn without_run(&self) -> Self {
+        Self(RunNumber::split(&self.0).0.to_owned())
+    }
+
+    /// Returns the number in a name such as `train@2`.
+    pub fn run(&self) -> Option<RunNumber> {
+        RunNumber::split(&self.0).1
+    }
+}
+
 impl Namespace {
     /// The namespace of objects that do not specify one.
     pub fn default_namespace() -> Self {
@@ -151,6 +198,13 @@ pub struct JobKey {
     pub name: JobName,
 }
 
+impl JobKey {
+    /// Whether a later run has taken the name of the job that is stored under this key.
+    pub fn is_earlier_run(&self) -> bool {
+        self.name.run().is_some()
+    }
+}
+
 impl fmt::Display for JobKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
@@ -160,6 +214,17 @@ impl fmt::Display for JobKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_has_one_spelling_that_no_new_job_can_take() {
+        let name = JobName::for_lookup("train@12").unwrap();
+        assert_eq!(name.run(), Some(RunNumber(12)));
+        assert_eq!(name.without_run().with_run(RunNumber(12)), name);
+        assert!(JobName::new("train@12").is_err());
+        for text in ["a@", "@1", "a@0", "a@01", "a@+1", "a@-1", "a@1@2", "A@1", "a@4294967296"] {
+            assert!(JobName::for_lookup(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn labels_follow_dns_1035() {

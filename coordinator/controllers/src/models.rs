@@ -67,6 +67,8 @@ pub enum ModelError {
     ForeignAccount(String),
     #[error("job {0} had no working directory that outlives it; write the model to a volume")]
     NoDirectory(String),
+    #[error(transparent)]
+    SharedDirectory(#[from] muster_state::SharedDirectory),
     #[error(
         "run {run} has no artifact {wanted}; it has {}",
         if .found.is_empty() { "none so far".to_owned() } else { .found.join(", ") }

@@ -198,10 +198,11 @@ impl Metrics {
 
         let mut counts: BTreeMap<&'static str, i64> =
             JobPhase::ALL.map(|phase| (phase.as_str(), 0)).into();
-        for (_, status) in state.tables().statuses.iter() {
+        let statuses = state.tables().statuses.iter();
+        for (_, status) in statuses.filter(|(id, _)| !state.is_earlier_run(**id)) {
             *counts.entry(status.phase.as_str()).or_default() += 1;
         }
-        for (_, job) in state.tables().archive.iter() {
+        for (_, job) in state.tables().archive.iter().filter(|(_, job)| !job.key.is_earlier_run()) {
             *counts.entry(job.phase.as_str()).or_default() += 1;
         }
         for (phase, count) in counts {

@@ -43,6 +43,8 @@ pub enum Body {
     Apply(Vec<Apply>),
     /// Deletes a job.
     DeleteJob(DeleteJob),
+    /// Frees the name of a job that has stopped, and keeps the job as an earlier run.
+    KeepRun(JobId),
     /// Cancels indexes of an array.
     CancelIndexes(CancelIndexes),
     /// Extends the time limit of a job, or of each index of an array.

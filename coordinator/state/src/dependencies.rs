@@ -41,7 +41,7 @@ impl State {
         let mut key = JobKey {
             namespace: namespace.clone(),
             kind: JobKind(String::new()),
-            name: name.clone(),
+            name: name.without_run(),
         };
         loop {
             let next = self.indexes().job_by_key.range::<_, JobKey>(key.clone()..).next();
@@ -49,7 +49,7 @@ impl State {
                 return ids;
             };
             key.kind = next.kind.clone();
-            ids.extend(self.job_id(&key));
+            ids.extend(self.job_id(&JobKey { name: name.clone(), ..key.clone() }));
             // Appending a NUL skips the remaining jobs of the kind.
             key.kind.0.push('\0');
         }
@@ -121,6 +121,7 @@ fn dependents(draft: &Draft<'_>, job: JobId) -> BTreeSet<JobId> {
             && other.gang.scheduling.dependencies.iter().any(|dependency| dependency.refers_to(key))
     };
     let ids = stored.into_iter().flatten().copied().chain(draft.changed_jobs());
+    let ids = ids.filter(|id| !draft.base.is_earlier_run(*id));
     ids.filter(|id| draft.job(*id).is_some_and(is_dependent)).collect()
 }
 

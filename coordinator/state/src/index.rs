@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use muster_model::{
     JobId, JobKey, JobName, Namespace, NodeId, ObjectKey, Rank, ReplicaId, RequestId, Resources,
-    Timestamp, Uid,
+    RunNumber, Timestamp, Uid,
 };
 
 use crate::archive::ArchivedJob;
@@ -27,6 +27,8 @@ use crate::table::Index;
 pub(crate) struct Indexes {
     pub(crate) job_by_key: OrdMap<Arc<JobKey>, JobId>,
     pub(crate) job_by_uid: OrdMap<Arc<Uid>, JobId>,
+    /// The earlier runs of each name, of whatever kind.
+    pub(crate) earlier_runs: OrdMap<(Namespace, JobName), OrdSet<(RunNumber, JobId)>>,
     pub(crate) node_by_name: OrdMap<Arc<str>, NodeId>,
     /// The jobs that have a dependency with a name.
     pub(crate) dependents: OrdMap<(Namespace, JobName), OrdSet<JobId>>,
@@ -63,16 +65,32 @@ impl Indexes {
 
     pub(crate) fn job(&mut self, id: JobId, old: Option<&Job>, new: Option<&Job>) {
         if let Some(old) = old {
-            self.job_by_key.remove(&old.key);
-            self.job_by_uid.remove(&old.uid);
+            self.remove_names(id, &old.key, &old.uid);
             dependency_names(old).for_each(|name| remove_from(&mut self.dependents, &name, &id));
         }
         if let Some(new) = new {
-            self.job_by_key.insert(Arc::new(new.key.clone()), id);
-            self.job_by_uid.insert(Arc::new(new.uid.clone()), id);
+            self.add_names(id, &new.key, &new.uid);
             for name in dependency_names(new) {
                 self.dependents.entry(name).or_default().insert(id);
             }
+        }
+    }
+
+    fn add_names(&mut self, id: JobId, key: &JobKey, uid: &Uid) {
+        self.job_by_key.insert(Arc::new(key.clone()), id);
+        self.job_by_uid.insert(Arc::new(uid.clone()), id);
+        if let Some(number) = key.name.run() {
+            let name = (key.namespace.clone(), key.name.without_run());
+            self.earlier_runs.entry(name).or_default().insert((number, id));
+        }
+    }
+
+    fn remove_names(&mut self, id: JobId, key: &JobKey, uid: &Uid) {
+        self.job_by_key.remove(key);
+        self.job_by_uid.remove(uid);
+        if let Some(number) = key.name.run() {
+            let name = (key.namespace.clone(), key.name.without_run());
+            remove_from(&mut self.earlier_runs, &name, &(number, id));
         }
     }
 
@@ -85,21 +103,19 @@ impl Indexes {
         new: Option<&ArchivedJob>,
     ) {
         if let Some(old) = old {
-            self.job_by_key.remove(&old.key);
-            self.job_by_uid.remove(&old.uid);
+            self.remove_names(id, &old.key, &old.uid);
             self.owners.set_owners(id, Vec::new(), Some((old.phase, old.status_version)));
             let mut usage = self.usage.remove(&old.key.namespace).unwrap_or_default();
-            usage.discount_job(&old.key.kind);
-            if !usage.jobs.is_empty() {
+            usage.discount_job(&old.key);
+            if usage.has_jobs() {
                 self.usage.insert(old.key.namespace.clone(), usage);
             }
         }
         if let Some(new) = new {
-            self.job_by_key.insert(Arc::new(new.key.clone()), id);
-            self.job_by_uid.insert(Arc::new(new.uid.clone()), id);
+            self.add_names(id, &new.key, &new.uid);
             self.owners.set_owners(id, new.owners.clone(), Some((new.phase, new.status_version)));
             let usage = self.usage.entry(new.key.namespace.clone()).or_default();
-            *usage.jobs.entry(new.key.kind.clone()).or_default() += 1;
+            usage.count_job(&new.key);
         }
     }
 
@@ -114,7 +130,7 @@ impl Indexes {
         if let Some((job, status)) = new {
             usage.count(job, status);
         }
-        if !usage.jobs.is_empty() {
+        if usage.has_jobs() {
             self.usage.insert(job.key.namespace.clone(), usage);
         }
     }

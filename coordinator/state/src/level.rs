@@ -146,6 +146,8 @@ pub enum Feature {
     DataRecords,
     /// The metrics of a job's earlier attempts, in a row that older members would never delete.
     EarlierMetrics,
+    /// Jobs that stay under a name such as `train@2`, and the numbers of later runs.
+    EarlierRuns,
     /// EFA ports in the topology of nodes.
     EfaPorts,
     /// Gangs whose size changes.
@@ -298,7 +300,7 @@ impl Feature {
             | Self::Tensorboards
             | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
-            Self::OutputHolders => Level::V0_5,
+            Self::OutputHolders | Self::EarlierRuns => Level::V0_5,
         }
     }
 
@@ -360,6 +362,7 @@ impl fmt::Display for Feature {
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",
+            Self::EarlierRuns => "earlier runs",
             Self::OutputHolders => "a record of the nodes with its outputs",
             Self::Notifications => "webhooks",
             Self::ObjectDependencies => "dependencies on experiments and runs",

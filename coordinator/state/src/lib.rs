@@ -27,6 +27,7 @@ mod dependencies;
 mod desired;
 mod digest;
 mod draft;
+mod earlier_runs;
 mod effect;
 mod encryption;
 mod folder_copies;
@@ -82,6 +83,7 @@ pub use data::{
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
+pub use earlier_runs::SharedDirectory;
 pub use effect::{Effect, effects};
 pub use encryption::{
     Cipher, Ciphertext, Encryption, EncryptionCommand, EncryptionPhase, KeyId, Keys,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use muster_model::{
-    GangSpec, JobId, JobKind, Namespace, Reason, ResourceName, Resources, RoleIndex, Rule,
+    GangSpec, JobId, JobKey, JobKind, Namespace, Reason, ResourceName, Resources, RoleIndex, Rule,
     WHOLE_GPU, show_gpu_millis,
 };
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub struct Usage {
     pub replicas: u64,
     /// Jobs by kind.
     pub jobs: BTreeMap<JobKind, u64>,
+    /// No quota limits these, and they are not among the `jobs`.
+    pub earlier_runs: usize,
 }
 
 impl Usage {
@@ -62,7 +64,7 @@ impl Usage {
 
     /// Adds a job's usage.
     pub(crate) fn count(&mut self, job: &Job, status: &JobStatus) {
-        *self.jobs.entry(job.key.kind.clone()).or_default() += 1;
+        self.count_job(&job.key);
         if counts_gang(job, status) {
             self.add(&job.gang);
         }
@@ -70,7 +72,7 @@ impl Usage {
 
     /// Subtracts the usage of a job that was deleted or is being replaced.
     pub(crate) fn discount(&mut self, job: &Job, status: &JobStatus) {
-        self.discount_job(&job.key.kind);
+        self.discount_job(&job.key);
         if counts_gang(job, status) {
             let mut gang = Self::default();
             gang.add(&job.gang);
@@ -80,8 +82,26 @@ impl Usage {
         }
     }
 
-    /// Subtracts one from the number of jobs of a kind.
-    pub(crate) fn discount_job(&mut self, kind: &JobKind) {
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty() || self.earlier_runs > 0
+    }
+
+    /// Counts a job without its gang.
+    pub(crate) fn count_job(&mut self, key: &JobKey) {
+        if key.is_earlier_run() {
+            self.earlier_runs += 1;
+        } else {
+            *self.jobs.entry(key.kind.clone()).or_default() += 1;
+        }
+    }
+
+    /// Reverses [`Self::count_job`].
+    pub(crate) fn discount_job(&mut self, key: &JobKey) {
+        if key.is_earlier_run() {
+            self.earlier_runs = self.earlier_runs.saturating_sub(1);
+            return;
+        }
+        let kind = &key.kind;
         let left = self.jobs.remove(kind).unwrap_or_default().saturating_sub(1);
         if left > 0 {
             self.jobs.insert(kind.clone(), left);
@@ -171,10 +191,11 @@ impl State {
     }
 
     fn job_ids_in(&self, namespace: &Namespace) -> impl Iterator<Item = JobId> {
-        self.in_namespace(namespace).map_while(|owned| match owned {
+        let ids = self.in_namespace(namespace).map_while(|owned| match owned {
             Owned::Job(id) => Some(id),
             Owned::Object(_) => None,
-        })
+        });
+        ids.filter(|id| !self.is_earlier_run(*id))
     }
 }
 

@@ -91,6 +91,9 @@ pub struct Job {
     /// One record for each step before the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished_steps: Vec<FinishedStep>,
+    /// See [`Self::run_number`]. `None` for the first run of a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) run: Option<muster_model::RunNumber>,
 }
 
 impl Job {

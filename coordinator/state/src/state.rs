@@ -263,9 +263,9 @@ impl State {
         self.tables.meta.get(&()).cloned().unwrap_or_default()
     }
 
-    /// The id of a job by its key.
+    /// The id of a job by its key, or by that of its run.
     pub fn job_id(&self, key: &JobKey) -> Option<JobId> {
-        self.indexes.job_by_key.get(key).copied()
+        self.indexes.job_by_key.get(key).copied().or_else(|| self.current_run(key))
     }
 
     /// A job by its id.

@@ -119,7 +119,7 @@ impl Subject {
     }
 
     pub(super) fn job<'s>(&self, state: &'s State) -> Result<&'s Job> {
-        let name = JobName::new(&*self.name).map_err(|_| self.missing())?;
+        let name = JobName::for_lookup(&self.name).map_err(|_| self.missing())?;
         let key =
             JobKey { namespace: self.namespace.clone(), kind: JobKind(self.kind().into()), name };
         state.job_id(&key).and_then(|id| state.job(id)).ok_or_else(|| self.missing())

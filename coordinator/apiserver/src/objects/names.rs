@@ -18,7 +18,7 @@ pub fn jobs_behind_name(state: &State, namespace: Option<&str>, name: &str) -> B
     let mut jobs = BTreeSet::new();
     for text in std::iter::once(name).chain(without_kind) {
         let ends = text.match_indices(['-', '.']).map(|(at, _)| at).chain([text.len()]);
-        for job in ends.filter_map(|end| JobName::new(&text[..end]).ok()) {
+        for job in ends.filter_map(|end| JobName::for_lookup(&text[..end]).ok()) {
             jobs.extend(namespaces.iter().flat_map(|namespace| state.jobs_named(namespace, &job)));
         }
     }

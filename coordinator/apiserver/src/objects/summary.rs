@@ -72,6 +72,8 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         started_ms: status.started.map_or(0, |at| at.0),
         completed_ms: status.completed.map_or(0, |at| at.0),
         deleting: job.deleting.is_some(),
+        run_number: state.can_keep_run(job).then(|| job.run_number().0),
+        last_values: Vec::new(),
         exit_code: match &gang.failure {
             Some(failure) if status.phase == JobPhase::Failed => failure.status.code().into(),
             _ => 0,

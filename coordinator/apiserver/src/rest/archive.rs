@@ -58,6 +58,7 @@ impl Archive {
                 let kind = query.resource.info().kind;
                 let jobs = self.0.tables().archive.range(first..).filter(move |(_, job)| {
                     job.key.kind.0 == kind
+                        && !job.key.is_earlier_run()
                         && query.namespace.is_none_or(|name| job.key.namespace.as_str() == name)
                         && query.filter.labels.matches_json(&job.labels)
                 });
@@ -100,7 +101,7 @@ impl Archive {
 
     /// Renders the objects that an archived job has of a resource.
     fn render(&self, resource: Resource, id: JobId) -> Vec<(Key, CachedEntry)> {
-        if !self.0.is_archived(id) {
+        if !self.0.is_archived(id) || self.0.is_earlier_run(id) {
             return Vec::new();
         }
         // The unpacked job is dropped with this copy.

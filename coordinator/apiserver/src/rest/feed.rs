@@ -435,12 +435,18 @@ impl ChangedRecords {
         let quotas = namespaces.into_iter().flat_map(|namespace| state.quotas(namespace.as_str()));
         objects.extend(quotas.map(|(key, _)| key.clone()));
 
+        let mut events: Vec<_> = tables.events.changed_since(&old.events).copied().collect();
+        for id in jobs.iter().filter(|id| state.is_earlier_run(**id) && !older.is_earlier_run(**id))
+        {
+            events.extend(state.events_of(*id).map(|event| (*id, event.id)));
+        }
+
         Self {
             is_initial: false,
             jobs,
             replicas,
             nodes,
-            events: tables.events.changed_since(&old.events).copied().collect(),
+            events,
             objects,
             object_events: tables
                 .object_events
@@ -460,6 +466,12 @@ impl ChangedRecords {
         let changed = queues.update(state, &self.objects, jobs.collect::<BTreeSet<_>>());
         self.objects.extend(changed);
     }
+}
+
+/// Whether lists and watches have the pods, events and Workload of a job. They keep only the job
+/// itself if it is archived, and nothing of an earlier run, whose name Kubernetes does not allow.
+fn has_listed_parts(state: &State, id: JobId) -> bool {
+    !state.is_archived(id) && !state.is_earlier_run(id)
 }
 
 /// Renders the changed records. Also returns the namespaces that they are in.
@@ -490,9 +502,8 @@ fn render(
     // A standalone pod shows the status of its replica.
     jobs.extend(replicas.iter().map(|id| id.job).filter(|id| render::is_pod(state, *id)));
     for id in jobs {
-        let object = render::job(state, id);
-        // Of an archived job, lists and watches keep only the job itself.
-        let is_recent = !state.is_archived(id);
+        let object = if state.is_earlier_run(id) { None } else { render::job(state, id) };
+        let is_recent = has_listed_parts(state, id);
         let inputs = if is_recent { render::pod_inputs(state, waits, id) } else { None };
         if let Some((job, inputs)) = object.as_ref().zip(inputs) {
             namespaces.insert(job.key.1.clone());
@@ -517,7 +528,7 @@ fn render(
     }
 
     for id in replicas {
-        let pod = (!state.is_archived(id.job))
+        let pod = has_listed_parts(state, id.job)
             .then(|| render::pod(state, waits, &mut pods.templates, id));
         rendered.push((Origin::Pod(id), pod.flatten()));
     }
@@ -525,7 +536,7 @@ fn render(
     let nodes = nodes.into_iter().map(|id| (Origin::Node(id), render::node(state, id)));
     rendered.extend(nodes);
     for id in events {
-        let event = (!state.is_archived(id.0)).then(|| render::event(state, id));
+        let event = has_listed_parts(state, id.0).then(|| render::event(state, id));
         rendered.push((Origin::Event(id), event.flatten()));
     }
 

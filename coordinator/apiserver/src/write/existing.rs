@@ -38,7 +38,7 @@ pub(super) fn job_key(resource: Resource, namespace: &str, name: &str) -> Option
     Some(JobKey {
         namespace: Namespace::new(namespace).ok()?,
         kind: JobKind(resource.info().kind.to_owned()),
-        name: JobName::new(name).ok()?,
+        name: JobName::for_lookup(name).ok()?,
     })
 }
 

@@ -6,10 +6,11 @@ use muster_kinds::ResourceStatus as _;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_model::copies::Durability;
 use muster_model::{
-    Checkpoint, ContainerSpec, EnvSource, ModelLocation, NodeId, SourceKind, Uid, VolumeSource,
+    Checkpoint, ContainerSpec, EnvSource, JobName, ModelLocation, NodeId, SourceKind, Uid,
+    VolumeSource,
 };
 use muster_pipelines::{Artifact, StepFolder, in_bucket};
-use muster_state::{Job, Owned, Training};
+use muster_state::{Job, Training};
 
 use super::{ModelError, Place, Scope, remote};
 use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, RunProgress, STORAGE_SECRET, run_progress};
@@ -37,13 +38,8 @@ pub(super) fn experiment_status(
 
 /// Returns the newest job with this name, of whatever kind.
 fn newest_job<'a>(scope: Scope<'a>, name: &str) -> Option<&'a Job> {
-    let ids = scope.state.in_namespace(scope.namespace).map_while(|found| match found {
-        Owned::Job(id) => Some(id),
-        Owned::Object(_) => None,
-    });
-    let named =
-        ids.filter_map(|id| scope.state.job(id)).filter(|job| job.key.name.as_str() == name);
-    named.max_by_key(|job| job.id)
+    let named = scope.state.jobs_named(scope.namespace, &JobName::for_lookup(name).ok()?);
+    scope.state.job(named.into_iter().max()?)
 }
 
 pub(super) fn join(folder: &str, path: &str) -> String {
@@ -118,6 +114,7 @@ fn in_working_directory(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place
     if let Some(path) = working_path_in_copies(job, path) {
         return in_sent_folder(scope, job, path);
     }
+    job.check_own_path(path)?;
     let path = join(working_directory(job), path);
     if path.starts_with('/') {
         return locate(scope, job, &path);

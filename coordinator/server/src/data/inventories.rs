@@ -228,9 +228,7 @@ impl Items<'_> {
         let tables = self.state.tables();
         let id = self.state.job_by_uid(&Uid(data.name.clone()));
         let job = id.and_then(|id| tables.jobs.get(&id));
-        // Reading an archived job would unpack it.
-        let archived = id.and_then(|id| tables.archive.get(&id));
-        let key = job.map(|job| &job.key).or(archived.map(|job| &job.key));
+        let key = id.and_then(|id| self.state.job_key(id));
         data.namespace = key.map(|key| key.namespace.to_string()).unwrap_or_default();
 
         let has_model = |job: &muster_state::Job| {
@@ -246,6 +244,8 @@ impl Items<'_> {
 
         if matches!(data.kind, DataKind::Outputs | DataKind::Model) {
             data.owner = job.and_then(|job| job.owner.clone());
+        } else if key.is_some_and(|key| key.is_earlier_run()) {
+            muster_state::DataKey::EARLIER_RUNS.clone_into(&mut data.name);
         } else {
             data.name.clear();
         }

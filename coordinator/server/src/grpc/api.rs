@@ -293,7 +293,8 @@ impl wire::muster_server::Muster for Api {
         // Any member answers this call, from its local state.
         let (applied, digest, nodes, jobs) = self.context.driver.read_applied(|state| {
             let tables = state.tables();
-            (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
+            let jobs = state.job_count() - state.earlier_run_count();
+            (state.applied().0, state.digest(), tables.nodes.len(), jobs)
         });
         let unreadable_secrets = self.context.driver.applied().unreadable_secrets().count();
         Ok(Response::new(wire::StatusReply {

@@ -138,10 +138,10 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
     let is_primary =
         |other: &DataRecord| other.role < record.role && other.phase != DataPhase::Discarded;
 
-    let tables = state.tables();
-    let job = state.job_of_data(key).and_then(|id| {
-        tables.jobs.get(&id).map(|job| &job.key).or(tables.archive.get(&id).map(|job| &job.key))
-    });
+    let job = state.job_of_data(key).and_then(|id| state.job_key(id));
+    let is_sum = matches!(key.kind, DataKind::Logs | DataKind::Folders);
+    let is_of_earlier_runs =
+        job.is_some_and(|job| job.is_earlier_run()) || is_sum && key.name == DataKey::EARLIER_RUNS;
     let label = match job {
         Some(job) => job.name.to_string(),
         None if key.kind == DataKind::Home && !key.namespace.is_empty() => String::new(),
@@ -156,6 +156,7 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
         bytes: record.bytes,
         state: item_state.into(),
         is_only_copy,
+        is_of_earlier_runs,
         is_secondary: key.kind == DataKind::Claim
             && state.copies_of(key).any(|(_, other)| is_primary(other)),
         target: target.map(|node| node.name.to_string()).unwrap_or_default(),

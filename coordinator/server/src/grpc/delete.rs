@@ -1,10 +1,13 @@
 //! The `Delete` call: deletes an object by type and name.
 
-use muster_apiserver::{Caller, Deletion, Propagation, Refusal, WriteError, status_of, with_code};
+use muster_apiserver::{
+    Caller, Deletion, Propagation, Refusal, WriteError, audit, job_ref, status_of, with_code,
+};
 use muster_kinds::models::{MODELS, READ_ONLY_ADVICE};
 use muster_kinds::{Resource, Source};
-use muster_model::{ErrorCode, Millis, Uid};
+use muster_model::{ErrorCode, Millis, RequestId, Uid};
 use muster_proto::v1 as wire;
+use muster_state::Body;
 use tonic::{Code, Status};
 
 use super::api::ApiContext;
@@ -30,6 +33,10 @@ pub(super) async fn delete(
         let name = request.name;
         let reference = wire::Ref { kind, namespace, name, ..wire::Ref::default() };
         return Ok(wire::DeleteReply { r#ref: Some(reference) });
+    }
+
+    if request.keep_run {
+        return keep_run(context, id, request).await;
     }
 
     let resource = match object_type {
@@ -90,6 +97,24 @@ pub(super) async fn delete(
     let Deletion { namespace, name, .. } = deletion;
     let reference = wire::Ref { kind: info.kind.to_owned(), namespace, name, uid: uid.to_string() };
     Ok(wire::DeleteReply { r#ref: Some(reference) })
+}
+
+/// Frees the name of a job, which stays as an earlier run.
+async fn keep_run(
+    context: &ApiContext,
+    id: Option<RequestId>,
+    request: wire::DeleteRequest,
+) -> Result<wire::DeleteReply, Status> {
+    let (job, key) = context.find(&request.kind, &request.namespace, &request.name).await?;
+    audit::object("jobs", key.namespace.as_str(), key.name.as_str());
+    audit::detail("kept as an earlier run");
+
+    let uid = context.read(|state| state.job(job).map(|job| job.uid.clone())).await?;
+    let Some(uid) = uid.filter(|uid| request.uid.is_empty() || uid.0 == request.uid) else {
+        return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{key} not found")));
+    };
+    context.driver.submit(id, Body::KeepRun(job)).await.map_err(|error| status_of(&error))?;
+    Ok(wire::DeleteReply { r#ref: Some(job_ref(&key, &uid)) })
 }
 
 /// Whether a deletion has found nothing because the pod is only shown for a replica of a job.

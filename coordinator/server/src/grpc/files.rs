@@ -49,6 +49,10 @@ pub(super) async fn files(
     };
 
     permission?;
+    if let Some(files) = request.files.as_ref().filter(|files| !files.written) {
+        super::outputs::check_own_path(context, &Uid(request.job_uid.clone()), &files.path).await?;
+    }
+
     let has_started = request.generation > 0;
     let chunks = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
     Ok(Box::pin(chunks.map_err(move |error| {

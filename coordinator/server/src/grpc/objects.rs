@@ -14,7 +14,7 @@ use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
 use muster_model::ObjectKey;
 use muster_model::{
-    ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId,
+    ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId, RunNumber,
 };
 use muster_proto::v1 as wire;
 use muster_state::State;
@@ -42,6 +42,8 @@ fn advice_for(state: &State, namespace: &str, name: &str) -> String {
         "it is a trial without a job: only the best trial and the first failed ones keep their \
          jobs and logs, unless the experiment sets trialTemplate.retain"
             .to_owned()
+    } else if RunNumber::split(name).1.is_some() {
+        "`muster get runs` lists the runs that are kept".to_owned()
     } else {
         "`muster get -A` lists what there is".to_owned()
     }
@@ -124,6 +126,15 @@ pub(super) fn to_wire(object: &Value) -> wire::Object {
     wire::Object { r#ref: Some(reference), json: object.to_string().into(), summary: None }
 }
 
+fn last_values(state: &State, id: JobId) -> Vec<wire::LastValue> {
+    let mut values = Vec::new();
+    for (name, curve) in state.curves(id).iter().flat_map(|curves| curves.iter()) {
+        let name = name.to_owned();
+        values.extend(curve.last().map(|last| wire::LastValue { name, value: last.value() }));
+    }
+    values
+}
+
 /// Returns whether one of the object's owners has the name `job`.
 fn is_owned(object: &Value, job: &str) -> bool {
     let owners = object["metadata"]["ownerReferences"].as_array();
@@ -153,7 +164,7 @@ impl ApiContext {
     /// Finds a pod by name: either a standalone pod or the pod of a replica.
     fn pod(&self, state: &State, namespace: &Namespace, name: &str) -> Option<wire::Object> {
         let kind = JobKind("Pod".to_owned());
-        let submitted = JobName::new(name)
+        let submitted = JobName::for_lookup(name)
             .ok()
             .and_then(|name| state.job_id(&JobKey { namespace: namespace.clone(), kind, name }));
         if let Some(id) = submitted {
@@ -289,11 +300,19 @@ impl ApiContext {
         };
 
         let jobs = selection.jobs(state, kind);
-        let render = |id| match (request.refs_only, state.is_archived(id)) {
-            (true, _) => job_reference(state, id),
-            // The unpacked job is dropped with this copy of the state.
-            (false, true) => self.job(&state.clone(), id),
-            (false, false) => self.job(state, id),
+        let render = |id| {
+            let mut job = match (request.refs_only, state.is_archived(id)) {
+                (true, _) => job_reference(state, id),
+                // The unpacked job is dropped with this copy of the state.
+                (false, true) => self.job(&state.clone(), id),
+                (false, false) => self.job(state, id),
+            }?;
+            if request.as_runs
+                && let Some(summary) = &mut job.summary
+            {
+                summary.last_values = last_values(state, id);
+            }
+            Some(job)
         };
 
         let items = jobs.ids.into_iter().filter_map(render).collect();
@@ -371,7 +390,7 @@ impl ApiContext {
             return Err(Status::invalid_argument(message));
         }
 
-        let name = JobName::new(name).map_err(|error| {
+        let name = JobName::for_lookup(name).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("name: {error}"))
         })?;
         let keys = kinds.into_iter().map(|kind| JobKey {
@@ -384,7 +403,8 @@ impl ApiContext {
         let first = keys.first().cloned();
         let found: Vec<(JobId, JobKey)> = self
             .read(|state| {
-                keys.into_iter().filter_map(|key| Some((state.job_id(&key)?, key))).collect()
+                let ids = keys.iter().filter_map(|key| state.job_id(key));
+                ids.filter_map(|id| Some((id, state.job_key(id)?.clone()))).collect()
             })
             .await?;
 

@@ -6,6 +6,7 @@ use muster_folders::outputs::JobNodes;
 use muster_model::{AccessRole, ErrorCode, Namespace, Rank, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::NoListing;
+use muster_state::State;
 use tonic::{Code, Request, Status};
 
 use super::api::ApiContext;
@@ -45,6 +46,10 @@ pub(super) async fn ask(
         return Err(not_found("the job has been replaced by another of its name".to_owned()));
     }
 
+    if let Some(path) = question.as_ref().and_then(|question| question.path.as_ref()) {
+        check_own_path(context, &found.uid, &String::from_utf8_lossy(path)).await?;
+    }
+
     let mut nodes = found.nodes.nodes.iter();
     let Some(node) = nodes.find(|candidate| candidate.record.name == node) else {
         return Err(not_found(format!("node {node} no longer has files of the job")));
@@ -52,6 +57,19 @@ pub(super) async fn ask(
     let answer = node.holder.ask(question.unwrap_or_default());
     let pieces = answer.map_ok(|data| wire::FilesPiece { data });
     Ok(Box::pin(pieces.map_err(|error| not_found(error.to_string()))))
+}
+
+/// Refuses to pass off the file of a later run as that of an earlier one.
+pub(super) async fn check_own_path(
+    context: &ApiContext,
+    uid: &Uid,
+    path: &str,
+) -> Result<(), Status> {
+    let check = |state: &State| state.job(state.job_by_uid(uid)?)?.check_own_path(path).err();
+    match context.read(check).await? {
+        Some(error) => Err(not_found(error.to_string())),
+        None => Ok(()),
+    }
 }
 
 async fn look_up(

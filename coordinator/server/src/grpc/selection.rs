@@ -7,9 +7,9 @@ use muster_apiserver::{job_ref, jobs_behind_name, object_key};
 use muster_controllers::ended_at;
 use muster_driver::Clock;
 use muster_kinds::Resource;
-use muster_model::{JobId, JobKey, JobPhase, Timestamp};
+use muster_model::{JobId, JobKey, JobPhase, RunNumber, Timestamp};
 use muster_proto::v1 as wire;
-use muster_state::{Object, Owned, State};
+use muster_state::{Job, Object, Owned, State};
 use serde_json::Value;
 
 /// The filters of a request.
@@ -35,11 +35,17 @@ impl<'r> Selection<'r> {
         Self { request, labels, ended_by }
     }
 
-    /// Whether a job is in the requested namespace and has the requested name.
+    /// Whether a job is in the requested namespace and has the requested name. An earlier run has
+    /// to be asked for.
     pub(super) fn is_in_scope(&self, key: &JobKey) -> bool {
-        let wire::ListRequest { namespace, job, .. } = self.request;
-        (namespace.is_empty() || key.namespace.as_str() == namespace)
-            && (job.is_empty() || key.name.as_str() == job)
+        let wire::ListRequest { namespace, job, as_runs, .. } = self.request;
+        let name = key.name.as_str();
+        let is_wanted = if job.is_empty() {
+            *as_runs || !key.is_earlier_run()
+        } else {
+            name == job || *as_runs && RunNumber::split(name).0 == job
+        };
+        is_wanted && (namespace.is_empty() || key.namespace.as_str() == namespace)
     }
 
     fn matches_progress(&self, phase: &str, ended: Option<Timestamp>) -> bool {
@@ -103,7 +109,8 @@ impl<'r> Selection<'r> {
         } else {
             jobs_behind_name(state, Some(&**namespace).filter(|name| !name.is_empty()), job)
         };
-        jobs.retain(|id| state.job(*id).is_some_and(|job| self.is_in_scope(&job.key)));
+        let is_wanted = |found: &Job| self.is_in_scope(&found.key) || found.is_named(job);
+        jobs.retain(|id| state.job(*id).is_some_and(is_wanted));
         jobs
     }
 

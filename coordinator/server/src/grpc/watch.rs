@@ -112,15 +112,17 @@ impl Watch {
             self.send_changes(changes.jobs, changes.nodes).await?;
 
             for (id, (key, uid)) in changes.gone {
-                if self.sent_jobs.remove(&id) {
-                    let object = wire::Object {
-                        r#ref: Some(job_ref(&key, &uid)),
-                        ..wire::Object::default()
-                    };
-                    self.send(Type::Deleted, Some(object)).await?;
-                }
+                self.send_deletion(id, job_ref(&key, &uid)).await?;
             }
         }
+    }
+
+    async fn send_deletion(&mut self, id: JobId, job: wire::Ref) -> Result<(), Status> {
+        if !self.sent_jobs.remove(&id) {
+            return Ok(());
+        }
+        let object = wire::Object { r#ref: Some(job), ..wire::Object::default() };
+        self.send(Type::Deleted, Some(object)).await
     }
 
     async fn send(&self, kind: Type, object: Option<wire::Object>) -> Result<(), Status> {
@@ -150,15 +152,24 @@ impl Watch {
         let context = self.context.clone();
         let request = self.request.clone();
         let subject = self.subject.clone();
-        let objects = self
-            .context
-            .render(move |state| {
-                let wanted =
-                    jobs.into_iter().filter(|id| is_watched(state, &subject, &request, *id));
-                wanted.filter_map(|id| Some((id, context.job(state, id)?))).collect::<Vec<_>>()
-            })
-            .await?;
+        let render = move |state: &State| {
+            let mut objects = Vec::new();
+            let mut replaced = Vec::new();
+            for id in jobs {
+                if is_watched(state, &subject, &request, id) {
+                    objects.extend(context.job(state, id).map(|object| (id, object)));
+                } else if let Some(job) = state.job(id).filter(|job| job.key.is_earlier_run()) {
+                    let name = job.key.name.without_run().to_string();
+                    replaced.push((id, wire::Ref { name, ..job_ref(&job.key, &job.uid) }));
+                }
+            }
+            (objects, replaced)
+        };
+        let (objects, replaced) = self.context.render(render).await?;
 
+        for (id, job) in replaced {
+            self.send_deletion(id, job).await?;
+        }
         for (id, object) in objects {
             let kind = if self.sent_jobs.insert(id) { Type::Added } else { Type::Modified };
             self.send(kind, Some(object)).await?;
@@ -177,7 +188,12 @@ async fn deposed(context: &ApiContext) -> Status {
 fn is_watched(state: &State, subject: &Subject, request: &wire::WatchRequest, id: JobId) -> bool {
     let Some(job) = state.job(id) else { return false };
     let Subject::Jobs(kind) = subject else { return false };
+    let has_name = if request.name.is_empty() {
+        !job.key.is_earlier_run()
+    } else {
+        job.is_named(&request.name)
+    };
     kind.as_ref().is_none_or(|kind| job.key.kind == *kind)
         && (request.namespace.is_empty() || job.key.namespace.as_str() == request.namespace)
-        && (request.name.is_empty() || job.key.name.as_str() == request.name)
+        && has_name
 }

@@ -72,6 +72,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             owner,
             runs_as_owner,
             finished_steps: Vec::new(),
+            run: draft.base.next_run(&create.key),
         }),
     );
 

@@ -34,10 +34,12 @@ mod update_job;
 
 use muster_model::{JobId, MemberId, NodeId, Reason};
 
+pub(crate) use self::reconcile::delete_all;
 use crate::change::Changes;
 use crate::command::{Accepted, Apply, Body, Command, Decision, Reply};
 use crate::data;
 use crate::draft::Draft;
+use crate::earlier_runs;
 use crate::encryption;
 use crate::people;
 use crate::policy::Policy;
@@ -77,6 +79,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             Ok(Accepted::Applied(ids?.into_iter().flatten().collect()))
         }
         Body::DeleteJob(delete) => delete_job::decide(draft, delete),
+        Body::KeepRun(job) => earlier_runs::keep(draft, *job),
         Body::CancelIndexes(cancel) => cancel_indexes::decide(draft, cancel),
         Body::ExtendTimeLimit(extend) => time_limit::extend(draft, extend),
         Body::Schedule(action) => schedule::decide(draft, action),

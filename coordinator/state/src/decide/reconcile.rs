@@ -113,7 +113,7 @@ pub(super) fn collect(draft: &mut Draft<'_>, collect: &Collect) -> Accepted {
 }
 
 /// Deletes the targets that still exist.
-pub(super) fn delete_all(draft: &mut Draft<'_>, targets: &[Owned]) -> Accepted {
+pub(crate) fn delete_all(draft: &mut Draft<'_>, targets: &[Owned]) -> Accepted {
     for target in targets.iter() {
         start_deletion(draft, target);
     }

@@ -174,6 +174,9 @@ fn follow_limits(draft: &mut Draft<'_>, id: JobId, before: &GangSpec) {
 
 /// Checks that the job can still be changed, and that the update is based on its latest version.
 fn check_allowed(draft: &Draft<'_>, job: &Job, update: &UpdateJob) -> Result<(), Reason> {
+    if job.key.is_earlier_run() {
+        return Err(Reason::Finished { job: job.key.clone() });
+    }
     // Removing a finalizer is a metadata update, so it is allowed during deletion.
     if job.deleting.is_some() && (update.spec_changed || !job.held) {
         return Err(Reason::BeingDeleted { job: job.key.clone() });

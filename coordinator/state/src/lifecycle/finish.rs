@@ -80,6 +80,13 @@ pub(super) fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, ov
     stop(draft, job, AfterStop::Release);
 }
 
+/// Ends a suspended job that will never be resumed. Nobody is notified, because nothing went wrong.
+pub(crate) fn abandon(draft: &mut Draft<'_>, job: JobId) {
+    complete(draft, job, JobPhase::Failed);
+    let message = "The run was interrupted, and a later one has replaced it.".to_owned();
+    set_condition(draft, job, ConditionType::Failed, true, message);
+}
+
 fn complete(draft: &mut Draft<'_>, job: JobId, phase: JobPhase) {
     set_job_phase(draft, job, phase);
     let mut status = draft.expect_status(job).clone();

@@ -25,7 +25,7 @@ mod suspend;
 mod timers;
 
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, update_eviction_timers};
-pub(crate) use finish::{delete, fail, purge_if_released};
+pub(crate) use finish::{abandon, delete, fail, purge_if_released};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};
 pub(crate) use preempt::{merge_given_up, preempt, shrinkable_replicas};

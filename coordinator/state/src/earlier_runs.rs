@@ -1,0 +1,140 @@
+//! Earlier runs: jobs that have given their name to a later one.
+//!
+//! Such a job keeps its id and its uid, and with them its logs, curves, checkpoints and outputs. It
+//! is stored under a name like `train@2`, has ended for good, and counts in no quota. See
+//! `docs/development/adr/0080-earlier-runs.md`.
+
+use muster_model::{GangPhase, JobId, JobKey, JobName, JobPhase, Reason, RunNumber};
+use serde_json::Value;
+
+use crate::command::Accepted;
+use crate::data::DataKey;
+use crate::decide::delete_all;
+use crate::draft::Draft;
+use crate::level::Feature;
+use crate::owners::Owned;
+use crate::record::Job;
+use crate::state::State;
+use crate::{dependencies, lifecycle};
+
+/// Why the working directory of an earlier run is not read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0} ran in a shared directory, where later runs may have replaced its files; read them there, \
+     or use checkpoint://{0}. With `--workspace private`, each run keeps its own files"
+)]
+pub struct SharedDirectory(JobName);
+
+impl DataKey {
+    /// The name of the sum of the logs, or of the folders without outputs, of earlier runs.
+    pub const EARLIER_RUNS: &str = "earlier-runs";
+}
+
+impl Job {
+    /// The job's number among those of its name.
+    pub fn run_number(&self) -> RunNumber {
+        self.run.unwrap_or(RunNumber::FIRST)
+    }
+
+    /// Whether the job has this name, or is the run that it selects.
+    pub fn is_named(&self, name: &str) -> bool {
+        let own = self.key.name.as_str();
+        own == name || RunNumber::split(name) == (own, Some(self.run_number()))
+    }
+
+    /// Checks that a path of the job cannot have been written by a later run.
+    ///
+    /// # Errors
+    /// If an earlier run has shared the path with them. Its `/tmp` is its own, and so is its
+    /// checkpoint folder, whose name has the start of its uid.
+    pub fn check_own_path(&self, path: &str) -> Result<(), SharedDirectory> {
+        let short_uid = self.uid.0.split('-').next().unwrap_or_default();
+        let is_own = path == "/tmp" || path.starts_with("/tmp/") || path.contains(short_uid);
+        if self.key.is_earlier_run() && !self.has_private_workspace() && !is_own {
+            return Err(SharedDirectory(self.key.name.clone()));
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Returns the key of a job, without unpacking it from the archive.
+    pub fn job_key(&self, id: JobId) -> Option<&JobKey> {
+        let tables = self.tables();
+        let recent = tables.jobs.get(&id).map(|job| &job.key);
+        recent.or_else(|| tables.archive.get(&id).map(|job| &job.key))
+    }
+
+    /// Whether the job exists, and a later run has taken its name.
+    pub fn is_earlier_run(&self, id: JobId) -> bool {
+        self.job_key(id).is_some_and(JobKey::is_earlier_run)
+    }
+
+    /// The number of earlier runs in all namespaces.
+    pub fn earlier_run_count(&self) -> usize {
+        self.indexes().usage.values().map(|usage| usage.earlier_runs).sum()
+    }
+
+    /// Whether a job can stay when it is replaced. Owners and other controllers know their jobs by
+    /// name, and wait for their deletion.
+    pub fn can_keep_run(&self, job: &Job) -> bool {
+        self.meta().level.supports(Feature::EarlierRuns)
+            && !job.held
+            && !job.external
+            && self.owners_of(&Owned::Job(job.id)).is_empty()
+    }
+
+    /// Returns the job that still has the plain name, if it is the run that `key` selects.
+    pub(crate) fn current_run(&self, key: &JobKey) -> Option<JobId> {
+        let number = key.name.run()?;
+        let id = self.job_id(&JobKey { name: key.name.without_run(), ..key.clone() })?;
+        (self.job(id)?.run_number() == number).then_some(id)
+    }
+
+    /// Returns the number of a new job, or `None` if its name has no earlier runs.
+    pub(crate) fn next_run(&self, key: &JobKey) -> Option<RunNumber> {
+        let runs = self.indexes().earlier_runs.get(&(key.namespace.clone(), key.name.clone()))?;
+        runs.get_max().map(|(last, _)| RunNumber(last.0 + 1))
+    }
+}
+
+/// Turns a job that has stopped into an earlier run. To everything that knows the job by its name,
+/// this is a deletion.
+pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason> {
+    draft.require(Feature::EarlierRuns)?;
+    let stale = |reason| Reason::StalePlan { reason };
+    let mut job = draft.job(id).ok_or_else(|| stale(format!("job {id} is gone")))?.clone();
+    if job.key.is_earlier_run() {
+        return Ok(Accepted::Done);
+    }
+    if job.deleting.is_some() {
+        return Err(Reason::BeingDeleted { job: job.key });
+    }
+    if draft.expect_gang(id).phase != GangPhase::Released {
+        return Err(stale(format!("{} has not stopped, so it is not replaced", job.key)));
+    }
+    if !draft.base.can_keep_run(&job) {
+        return Err(stale(format!("{} has an owner or a finalizer, so it is not kept", job.key)));
+    }
+
+    draft.set_job(id, Some(Job { deleting: Some(draft.now), ..job.clone() }));
+    dependencies::notify_dependents(draft, id);
+
+    // These include the Secret with the variables of `muster run --secret`.
+    let base = draft.base;
+    let dependents = base.owned(&job.uid).chain(base.owned_by_replicas(&job.uid));
+    let dependents: Vec<Owned> = dependents.filter(|it| base.owners_of(it).len() == 1).collect();
+    delete_all(draft, &dependents);
+
+    job.key.name = job.key.name.with_run(job.run_number());
+    if let Ok(mut manifest) = serde_json::from_str::<Value>(&job.manifest) {
+        manifest["metadata"]["name"] = job.key.name.as_str().into();
+        job.manifest = manifest.to_string();
+    }
+    draft.set_job(id, Some(job));
+
+    if draft.expect_status(id).phase == JobPhase::Suspended {
+        lifecycle::abandon(draft, id);
+    }
+    Ok(Accepted::Done)
+}
