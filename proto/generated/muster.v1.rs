@@ -5836,6 +5836,110 @@ pub mod muster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The content of a version.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetId {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Of its index, as sha256:DIGEST.
+    #[prost(string, tag = "3")]
+    pub digest: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetRead {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<DataSetId>,
+    /// Absent: the index.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub parts: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetPiece {
+    /// In the first message of an upload. The data is the index, and then the parts that the node wants.
+    #[prost(message, optional, tag = "1")]
+    pub upload: ::core::option::Option<DataSetUpload>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetUpload {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<DataSetId>,
+    #[prost(uint64, tag = "2")]
+    pub index_bytes: u64,
+    /// Chooses the node with the most room, instead of one that has earlier versions.
+    #[prost(bool, tag = "3")]
+    pub needs_room: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetUploadReply {
+    #[prost(oneof = "data_set_upload_reply::Step", tags = "1, 2, 3")]
+    pub step: ::core::option::Option<data_set_upload_reply::Step>,
+}
+/// Nested message and enum types in `DataSetUploadReply`.
+pub mod data_set_upload_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(bytes, tag = "1")]
+        WantedParts(::prost::alloc::vec::Vec<u8>),
+        /// Says how much room is missing.
+        #[prost(string, tag = "2")]
+        NoRoom(::prost::alloc::string::String),
+        #[prost(bool, tag = "3")]
+        Stored(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetPeers {
+    /// HOST:PORT of agents that have a copy.
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Tells a node what to do with its copies, and asks what it has afterwards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DataSetOrders {
+    /// Limits the answer to the data set with this namespace and name.
+    #[prost(message, optional, tag = "1")]
+    pub only: ::core::option::Option<DataSetId>,
+    /// To fetch if necessary, and never to evict.
+    #[prost(message, repeated, tag = "2")]
+    pub keep: ::prost::alloc::vec::Vec<DataSetId>,
+    /// To treat as cached.
+    #[prost(message, repeated, tag = "3")]
+    pub release: ::prost::alloc::vec::Vec<DataSetId>,
+    #[prost(message, repeated, tag = "4")]
+    pub remove: ::prost::alloc::vec::Vec<DataSetId>,
+    /// Of no known version, and to remove once they are old.
+    #[prost(message, repeated, tag = "5")]
+    pub expire: ::prost::alloc::vec::Vec<DataSetId>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DataSetCopies {
+    #[prost(message, repeated, tag = "1")]
+    pub copies: ::prost::alloc::vec::Vec<DataSetCopy>,
+    /// Includes the room that cached copies take.
+    #[prost(uint64, tag = "2")]
+    pub spare_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSetCopy {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<DataSetId>,
+    #[prost(bool, tag = "2")]
+    pub is_complete: bool,
+    /// Of an incomplete copy: whether the node is fetching it in order to keep it.
+    #[prost(bool, tag = "3")]
+    pub is_kept: bool,
+    #[prost(uint64, tag = "4")]
+    pub files: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// Why the last attempt to fetch it has failed.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadAddressRequest {
     #[prost(string, tag = "1")]
@@ -6078,6 +6182,80 @@ pub mod models_client {
                 .insert(GrpcMethod::new("muster.v1.Models", "ReadAddress"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Stores files for a data set on a node. ChangeDataSet then makes a version of them.
+        pub async fn send_data_set(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::DataSetPiece>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DataSetUploadReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Models/SendDataSet",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Models", "SendDataSet"));
+            self.inner.streaming(req, path, codec).await
+        }
+        pub async fn read_data_set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DataSetRead>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DataSetPiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Models/ReadDataSet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Models", "ReadDataSet"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Like ChangeModel, for a data set. The folder of a new version is the digest that was sent with SendDataSet.
+        pub async fn change_data_set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeModelRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeModelReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Models/ChangeDataSet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Models", "ChangeDataSet"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6113,6 +6291,41 @@ pub mod models_server {
             request: tonic::Request<super::ReadAddressRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::ReadAddressStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the SendDataSet method.
+        type SendDataSetStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::DataSetUploadReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Stores files for a data set on a node. ChangeDataSet then makes a version of them.
+        async fn send_data_set(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::DataSetPiece>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SendDataSetStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadDataSet method.
+        type ReadDataSetStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::DataSetPiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn read_data_set(
+            &self,
+            request: tonic::Request<super::DataSetRead>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadDataSetStream>,
+            tonic::Status,
+        >;
+        /// Like ChangeModel, for a data set. The folder of a new version is the digest that was sent with SendDataSet.
+        async fn change_data_set(
+            &self,
+            request: tonic::Request<super::ChangeModelRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeModelReply>,
             tonic::Status,
         >;
     }
@@ -6279,6 +6492,143 @@ pub mod models_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Models/SendDataSet" => {
+                    #[allow(non_camel_case_types)]
+                    struct SendDataSetSvc<T: Models>(pub Arc<T>);
+                    impl<T: Models> tonic::server::StreamingService<super::DataSetPiece>
+                    for SendDataSetSvc<T> {
+                        type Response = super::DataSetUploadReply;
+                        type ResponseStream = T::SendDataSetStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::DataSetPiece>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Models>::send_data_set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SendDataSetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Models/ReadDataSet" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadDataSetSvc<T: Models>(pub Arc<T>);
+                    impl<
+                        T: Models,
+                    > tonic::server::ServerStreamingService<super::DataSetRead>
+                    for ReadDataSetSvc<T> {
+                        type Response = super::DataSetPiece;
+                        type ResponseStream = T::ReadDataSetStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DataSetRead>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Models>::read_data_set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadDataSetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Models/ChangeDataSet" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeDataSetSvc<T: Models>(pub Arc<T>);
+                    impl<
+                        T: Models,
+                    > tonic::server::UnaryService<super::ChangeModelRequest>
+                    for ChangeDataSetSvc<T> {
+                        type Response = super::ChangeModelReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeModelRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Models>::change_data_set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeDataSetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6477,7 +6827,8 @@ pub struct Report {
     #[prost(message, optional, tag = "1")]
     pub replica: ::core::option::Option<ReplicaRef>,
     /// Accompanies `serving`: the models that the replica has loaded, as a JSON list of
-    /// muster_model::ModelPin. Empty if it has none.
+    /// muster_model::ModelPin. Empty if it has none. With `ready`, it is the JSON of
+    /// muster_model::downloads::DownloadPins.
     #[prost(bytes = "vec", tag = "21")]
     pub model_pins: ::prost::alloc::vec::Vec<u8>,
     #[prost(oneof = "report::What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30")]
@@ -6625,7 +6976,7 @@ pub struct StartFailed {
     #[prost(bool, tag = "2")]
     pub permanent: bool,
     /// Set for the causes that the coordinator acts on.
-    #[prost(oneof = "start_failed::Cause", tags = "3, 4")]
+    #[prost(oneof = "start_failed::Cause", tags = "3, 4, 5")]
     pub cause: ::core::option::Option<start_failed::Cause>,
 }
 /// Nested message and enum types in `StartFailed`.
@@ -6638,6 +6989,9 @@ pub mod start_failed {
         /// A node that the gang has left did not give it the checkpoints that it needs to resume.
         #[prost(bool, tag = "4")]
         CheckpointsNotHandedOver(bool),
+        /// A download takes so long that the gang should release its GPUs meanwhile.
+        #[prost(bool, tag = "5")]
+        NeedsDownload(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6805,7 +7159,7 @@ pub struct Clear {}
 pub struct Call {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "call::Kind", tags = "2, 3, 4, 5, 20")]
+    #[prost(oneof = "call::Kind", tags = "2, 3, 4, 5, 20, 50, 51")]
     pub kind: ::core::option::Option<call::Kind>,
 }
 /// Nested message and enum types in `Call`.
@@ -6822,6 +7176,12 @@ pub mod call {
         Port(super::PortCall),
         #[prost(message, tag = "20")]
         Points(super::PointsCall),
+        /// The response is data, and then end.
+        #[prost(message, tag = "50")]
+        DataSet(super::DataSetRead),
+        /// The inputs are data. The response is data, each one an encoded DataSetUploadReply, and then end.
+        #[prost(message, tag = "51")]
+        DataSetUpload(super::DataSetUpload),
     }
 }
 /// The response is lines, and then end.
@@ -7020,7 +7380,7 @@ pub struct Question {
     pub number: u64,
     #[prost(
         oneof = "question::About",
-        tags = "2, 3, 4, 5, 10, 11, 12, 13, 14, 20, 30, 31, 40"
+        tags = "2, 3, 4, 5, 10, 11, 12, 13, 14, 20, 30, 31, 40, 50"
     )]
     pub about: ::core::option::Option<question::About>,
 }
@@ -7064,6 +7424,8 @@ pub mod question {
         Transfer(super::DataTransfer),
         #[prost(message, tag = "40")]
         KeepFolders(super::KeepFolders),
+        #[prost(message, tag = "50")]
+        DataSets(super::DataSetOrders),
     }
 }
 /// Deletes the artifacts of runs from the claims of all namespaces, and asks which runs remain.
@@ -7208,7 +7570,10 @@ pub struct Answer {
     /// As in Question.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "answer::What", tags = "2, 3, 4, 5, 11, 12, 13, 14, 20, 30, 31, 40")]
+    #[prost(
+        oneof = "answer::What",
+        tags = "2, 3, 4, 5, 11, 12, 13, 14, 20, 30, 31, 40, 50"
+    )]
     pub what: ::core::option::Option<answer::What>,
 }
 /// Nested message and enum types in `Answer`.
@@ -7242,6 +7607,8 @@ pub mod answer {
         Transfer(super::DataTransferState),
         #[prost(message, tag = "40")]
         KeptFolders(super::KeptFolders),
+        #[prost(message, tag = "50")]
+        DataSets(super::DataSetCopies),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7600,6 +7967,53 @@ pub mod agents_client {
                 .insert(GrpcMethod::new("muster.v1.Agents", "LocateInputs"));
             self.inner.unary(req, path, codec).await
         }
+        /// Says which other agents have a version of a data set.
+        pub async fn locate_data_set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DataSetId>,
+        ) -> std::result::Result<tonic::Response<super::DataSetPeers>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/LocateDataSet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "LocateDataSet"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Passes on its files from a node that this agent cannot reach.
+        pub async fn relay_data_set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DataSetRead>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DataSetPiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Agents/RelayDataSet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Agents", "RelayDataSet"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Forms torchft quorums for one replica of this agent.
         pub async fn lighthouse(
             &mut self,
@@ -7708,6 +8122,25 @@ pub mod agents_server {
             request: tonic::Request<super::LocateInputsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::LocateInputsReply>,
+            tonic::Status,
+        >;
+        /// Says which other agents have a version of a data set.
+        async fn locate_data_set(
+            &self,
+            request: tonic::Request<super::DataSetId>,
+        ) -> std::result::Result<tonic::Response<super::DataSetPeers>, tonic::Status>;
+        /// Server streaming response type for the RelayDataSet method.
+        type RelayDataSetStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::DataSetPiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Passes on its files from a node that this agent cannot reach.
+        async fn relay_data_set(
+            &self,
+            request: tonic::Request<super::DataSetRead>,
+        ) -> std::result::Result<
+            tonic::Response<Self::RelayDataSetStream>,
             tonic::Status,
         >;
         /// Server streaming response type for the Lighthouse method.
@@ -8108,6 +8541,95 @@ pub mod agents_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Agents/LocateDataSet" => {
+                    #[allow(non_camel_case_types)]
+                    struct LocateDataSetSvc<T: Agents>(pub Arc<T>);
+                    impl<T: Agents> tonic::server::UnaryService<super::DataSetId>
+                    for LocateDataSetSvc<T> {
+                        type Response = super::DataSetPeers;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DataSetId>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Agents>::locate_data_set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LocateDataSetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Agents/RelayDataSet" => {
+                    #[allow(non_camel_case_types)]
+                    struct RelayDataSetSvc<T: Agents>(pub Arc<T>);
+                    impl<
+                        T: Agents,
+                    > tonic::server::ServerStreamingService<super::DataSetRead>
+                    for RelayDataSetSvc<T> {
+                        type Response = super::DataSetPiece;
+                        type ResponseStream = T::RelayDataSetStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DataSetRead>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Agents>::relay_data_set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RelayDataSetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -12922,7 +13444,7 @@ pub struct GetBlobsRequest {
     #[prost(uint64, tag = "5")]
     pub offset: u64,
     /// What the blobs belong to.
-    #[prost(oneof = "get_blobs_request::Collection", tags = "1, 2, 6, 7")]
+    #[prost(oneof = "get_blobs_request::Collection", tags = "1, 2, 6, 7, 8")]
     pub collection: ::core::option::Option<get_blobs_request::Collection>,
 }
 /// Nested message and enum types in `GetBlobsRequest`.
@@ -12943,6 +13465,9 @@ pub mod get_blobs_request {
         /// holds only the digest.
         #[prost(bool, tag = "7")]
         Tree(bool),
+        /// The index or parts of a data set, as one blob. It needs neither digests nor a name.
+        #[prost(message, tag = "8")]
+        DataSet(super::DataSetRead),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

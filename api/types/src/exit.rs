@@ -63,6 +63,8 @@ pub enum StartFailure {
     },
     /// A node that the gang has left did not give it the checkpoints that it needs to resume.
     CheckpointsNotHandedOver,
+    /// A download takes so long that the gang should release its GPUs meanwhile.
+    NeedsDownload,
 }
 
 /// An ended replica.

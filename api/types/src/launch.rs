@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::account::JobAccount;
 use crate::content::Content;
 use crate::data::ClaimCopy;
+use crate::downloads::DownloadOrder;
 use crate::gang::{RoleIndex, RoleNaming, RoleSpec};
 use crate::ids::{Fence, Generation, NodeId, ReplicaId, Uid};
 use crate::metrics::MetricsSpec;
@@ -126,6 +127,8 @@ pub struct LaunchSpec {
     /// The replica's claims by name. Empty while the coordinator keeps no records of claims.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, ClaimCopy>,
+    #[serde(default, skip_serializing_if = "DownloadOrder::is_empty")]
+    pub downloads: DownloadOrder,
     /// The directory from which the manifest was submitted. It is the default `workingDir` of
     /// containers, and relative ones start from it, as in Slurm.
     pub submit_dir: Option<String>,

@@ -20,6 +20,7 @@ mod curve;
 pub mod curves;
 pub mod data;
 mod dependency;
+pub mod downloads;
 mod duration;
 mod early_signal;
 mod elastic;
@@ -128,7 +129,7 @@ pub use model_source::{
     HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,
     ModelMount, ModelSource,
 };
-pub use mounts::{AddressMount, MountError, OutputsPeer, OutputsSource};
+pub use mounts::{AddressMount, MOUNTED_DIGESTS, MountError, OutputsPeer, OutputsSource};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, RunNumber, is_dns1035_label,
     is_dns1123_subdomain,

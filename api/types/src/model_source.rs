@@ -70,6 +70,8 @@ pub enum ModelLocation {
     JobFolder { job: Uid, path: String },
     /// A path in the sent folder that holds a version of a model. `folder` is its digest.
     Version { folder: String, path: String },
+    /// A path in the version of a data set that has this digest.
+    DataSet { name: String, digest: String, path: String },
 }
 
 impl ModelSource {
@@ -119,6 +121,13 @@ pub struct ModelMount {
     /// The only node that has the model's files, if it is not shared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+}
+
+impl Volume {
+    /// Whether [`PodSpec::add_model`] has added it. It does not add those of initializers.
+    pub fn is_added_model(&self) -> bool {
+        self.name.starts_with(VOLUME_PREFIX)
+    }
 }
 
 impl PodSpec {

@@ -23,6 +23,13 @@ pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
 pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
     let (id, fence) = replica(wire.replica)?;
     let change = match wire.what? {
+        wire::report::What::Ready(ready) if !wire.model_pins.is_empty() => {
+            Reported::ReadyWithDownloads {
+                store_port: port(ready.store_port)?,
+                free_port: port(ready.free_port)?,
+                pins: serde_json::from_slice(&wire.model_pins).ok()?,
+            }
+        }
         wire::report::What::Ready(ready) => Reported::Ready {
             store_port: port(ready.store_port)?,
             free_port: port(ready.free_port)?,
@@ -89,6 +96,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
                     volume,
                     path,
                 }) => StartFailure::HostPathMissing { volume, path },
+                wire::start_failed::Cause::NeedsDownload(_) => StartFailure::NeedsDownload,
                 wire::start_failed::Cause::CheckpointsNotHandedOver(_) => {
                     StartFailure::CheckpointsNotHandedOver
                 }

@@ -431,6 +431,12 @@ pub enum Reported {
         /// A port that is reserved for the program, if it needs one.
         free_port: Option<u16>,
     },
+    /// The replica is prepared, with these downloads.
+    ReadyWithDownloads {
+        store_port: Option<u16>,
+        free_port: Option<u16>,
+        pins: muster_model::downloads::DownloadPins,
+    },
     /// The replica's process is running.
     Running,
     /// The replica has exited.

@@ -353,7 +353,7 @@ impl State {
             if let VolumeSource::Model(model) = &mut volume.source
                 && model.revision.is_empty()
             {
-                model.revision = job.uid.to_string();
+                model.revision = self.download_revision(job);
             }
         }
         let earlier = job.generation_before(spec.step());
@@ -407,6 +407,7 @@ impl State {
             shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
             claims: self.claims_on(job, role, replica.node),
+            downloads: self.download_order(job, &role.pod, replica.node),
             submit_dir: job.submit_dir.clone(),
             deadline: timer.map(|timer| timer.at).into_iter().chain(index_deadline).min(),
             contents: contents.filter_map(|content| content.selected_by(&references)).collect(),

@@ -144,6 +144,10 @@ pub enum Feature {
     CurveSummaries,
     /// The records of the data on the nodes' disks.
     DataRecords,
+    /// Data sets with their versions, and replicas that mount one.
+    DataSets,
+    /// The pinned downloads of a gang, and gangs that download without holding resources.
+    Downloads,
     /// The metrics of a job's earlier attempts, in a row that older members would never delete.
     EarlierMetrics,
     /// Jobs that stay under a name such as `train@2`, and the numbers of later runs.
@@ -300,7 +304,9 @@ impl Feature {
             | Self::Tensorboards
             | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
-            Self::OutputHolders | Self::EarlierRuns => Level::V0_5,
+            Self::DataSets | Self::OutputHolders | Self::EarlierRuns | Self::Downloads => {
+                Level::V0_5
+            }
         }
     }
 
@@ -341,7 +347,9 @@ impl fmt::Display for Feature {
             Self::Curves => "curves of its values",
             Self::CurveSummaries => "curves of its output and event files",
             Self::DataRecords => "the records of data on nodes",
+            Self::DataSets => "data sets",
             Self::EarlierMetrics => "the metrics of earlier attempts",
+            Self::Downloads => "pinned downloads",
             Self::EfaPorts => "the EFA ports of nodes",
             Self::ElasticScaling => "elastic scaling",
             Self::Encryption => "encrypted Secrets",

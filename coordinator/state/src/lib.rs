@@ -26,6 +26,7 @@ mod decide;
 mod dependencies;
 mod desired;
 mod digest;
+mod downloads;
 mod draft;
 mod earlier_runs;
 mod effect;
@@ -83,6 +84,7 @@ pub use data::{
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
+pub use downloads::Downloads;
 pub use earlier_runs::SharedDirectory;
 pub use effect::{Effect, effects};
 pub use encryption::{

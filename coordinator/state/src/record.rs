@@ -202,6 +202,8 @@ pub struct Gang {
     pub preemption: Option<Preemption>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub health: GangHealth,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub downloads: crate::Downloads,
 }
 
 /// When the first and the latest of a gang's earlier generations opened.

@@ -82,6 +82,7 @@ impl State {
         // creates its claims on the nodes that suit the training. A RayJob avoids old agents.
         let depends_on_nodes = gang.is_under_repair()
             || job.key.kind.is_ray()
+            || !gang.downloads.prepared_nodes.is_empty()
             || gang.nomination.is_some()
             || self.tables().trainings.get(&id).is_some()
             || job.gang.step() < job.gang.main_step() && self.places_claims(job);
@@ -108,6 +109,7 @@ impl State {
         let is_reachable = |node| self.node(node).is_some_and(|node| node.phase.is_ready());
         gang.phase == GangPhase::Stopping { next: AfterStop::Requeue }
             && gang.preemption.is_none()
+            && !gang.downloads.is_released()
             && self.job(id).is_some_and(|job| job.gang.parallelism.is_none())
             && self.replicas_of(id).all(|(_, replica)| is_reachable(replica.node))
     }
@@ -116,6 +118,7 @@ impl State {
         let mut rules = role.pod.node_rules();
         if let Some(gang) = self.gang(job.id) {
             rules.avoided_nodes.clone_from(&gang.health.avoided_nodes);
+            rules.avoided_nodes.extend(self.nodes_without_downloads(gang));
         }
         if self.requires_isolation(&job.key.namespace) {
             rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());

@@ -55,6 +55,20 @@ pub enum Error {
     File(#[from] io::Error),
 }
 
+impl Error {
+    /// Whether the address, the settings or the credentials are wrong.
+    pub fn is_refusal(&self) -> bool {
+        use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+        matches!(
+            self,
+            Self::Uri
+                | Self::NoEndpoint
+                | Self::Authorities
+                | Self::Storage(NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. })
+        )
+    }
+}
+
 /// Returns the innermost cause, because the outer errors repeat the address.
 fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string().trim_end_matches([':', ' ']).into(), root_cause)

@@ -88,10 +88,8 @@ impl Child<'_> {
             output.by_ref().take(MAX_REPORT_BYTES).read_line(&mut line)?;
             let text = match serde_json::from_str::<Report<T>>(&line) {
                 Ok(Report::Done(answer)) => return Ok(answer),
-                Ok(Report::Failed(reason)) => {
-                    let words: Vec<&str> = reason.split(char::is_control).collect();
-                    return Err(TaskError::Failed(words.join(" ").trim().to_owned()));
-                }
+                Ok(Report::Failed(reason)) => return Err(TaskError::Failed(one_line(&reason))),
+                Ok(Report::Refused(reason)) => return Err(TaskError::Permanent(one_line(&reason))),
                 Ok(Report::Progress { done: 0, .. }) => self.activity.clone(),
                 Ok(Report::Progress { done, total }) if done <= total => {
                     format!("{}: {} of {}", self.activity, human_size(done), human_size(total))
@@ -108,4 +106,8 @@ impl Child<'_> {
         }
         Err(TaskError::Cancelled)
     }
+}
+
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ").trim().to_owned()
 }

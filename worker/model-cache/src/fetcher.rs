@@ -56,6 +56,8 @@ enum Error {
     Malformed(String),
     #[error("{0} changed or was damaged during the download")]
     Changed(String),
+    #[error("it changed during the download, at {0}; try again when nothing writes to it")]
+    SourceChanged(String),
     #[error("the Secret's entry {entry} {problem}")]
     Credentials { entry: &'static str, problem: &'static str },
     #[error(
@@ -92,6 +94,22 @@ enum Error {
     Inspect(#[from] inspect::Error),
 }
 
+impl Error {
+    /// Whether another attempt would fail in the same way.
+    fn is_lasting(&self) -> bool {
+        match self {
+            Self::Bucket(error) => error.is_refusal(),
+            Self::Answer { status, .. } => matches!(status.as_u16(), 401 | 403 | 404),
+            Self::NoRepository(_)
+            | Self::Credentials { .. }
+            | Self::Empty
+            | Self::NoSpace(_)
+            | Self::TooManyFiles => true,
+            _ => false,
+        }
+    }
+}
+
 /// Runs the task on standard input, and reports on standard output.
 pub fn run() -> ExitCode {
     let (sender, results) = mpsc::channel();
@@ -99,6 +117,7 @@ pub fn run() -> ExitCode {
     loop {
         let report = match results.recv_timeout(REPORT_INTERVAL) {
             Ok(Ok(answer)) => Report::Done(answer),
+            Ok(Err(error)) if error.is_lasting() => Report::Refused(error.to_string()),
             Ok(Err(error)) => Report::Failed(error.to_string()),
             Err(RecvTimeoutError::Disconnected) => return ExitCode::FAILURE,
             Err(RecvTimeoutError::Timeout) => Report::Progress {
@@ -128,8 +147,13 @@ pub async fn download_to(
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let settings = Settings::from_layers(uri, [variables]);
-    let remote =
-        Remote { uri: uri.to_owned(), settings, is_for_transformers: false, resolved: None };
+    let remote = Remote {
+        uri: uri.to_owned(),
+        settings,
+        is_for_transformers: false,
+        is_mount: false,
+        resolved: None,
+    };
 
     let max_bytes = FileSystem::of(&folder)?.spare();
     let folder = Folder::new(Destination { folder, max_bytes });
@@ -151,6 +175,10 @@ fn execute(task: Task) -> Result<Value, Error> {
         Task::Download { remote, to, partial } => {
             let folder = Folder::new(to);
             json!(muster_service::block_on(download::download(&remote, &folder, partial))??)
+        }
+        Task::CheckBase { folder, weights } => {
+            weights.check(&folder)?;
+            Value::Null
         }
         Task::Digest(extent) => json!(identify(&extent)?),
         Task::Companions { path } => {

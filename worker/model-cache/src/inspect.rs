@@ -18,7 +18,7 @@ use choice::{Candidate, choice_of_0_3, choose};
 pub use companions::companions;
 pub(crate) use libraries::Libraries;
 use libraries::{ends, find};
-pub(crate) use transformers::Transformers;
+pub(crate) use transformers::{BaseWeights, Transformers};
 
 const MAX_DEPTH: usize = 4;
 const MAX_ENTRIES: usize = 10_000;

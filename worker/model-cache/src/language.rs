@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn the_task_and_the_gpu_choose_the_engine() {
         let decoder = Transformers { is_decoder: true, ..Transformers::default() };
-        let embedder = Transformers { is_decoder: true, has_modules: true, base: None };
+        let embedder = Transformers { is_decoder: true, has_modules: true, ..Default::default() };
         let encoder = Transformers::default();
         let cases = [
             (&decoder, "", false, Engine::Transformers),

@@ -1,6 +1,8 @@
 //! Replaces the model volumes of a replica with paths of the node.
 
 mod cached;
+mod data_set;
+mod job;
 mod local;
 mod remote;
 
@@ -16,12 +18,13 @@ use muster_model::{
     StorageUri, Uid, VolumeSource, without_query,
 };
 use muster_privileges::{Account, Confinement, ownership};
+use muster_proto::v1::DataSetId;
 
 pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
 use crate::content::Content;
 use crate::format::Format;
-use crate::inspect::{Inspection, Rules};
+use crate::inspect::{BaseWeights, Inspection, Rules};
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
 use crate::task::{Destination, Task};
@@ -36,6 +39,9 @@ type UnpackFolder<'a> = dyn Fn(&LaunchSpec, &str, &Path) -> Result<(), String> +
 /// Copies a path in the copies of a job's folder from all its nodes to an empty directory, and
 /// returns warnings.
 type Gather<'a> = dyn Fn(&OutputsSource, &str, &Path) -> Result<Vec<String>, TaskError> + 'a;
+
+/// Returns the node's copy of a data set, which stays as long as the replica's directory.
+type FetchDataSet<'a> = dyn Fn(&DataSetId, &Node<'_>) -> Result<CacheLock, TaskError> + 'a;
 
 /// What the node offers for the models of one replica.
 pub struct Node<'a> {
@@ -58,6 +64,7 @@ pub struct Node<'a> {
     /// Another node that probably has the models.
     pub peer: Option<Arc<dyn Source>>,
     pub unpack_folder: &'a UnpackFolder<'a>,
+    pub fetch_data_set: &'a FetchDataSet<'a>,
     pub is_cancelled: &'a dyn Fn() -> bool,
     pub progress: &'a dyn Fn(String),
 }
@@ -104,6 +111,14 @@ pub enum Error {
          set the annotation {PIN_MODEL} to \"false\""
     )]
     ChangedWhileLoading { uri: String },
+    #[error("{uri} cannot be downloaded from {server} {credentials}: {source}")]
+    Download { uri: String, server: String, credentials: String, source: TaskError },
+    #[error(
+        "{} has changed since the job began: the job has read {pinned}, which no reachable node \
+         still has, and the source has {found}. Restore the files, or submit the job again",
+        pinned.uri
+    )]
+    DownloadChanged { pinned: Box<ModelPin>, found: Box<ModelPin> },
     #[error("the model {uri} cannot be served: {source}")]
     Unusable { uri: String, source: TaskError },
     #[error("the built-in server does not know the format {0:?}")]
@@ -115,7 +130,12 @@ pub enum Error {
 impl Error {
     /// Whether another start of the replica would fail in the same way.
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::Outputs { source: TaskError::Permanent(_), .. })
+        matches!(
+            self,
+            Self::Outputs { source: TaskError::Permanent(_), .. }
+                | Self::Download { source: TaskError::Permanent(_), .. }
+                | Self::DownloadChanged { .. }
+        )
     }
 }
 
@@ -129,14 +149,23 @@ pub fn is_needed(pod: &PodSpec) -> bool {
 /// # Errors
 /// When a model cannot be fetched, or is not what its server needs.
 pub fn provide(spec: &mut LaunchSpec, node: &Node<'_>) -> Result<Provided, Error> {
-    // Only services record pins, so a job's download need not be read for its digest.
-    let is_pinning = spec.role.pod.service.is_some() && spec.role.pod.options().pins_models();
+    let is_for_job = !spec.role.pod.is_service() || spec.role.pod.is_notebook();
+    let is_pinning = !is_for_job && spec.role.pod.options().pins_models();
     let required = match &spec.role.pod.service {
         Some(service) if is_pinning => service.model_pins.clone(),
         _ => Vec::new(),
     };
-    let mut provider =
-        Provider { node, provided: Provided::default(), is_pinning, required, pins: Vec::new() };
+    let mut provider = Provider {
+        node,
+        provided: Provided::default(),
+        is_pinning,
+        required,
+        pins: Vec::new(),
+        is_mount: false,
+    };
+    if is_for_job {
+        provider.provide_for_job(spec)?;
+    }
     for index in 0..spec.role.pod.volumes.len() {
         if let VolumeSource::Model(model) = spec.role.pod.volumes[index].source.clone() {
             provider.provide(spec, index, &model)?;
@@ -158,6 +187,8 @@ struct Provider<'a> {
     provided: Provided,
     /// Whether the revision keeps its models' content.
     is_pinning: bool,
+    /// Whether the files that are being obtained are a mount, which need not be a model.
+    is_mount: bool,
     /// The pins of the revision, if it has served before.
     required: Vec<ModelPin>,
     /// The pins of the models that have been obtained so far.
@@ -198,7 +229,8 @@ impl<'a> Provider<'a> {
             let mut inspection: Inspection = child.run(&task).map_err(unusable)?;
             self.pin_in_place(spec, model, &located, Some(&inspection))?;
             if let Some(address) = inspection.libraries.base_model.clone() {
-                inspection.set_base(self.obtain_base(spec, model, address)?);
+                let weights = inspection.libraries.transformers.base_weights.take();
+                inspection.set_base(self.obtain_base(spec, model, address, weights)?);
             }
 
             let package =
@@ -263,6 +295,7 @@ impl<'a> Provider<'a> {
         spec: &LaunchSpec,
         adapter: &ModelSource,
         uri: String,
+        weights: Option<BaseWeights>,
     ) -> Result<Inspection, Error> {
         let location = if let Some(path) = uri.strip_prefix("file://") {
             ModelLocation::Path(path.to_owned())
@@ -286,7 +319,15 @@ impl<'a> Provider<'a> {
         let child = self.child(located.rights.clone(), format!("reading the model {}", base.uri));
         let unusable = |source| Error::Unusable { uri: base.uri.clone(), source };
         let inspection = child.run(&task).map_err(unusable)?;
+        // A pin is that of a replica that has passed this check.
+        let is_checked = self.required_pin().is_some();
         self.pin_in_place(spec, &base, &located, Some(&inspection))?;
+        if let Some(weights) = weights
+            && !is_checked
+        {
+            let task = Task::CheckBase { folder: located.path, weights };
+            child.run::<()>(&task).map_err(unusable)?;
+        }
         Ok(inspection)
     }
 
@@ -313,6 +354,12 @@ impl<'a> Provider<'a> {
             Some(pinned) if pinned.digest == found.digest => Ok(pinned),
             Some(pinned) => Err(Error::Changed { pinned: pinned.into(), found: found.into() }),
         }
+    }
+
+    /// Names what is being obtained, for a progress message.
+    fn subject(&self, uri: &str) -> String {
+        let kind = if self.is_mount { "" } else { "the model " };
+        format!("{kind}{}", without_query(uri))
     }
 
     fn child(&self, confinement: Option<Confinement>, activity: String) -> Child<'a> {

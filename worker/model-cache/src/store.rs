@@ -26,8 +26,8 @@ use muster_disk::{Cache, Durability, Entry, Trash, sync_file_system, usage, writ
 use crate::content::Content;
 
 const CONTENT_FILE: &str = "content";
-const FILES_DIR: &str = "files";
-const USERS_DIR: &str = "users";
+pub(crate) const FILES_DIR: &str = "files";
+pub(crate) const USERS_DIR: &str = "users";
 /// A revision that has not started a replica for this long asks its source again.
 const REVISION_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// A replica that has failed tries again much sooner than this.
@@ -47,6 +47,12 @@ pub struct CacheLock {
     _lock: File,
 }
 
+impl CacheLock {
+    pub fn files(&self) -> &Path {
+        &self.files
+    }
+}
+
 /// The exclusive right to fetch a model. What it has written is deleted on drop.
 pub(crate) struct Staging {
     path: PathBuf,
@@ -63,11 +69,11 @@ impl Store {
         self.root.join(part)
     }
 
-    fn entry(&self, key: Digest) -> PathBuf {
+    pub(crate) fn entry(&self, key: Digest) -> PathBuf {
         self.path("entries").join(key.digits())
     }
 
-    fn trash(&self) -> Trash {
+    pub(crate) fn trash(&self) -> Trash {
         Trash::new(self.path("trash"))
     }
 
@@ -81,6 +87,28 @@ impl Store {
         lock.lock_shared().ok()?;
         let files = self.entry(key).join(FILES_DIR);
         is_at(&lock, &self.entry(key)).then_some(CacheLock { key, files, _lock: lock })
+    }
+
+    /// Returns an entry, which stays as long as the directory `replica` exists. If it is missing,
+    /// `fill` writes it to an empty folder. Blocks.
+    ///
+    /// # Errors
+    /// If `fill` fails, or the cache cannot be written.
+    pub fn hold_or_fill<E: From<io::Error>>(
+        &self,
+        key: Digest,
+        replica: &Path,
+        fill: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<CacheLock, E> {
+        let staging = self.stage(key)?;
+        let lease = if let Some(lease) = self.lease(key) {
+            lease
+        } else {
+            fill(&staging.empty_folder()?)?;
+            self.commit(&staging, key)?
+        };
+        self.register(key, replica)?;
+        Ok(lease)
     }
 
     /// Keeps a leased model as long as the directory `replica` exists.
@@ -161,14 +189,18 @@ impl Store {
 
     /// Moves a fetched model into the cache.
     pub(crate) fn commit(&self, staging: &Staging, key: Digest) -> io::Result<CacheLock> {
-        let entry = staging.entry();
+        self.commit_directory(&staging.entry(), key)
+    }
+
+    /// Makes a directory the entry of a key, which the caller has staged.
+    pub(crate) fn commit_directory(&self, entry: &Path, key: Digest) -> io::Result<CacheLock> {
         create_private(&entry.join(USERS_DIR))?;
         create_private(&self.path("entries"))?;
         // After a power cut, an entry must not hold empty files.
-        sync_file_system(&entry)?;
-        let lock = File::open(&entry)?;
+        sync_file_system(entry)?;
+        let lock = File::open(entry)?;
         lock.lock_shared()?;
-        match fs::rename(&entry, self.entry(key)) {
+        match fs::rename(entry, self.entry(key)) {
             Ok(()) => Ok(CacheLock { key, files: self.entry(key).join(FILES_DIR), _lock: lock }),
             Err(error) => self.lease(key).ok_or(error),
         }
@@ -270,7 +302,7 @@ impl Cache for Store {
 }
 
 /// Locks a directory if no thread has it and no replica uses it.
-fn lock_unused(path: &Path) -> Option<File> {
+pub(crate) fn lock_unused(path: &Path) -> Option<File> {
     let lock = File::open(path).ok()?;
     lock.try_lock().ok()?;
     let users = muster_disk::entries(&path.join(USERS_DIR)).ok()?;
@@ -288,7 +320,7 @@ fn is_at(directory: &File, path: &Path) -> bool {
     both.is_some_and(|(open, named)| open.ino() == named.ino())
 }
 
-fn age(path: &Path) -> Duration {
+pub(crate) fn age(path: &Path) -> Duration {
     let modified = path.symlink_metadata().and_then(|found| found.modified());
     modified.ok().and_then(|time| SystemTime::now().duration_since(time).ok()).unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::Extent;
 use crate::format::Format;
-use crate::inspect::Rules;
+use crate::inspect::{BaseWeights, Rules};
 use crate::settings::Settings;
 
 /// The first line of the child's standard input, which keeps credentials out of its arguments.
@@ -22,6 +22,8 @@ pub(crate) enum Task {
     Digest(Extent),
     /// Answered with the names of the files and folders that a model's file needs beside it.
     Companions { path: PathBuf },
+    /// Fails unless a folder has the weights that an adapter was trained on.
+    CheckBase { folder: PathBuf, weights: BaseWeights },
     /// Copies a local file or folder, or unpacks a local archive.
     Copy { path: PathBuf, to: Destination },
     /// Unpacks the tar archive that follows on standard input.
@@ -36,6 +38,9 @@ pub(crate) struct Remote {
     pub(crate) settings: Settings,
     /// Whether the weights of other frameworks are left out of a hub's repository.
     pub(crate) is_for_transformers: bool,
+    /// Whether a job mounts the files. None may then be added while they are downloaded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_mount: bool,
     /// The commit or version number to fetch, in place of what the address selects now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resolved: Option<String>,
@@ -61,7 +66,12 @@ pub(crate) struct Listing {
 /// A line of the child's standard output.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report<T> {
-    Progress { done: u64, total: u64 },
+    Progress {
+        done: u64,
+        total: u64,
+    },
     Done(T),
     Failed(String),
+    /// A failure that another attempt would repeat.
+    Refused(String),
 }

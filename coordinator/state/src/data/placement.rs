@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::data::{ClaimCopy, ClaimProblem, ClaimWait};
+use muster_model::downloads::ClaimSource;
 use muster_model::{
-    Demand, GangSpec, JobId, JobView, NameRule, Namespace, NodeId, NodeTerm, Reason, RoleIndex,
-    RoleName, RoleSpec, RoleView, Severity, Slot, TopologyRequest, Wait,
+    Demand, GangSpec, JobId, JobView, NameRule, Namespace, NodeId, NodeTerm, PodSpec, Reason,
+    RoleIndex, RoleName, RoleSpec, RoleView, Severity, Slot, TopologyRequest, Wait,
 };
 
 use super::claims::{Claim, Sites, selects};
@@ -148,6 +149,11 @@ fn fits(state: &State, spec: &GangSpec, roles: &[RoleIndex], nodes: &BTreeSet<No
         }
     }
     spread_replicas <= rooms.len()
+}
+
+/// Whether no step of a job can write to a claim.
+fn only_reads(spec: &GangSpec, claim: &str) -> bool {
+    spec.gangs().flat_map(|gang| &gang.roles).all(|role| !role.pod.may_write_claim(claim))
 }
 
 /// Lists a few nodes by name.
@@ -414,6 +420,37 @@ impl State {
         role.pod.claims().into_keys().filter_map(copy).collect()
     }
 
+    /// Returns where a node finds the claims that a job only reads, unless it has their main copy.
+    pub(crate) fn sources_of_claims(
+        &self,
+        job: &Job,
+        pod: &PodSpec,
+        node: NodeId,
+    ) -> BTreeMap<String, ClaimSource> {
+        let namespace = job.key.namespace.as_str();
+        let source = |name: &str| {
+            let own = self.tables().data.get(&self.claim_key_on(namespace, name, node))?;
+            if own.role != DataRole::Extra
+                || job.gang.is_service()
+                || !only_reads(&job.gang, name)
+                || self.is_per_node(namespace, name)
+            {
+                return None;
+            }
+            let mut holders = self.holders_of_claim(namespace, name).into_iter();
+            let holder = self.node(holders.find(|(_, copy)| copy.role != DataRole::Extra)?.0?)?;
+            let can_answer = holder.answers_agents() && holder.lists_outputs();
+            let account = self.tables().namespace_accounts.get(&namespace.to_owned());
+            let source = ClaimSource {
+                node: holder.name.to_string(),
+                address: can_answer.then(|| holder.peer_address.clone()),
+                account: account.map(|account| account.id),
+            };
+            Some((name.to_owned(), source))
+        };
+        pod.claims().into_keys().filter_map(source).collect()
+    }
+
     /// Tells the owner of a new gang what its replicas see of each claim, if they may run on nodes
     /// that do not share it.
     pub fn claim_warnings(&self, namespace: &Namespace, spec: &GangSpec) -> Vec<String> {
@@ -432,7 +469,10 @@ impl State {
         for (name, roles) in claims {
             let first = spec.role(roles[0]);
             let is_alone = roles.len() == 1 && first.replicas == 1;
-            if is_alone || self.is_per_node(namespace.as_str(), name) {
+            // A node that cannot copy the claim says so itself.
+            let is_copied = only_reads(spec, name)
+                && self.tables().nodes.iter().all(|(_, node)| node.lists_outputs());
+            if is_alone || is_copied || self.is_per_node(namespace.as_str(), name) {
                 continue;
             }
             let claim = Claim::new(self, &sites, namespace.as_str(), name);

@@ -192,5 +192,6 @@ fn initial_gang(phase: GangPhase, role_count: usize, now: Timestamp) -> Gang {
         nomination: None,
         preemption: None,
         health: GangHealth::default(),
+        downloads: crate::Downloads::default(),
     }
 }

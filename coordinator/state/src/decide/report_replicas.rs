@@ -8,6 +8,7 @@ use muster_model::{
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::curves;
+use crate::downloads;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -40,7 +41,15 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
     let is_paused = draft.replica(id).is_some_and(|replica| replica.survivor == Survivor::Paused);
     let phase = match &report.change {
         // The agent is repeating reports from before the replica paused.
-        Reported::Ready { .. } | Reported::Running if is_paused => return,
+        Reported::Ready { .. } | Reported::ReadyWithDownloads { .. } | Reported::Running
+            if is_paused =>
+        {
+            return;
+        }
+        Reported::ReadyWithDownloads { store_port, free_port, pins } => {
+            let ready = ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port };
+            downloads::pin(draft, id, pins).unwrap_or(ready)
+        }
         Reported::Ready { store_port, free_port } => {
             ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port }
         }
@@ -78,6 +87,10 @@ fn exited(
     gpu_fault: Option<&str>,
 ) -> ReplicaPhase {
     exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
+    if let ExitStatus::StartFailed { cause: Some(StartFailure::NeedsDownload), .. } = exit.status {
+        downloads::release(draft, id.job);
+        exit = Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None };
+    }
     if let ExitStatus::StartFailed { cause, reason, .. } = &mut exit.status {
         // The job is not at fault, so it is queued again instead of failing.
         if cause.take_if(|cause| *cause == StartFailure::CheckpointsNotHandedOver).is_some()

@@ -44,6 +44,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     if old.suspend && step <= job.gang.main_step() && asks_for_refresh(update) {
         step = step_with_downloads_repeated(draft, &job, step)?;
+        crate::downloads::refresh(draft, id);
     }
 
     let is_final = draft.expect_status(id).phase.is_final();

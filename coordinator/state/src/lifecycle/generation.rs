@@ -1,5 +1,6 @@
 //! Starts generations: all replicas prepare, and they start together once every one is ready.
 
+use muster_model::downloads::DownloadMode;
 use muster_model::{
     AfterStop, Content, Fence, GangPhase, JobId, MissingRef, Peer, ReplicaPhase, Slot,
 };
@@ -7,6 +8,7 @@ use muster_model::{
 use super::{placement, repair, set_gang_phase, stop};
 use crate::contents;
 use crate::data;
+use crate::downloads;
 use crate::draft::Draft;
 use crate::encryption::protect_contents;
 use crate::level::Feature;
@@ -52,6 +54,8 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     gang.health.fault = None;
     gang.health.is_vacating = false;
     gang.health.leaving = None;
+    gang.downloads.mode = downloads::next_mode(draft, job, &gang);
+    let holds_resources = !gang.downloads.is_released();
     gang.tally = vec![RoleTally::default(); spec.roles.len()];
 
     let fence = Fence { attempt: gang.attempt, generation: gang.generation };
@@ -64,7 +68,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
         }
         let replica = match old.survivor {
             Survivor::Paused => Replica { adopted_fence: Some(fence), ..old },
-            _ => Replica::assigned(old.role, old.slot(), fence),
+            _ => Replica { holds_resources, ..Replica::assigned(old.role, old.slot(), fence) },
         };
         *tally.slot(&replica.phase) += 1;
         draft.set_replica(id, Some(replica));
@@ -154,7 +158,9 @@ pub(crate) fn restart_now(draft: &mut Draft<'_>, job: JobId) {
     let Ok(contents) = next_contents(draft, job) else {
         return stop(draft, job, AfterStop::Requeue);
     };
-    if draft.expect_job(job).gang.parallelism.is_some() {
+    let mode = draft.expect_gang(job).downloads.mode;
+    let is_downloading = matches!(mode, DownloadMode::Releasing | DownloadMode::Released);
+    if is_downloading || draft.expect_job(job).gang.parallelism.is_some() {
         return if placement::is_usable(draft, job) {
             prepare_generation(draft, job, contents);
         } else {

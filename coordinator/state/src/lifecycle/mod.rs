@@ -40,6 +40,7 @@ pub(crate) use survivors::{apply_survival_report, dismiss};
 pub(crate) use suspend::{resume, suspend};
 pub(crate) use timers::{early_signal, set_time_to_live};
 
+use muster_model::downloads::DownloadMode;
 use muster_model::{Condition, ConditionType, GangPhase, JobId, JobPhase};
 
 use crate::draft::Draft;
@@ -63,6 +64,9 @@ pub(crate) fn set_gang_phase(draft: &mut Draft<'_>, job: JobId, phase: GangPhase
         }
         if matches!(phase, GangPhase::Preparing | GangPhase::Running | GangPhase::Released) {
             gang.preemption = None;
+        }
+        if !phase.is_placed() {
+            gang.downloads.mode = DownloadMode::Hold;
         }
         let old = std::mem::replace(&mut gang.phase, phase);
         gang.since = draft.now;

@@ -3,6 +3,7 @@
 use muster_model::{AfterStop, GangPhase, JobId, JobPhase, RoleIndex};
 
 use super::{array, finish, generation, placement, restart, set_job_phase, stop, survivors};
+use crate::downloads;
 use crate::draft::Draft;
 use crate::record::{Gang, replica_id};
 use crate::training;
@@ -12,6 +13,11 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
     // An earlier step of the same decision may have removed the job.
     let Some(gang) = draft.gang(job) else { return };
     match gang.phase {
+        GangPhase::Preparing
+            if gang.downloads.is_released() && gang.all_ready(&draft.expect_job(job).gang) =>
+        {
+            downloads::finish(draft, job);
+        }
         GangPhase::Preparing
             if !gang.awaits_preflight && gang.all_ready(&draft.expect_job(job).gang) =>
         {

@@ -113,7 +113,7 @@ pub(crate) fn reopen_steps(job: &mut Job) {
 
 /// Forgets what belongs to the gang of another step.
 fn begin(draft: &mut Draft<'_>, job: &Job) {
-    let gang = Gang {
+    let mut gang = Gang {
         opened: None,
         earlier_starts: None,
         rendezvous: None,
@@ -122,6 +122,7 @@ fn begin(draft: &mut Draft<'_>, job: &Job) {
         health: GangHealth::default(),
         ..draft.expect_gang(job.id).clone()
     };
+    gang.downloads.prepared_nodes.clear();
     draft.set_gang(job.id, Some(gang));
 
     let status = JobStatus {

@@ -1,6 +1,7 @@
 //! Conversions between the session's wire types and the agent's types.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 
 use muster_agent_core::{Observation, Order, Update};
 use muster_model::{
@@ -8,7 +9,7 @@ use muster_model::{
     Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample, StartFailure, StepOutputs,
 };
 use muster_proto::v1 as wire;
-use muster_shim::record::Launch;
+use muster_shim::record::{self, LAUNCH_FILE, Launch};
 use tracing::warn;
 
 pub(super) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
@@ -99,6 +100,19 @@ pub(super) fn serving(id: ReplicaId, fence: Fence, launches: &[Launch]) -> wire:
     report
 }
 
+/// Adds the content of a replica's downloads to the report that it is ready.
+pub(super) fn with_downloads(mut report: wire::Report, directory: Option<PathBuf>) -> wire::Report {
+    // A replica that only downloads has no directory.
+    if matches!(report.what, Some(wire::report::What::Ready(_)))
+        && let Some(directory) = directory
+        && let Ok(Some(Launch { spec, .. })) = record::read::<Launch>(&directory, LAUNCH_FILE)
+        && !spec.downloads.pins.is_empty()
+    {
+        report.model_pins = serde_json::to_vec(&spec.downloads.pins).expect("keys are strings");
+    }
+    report
+}
+
 pub(super) fn new_report(id: ReplicaId, fence: Fence, what: wire::report::What) -> wire::Report {
     wire::Report { replica: Some(reference(id, fence)), what: Some(what), model_pins: Vec::new() }
 }
@@ -125,6 +139,7 @@ fn exited(exit: &Exit) -> wire::Exited {
                         path,
                     })
                 }
+                StartFailure::NeedsDownload => wire::start_failed::Cause::NeedsDownload(true),
                 StartFailure::CheckpointsNotHandedOver => {
                     wire::start_failed::Cause::CheckpointsNotHandedOver(true)
                 }

@@ -511,7 +511,9 @@ impl Agent {
                 }
                 Action::Report(id, fence, observation) => {
                     reports.extend(self.faults.warning((id, fence), &observation));
-                    reports.push(self.faults.report((id, fence), &observation));
+                    let report = self.faults.report((id, fence), &observation);
+                    reports
+                        .push(convert::with_downloads(report, self.runtime.directory(id, fence)));
                 }
                 Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {
                     reports.push(convert::update(

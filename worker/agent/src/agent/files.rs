@@ -8,11 +8,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_folders::outputs::{self, CopyRecords, Workspace};
+use muster_folders::outputs::{self, Workspace};
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
 use muster_model::Namespace;
-use muster_outputs::versions::History;
-use muster_outputs::{Area, Location};
 use muster_proto::v1 as wire;
 use muster_proto::v1::call_output::Body as Output;
 use tokio::sync::mpsc;
@@ -45,7 +43,7 @@ fn answer(
     mut writer: ChunkWriter<Output>,
 ) -> io::Result<()> {
     if let Some(claim) = call.claim {
-        return answer_for_claim(claim, call.outputs.unwrap_or_default(), runtime, &mut writer);
+        return runtime.answer_for_claim(claim, call.outputs.unwrap_or_default(), &mut writer);
     }
     let wanted = call.files.take().unwrap_or_default();
     let mut path = match &call.outputs {
@@ -75,29 +73,6 @@ fn answer(
             outputs::answer(&workspace, wire::OutputsQuestion { path, ..question }, &mut writer)
         }
         None => archive::write(&workspace, &path.unwrap_or_default(), &wanted, &mut writer),
-    })?
-}
-
-/// Answers as for a job that has written all the files of this node's copy of a claim.
-fn answer_for_claim(
-    claim: wire::ClaimWanted,
-    mut question: wire::OutputsQuestion,
-    runtime: &dyn Runtime,
-    writer: &mut ChunkWriter<Output>,
-) -> io::Result<()> {
-    let namespace = Namespace::new(claim.namespace).map_err(io::Error::other)?;
-    let folder = runtime.claim_folder(&namespace, &claim.name, claim.account)?;
-    let history = History { node: claim.node, ..History::default() };
-    let records = CopyRecords { name: claim.name.into(), history, ..CopyRecords::default() };
-    let workspace = Workspace { folder: folder.path, copy: Some(records), tmp: None };
-    let path = PathBuf::from(OsStr::from_bytes(question.path.get_or_insert_default()));
-
-    muster_privileges::access_files(folder.rights.as_ref(), || {
-        let top = Location { area: Area::Folder, path: PathBuf::new() };
-        if !workspace.select(Some(&path))?.absolute(&top)?.starts_with(&workspace.folder) {
-            return Err(io::Error::other(format!("{} leads out of the claim", path.display())));
-        }
-        outputs::answer(&workspace, question, writer)
     })?
 }
 

@@ -25,6 +25,7 @@ use muster_model::{
     TrainingOrder, Uid,
 };
 use muster_privileges::{Account, Confinement};
+use muster_proto::v1 as wire;
 use muster_shim::record::Launch;
 use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
@@ -169,16 +170,16 @@ pub trait Runtime: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Returns the directory of a claim, with the rights of its namespace's `account`.
+    /// Answers as for a job that has written all the files of this node's copy of a claim. Blocks.
     ///
     /// # Errors
-    /// When the name is invalid, or the node has no claims.
-    fn claim_folder(
+    /// When the name is invalid, or the claim cannot be read.
+    fn answer_for_claim(
         &self,
-        _namespace: &muster_model::Namespace,
-        _name: &str,
-        _account: Option<u32>,
-    ) -> io::Result<WorkingFolder> {
+        _claim: wire::ClaimWanted,
+        _question: wire::OutputsQuestion,
+        _output: &mut (dyn io::Write + Send),
+    ) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

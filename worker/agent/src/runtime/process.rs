@@ -10,6 +10,7 @@ mod bases;
 mod config;
 mod devices;
 mod directory;
+mod downloads;
 mod folder;
 mod gpu_access;
 mod index_hint;
@@ -45,6 +46,7 @@ use muster_model::{
     TrainingOrder, Uid,
 };
 use muster_privileges::Account;
+use muster_proto::v1 as wire;
 use muster_service::Tasks;
 use muster_shim::record::{self, LAUNCH_FILE, Launch};
 
@@ -232,26 +234,13 @@ impl Runtime for ProcessRuntime {
         merge::moved::take_over(&self.shared, moved)
     }
 
-    fn claim_folder(
+    fn answer_for_claim(
         &self,
-        namespace: &muster_model::Namespace,
-        name: &str,
-        account: Option<u32>,
-    ) -> io::Result<WorkingFolder> {
-        if name.starts_with('.') || name.contains('/') || name.is_empty() {
-            return Err(io::Error::other(format!("{name:?} is not the name of a claim")));
-        }
-        let claims = std::fs::canonicalize(&self.shared.config.claims)?.join(namespace.as_str());
-        let account = account.map_or_else(Account::anonymous, |id| {
-            Account::numeric(format!("muster-{namespace}"), id, self.shared.data.home_of(id))
-        });
-        let paths = if claims.try_exists()? { vec![claims.clone()] } else { Vec::new() };
-        let rights = self
-            .shared
-            .config
-            .isolates_users
-            .then(|| muster_privileges::Confinement::new(account, paths));
-        Ok(WorkingFolder { path: claims.join(name), sent: None, rights })
+        claim: wire::ClaimWanted,
+        question: wire::OutputsQuestion,
+        mut output: &mut (dyn io::Write + Send),
+    ) -> io::Result<()> {
+        merge::claims::answer(&self.shared, claim, question, &mut output)
     }
 
     fn trial_folder(&self, query: &LogQuery) -> io::Result<WorkingFolder> {

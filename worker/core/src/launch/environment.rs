@@ -279,7 +279,9 @@ fn variable_value(variable: Variable, inputs: &Inputs<'_>) -> String {
         Variable::LeaderHost => host_of(&address()),
         Variable::StorePort => port(inputs.opened.and_then(|opened| opened.store_port)),
         Variable::FreePort => port(inputs.opened.and_then(|opened| opened.free_port)),
-        Variable::RestartCount => spec.fence.generation.0.saturating_sub(1).to_string(),
+        Variable::RestartCount => {
+            spec.fence.generation.0.saturating_sub(1 + spec.downloads.spent_generations).to_string()
+        }
         Variable::Generation => spec.fence.generation.to_string(),
         Variable::JobUid => spec.job_uid.to_string(),
         Variable::Threads => {

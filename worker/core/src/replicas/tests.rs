@@ -55,6 +55,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        downloads: Default::default(),
         claims: Default::default(),
         metrics: None,
         account: None,

@@ -1,5 +1,6 @@
 //! Lists and downloads the files of a remote model, whatever its source.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::Path;
@@ -22,6 +23,8 @@ use super::{Error, hub, mlflow};
 use crate::task::{Listing, Remote};
 
 const CONCURRENT_FILES: usize = 4;
+/// A data set often has many small files, whose time is that of a round trip.
+const CONCURRENT_FILES_OF_MOUNT: usize = 16;
 /// How often a file is requested again without having received a byte of it.
 const MAX_RETRIES: u32 = 4;
 
@@ -80,6 +83,17 @@ impl Source {
         if source.files.is_empty() { Err(Error::Empty) } else { Ok(source) }
     }
 
+    async fn check_bucket_unchanged(&self, remote: &Remote) -> Result<(), Error> {
+        fn versions(source: &Source) -> BTreeSet<(&str, Option<&str>)> {
+            source.files.iter().map(|file| (&*file.name, file.version.as_deref())).collect()
+        }
+        let now = Self::open(&Remote { resolved: self.resolved.clone(), ..remote.clone() }).await?;
+        match versions(self).symmetric_difference(&versions(&now)).next() {
+            Some((name, _)) => Err(Error::SourceChanged((*name).to_owned())),
+            None => Ok(()),
+        }
+    }
+
     fn listing(&self) -> Listing {
         let line = |file: &RemoteFile| {
             Some(format!("{:?} {:?} {:?}\n", file.name, file.size, file.version.as_ref()?))
@@ -113,7 +127,13 @@ pub(super) async fn download(
 
     folder.expect(source.files.iter().filter_map(|file| file.size))?;
     let transfers = stream::iter(&source.files).map(|file| fetch(&source.server, file, folder));
-    let result = match transfers.buffer_unordered(CONCURRENT_FILES).try_collect::<Vec<_>>().await {
+    let concurrency = if remote.is_mount { CONCURRENT_FILES_OF_MOUNT } else { CONCURRENT_FILES };
+    let mut fetched = transfers.buffer_unordered(concurrency).try_collect::<Vec<_>>().await;
+    if remote.is_mount && matches!(source.server, Server::Bucket(_)) {
+        // A change also explains a file that could not be read.
+        fetched = source.check_bucket_unchanged(remote).await.and(fetched);
+    }
+    let result = match fetched {
         Ok(fetched) => unpack(&fetched, folder),
         // The files are kept under the version that the agent expects.
         Err(error @ (Error::Connection(_) | Error::Answer { .. } | Error::Bucket(_)))

@@ -95,7 +95,10 @@ pub(super) async fn list(
     let web = Web::new(headers)?;
     let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
     let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
-    let content = remote.settings.get(HUB_CONTENT);
+    let (repository, content) = match repository.strip_prefix("datasets/") {
+        Some(name) if name.contains('/') => (name, Some(HUB_DATASET)),
+        _ => (repository, remote.settings.get(HUB_CONTENT)),
+    };
     let (api, downloads) = if content == Some(HUB_DATASET) {
         (format!("{hub}/api/datasets/{repository}"), format!("{hub}/datasets/{repository}"))
     } else {

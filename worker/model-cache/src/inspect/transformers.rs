@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use muster_blobs::Hasher;
 use muster_model::StorageUri;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,6 +13,7 @@ use super::{Inspection, Libraries};
 
 const CONFIG: &str = "config.json";
 const ADAPTER_CONFIG: &str = "adapter_config.json";
+const BASE_WEIGHTS: &str = "muster_base.json";
 const MODULES: &str = "modules.json";
 const WEIGHTS: [&str; 4] = [
     "model.safetensors",
@@ -45,6 +47,35 @@ pub(crate) struct Transformers {
     pub(crate) has_modules: bool,
     /// The folder of an adapter's base model.
     pub(crate) base: Option<PathBuf>,
+    pub(crate) base_weights: Option<BaseWeights>,
+}
+
+/// The weights that an adapter was trained on, as `muster.trl` records them.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BaseWeights {
+    files: Vec<String>,
+    /// The digest of the files, one after the other.
+    sha256: String,
+}
+
+impl BaseWeights {
+    pub(crate) fn check(&self, folder: &Path) -> io::Result<()> {
+        let mut hasher = Hasher::default();
+        let mut buffer = vec![0; 1 << 18];
+        for path in self.files.iter().map(|name| folder.join(name)) {
+            let Some(mut file) = muster_disk::optional(&path, File::open(&path))? else { break };
+            while let length @ 1.. = file.read(&mut buffer)? {
+                hasher.update(&buffer[..length]);
+            }
+        }
+        if hasher.finish().digits() == self.sha256 {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "its weights have changed since the adapter was trained on them; restore them, or \
+             serve a copy of the adapter without {BASE_WEIGHTS}"
+        )))
+    }
 }
 
 impl Inspection {
@@ -97,6 +128,9 @@ pub(super) fn libraries(marker: &Path) -> io::Result<Libraries> {
         model.is_decoder &= adapts_decoder;
     } else {
         model.is_decoder = adapts_decoder && !model.has_modules;
+        let file = marker.with_file_name(BASE_WEIGHTS);
+        let weights = read_json(&file).and_then(|json| Ok(serde_json::from_value(json)?));
+        model.base_weights = muster_disk::optional(&file, weights)?;
         found.base_model = Some(base_address(&adapter)?);
     }
     Ok(found)

@@ -84,7 +84,7 @@ impl Provider<'_> {
     pub(super) fn receive(&self, staging: &Staging, key: Digest, uri: &str) -> bool {
         let Some(peer) = self.node.peer.as_deref() else { return false };
         let Ok(folder) = staging.empty_folder() else { return false };
-        let activity = format!("fetching the model {} from another node", without_query(uri));
+        let activity = format!("fetching {} from another node", self.subject(uri));
         let received =
             self.write(folder, self.temporary_account(Vec::new()), activity, |child, to| {
                 child.run_with_input::<()>(&Task::Receive { to }, |input, is_abandoned| {
@@ -142,7 +142,7 @@ impl Provider<'_> {
 
         // Other namespaces rely on the result, so it does not come from the job's account.
         let account = self.temporary_account(vec![lease.files.clone()]);
-        let child = self.child(account, format!("checking the model {uri}"));
+        let child = self.child(account, format!("checking {}", self.subject(uri)));
         let content = child.run(&Task::Digest(Extent::whole(&lease.files)))?;
         file.write(content)?;
         Ok(content)

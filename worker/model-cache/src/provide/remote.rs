@@ -32,6 +32,7 @@ impl Provider<'_> {
                 &mut self.provided.notices,
             ),
             is_for_transformers,
+            is_mount: self.is_mount,
             resolved: self.required_pin().and_then(|pin| pin.version.clone()),
         };
 
@@ -41,6 +42,13 @@ impl Provider<'_> {
                 Some(pin) => provider.fetch_listed(&remote, digest(json!([revision, pin.digest]))),
                 None => provider.fetch_once(&remote, revision),
             };
+            let fetched = fetched.map_err(|error| match error {
+                // The job has read this source before, so the refusal may pass.
+                TaskError::Permanent(reason) if provider.required_pin().is_some() => {
+                    TaskError::Failed(reason)
+                }
+                other => other,
+            });
             fetched.map_err(|source| remote_error(&remote, secret.as_deref(), source))
         })
     }
@@ -60,7 +68,7 @@ impl Provider<'_> {
     /// none.
     fn fetch_listed(&mut self, remote: &Remote, request: Digest) -> Result<Entry, TaskError> {
         let store = self.node.store;
-        let activity = format!("fetching the model {}", without_query(&remote.uri));
+        let activity = format!("fetching {}", self.subject(&remote.uri));
         (self.node.progress)(activity.clone());
 
         let key_of = |listing: &Listing| {
@@ -106,7 +114,9 @@ impl Provider<'_> {
         let result = self.write(store.resume(staging, key)?, account, activity, |child, to| {
             child.run(&Task::Download { remote, to, partial: version })
         });
-        if version.is_some() && matches!(result, Err(TaskError::Failed(_))) {
+        if version.is_some()
+            && matches!(result, Err(TaskError::Failed(_) | TaskError::Permanent(_)))
+        {
             let _ = store.keep_partial(staging, key);
         }
         result
@@ -143,8 +153,17 @@ fn remote_error(remote: &Remote, secret: Option<&str>, source: TaskError) -> Err
         (Some(secret), true) => format!("with the Secret {secret}"),
         (Some(secret), false) => format!("anonymously (the Secret {secret} gave no {entry})"),
         (None, true) => "with the credentials in the container's variables".to_owned(),
+        (None, false) if remote.is_mount && matches!(scheme, "s3" | "hf") => {
+            let first = if scheme == "s3" { "--secret AWS_ACCESS_KEY_ID " } else { "" };
+            format!("anonymously (`{first}--secret {entry}` passes your credentials)")
+        }
         (None, false) => format!("anonymously (no Secret with {entry} is named for it)"),
     };
     let uri = without_query(&remote.uri).to_owned();
-    Error::Remote { uri, server: server.to_owned(), credentials, source }
+    let server = server.to_owned();
+    if remote.is_mount {
+        Error::Download { uri, server, credentials, source }
+    } else {
+        Error::Remote { uri, server, credentials, source }
+    }
 }

@@ -33,7 +33,8 @@ impl Supervisor {
             self.start_store(&context)?;
             hosts::write_names(&self.launch, &self.directory, &context, self.metrics_address)?;
             log_file::extend(&self.launch.log.file, context.generation);
-            self.training.adopted(environment(&context));
+            self.training
+                .adopted(environment(&context, self.launch.spec.downloads.spent_generations));
             if let Some(recorder) = &mut self.output.curves {
                 recorder.expect_repeated_steps(wall_clock());
             }
@@ -45,12 +46,13 @@ impl Supervisor {
 }
 
 /// Returns the variables of a training process that differ between generations of the same size.
-fn environment(context: &GenerationContext) -> BTreeMap<String, String> {
+fn environment(context: &GenerationContext, spent_generations: u32) -> BTreeMap<String, String> {
+    let restarts = context.generation.0.saturating_sub(1 + spent_generations);
     let variables = [
         ("MASTER_ADDR", context.leader_address.clone()),
         ("MASTER_PORT", context.store_port.unwrap_or_default().to_string()),
         ("MUSTER_GENERATION", context.generation.to_string()),
-        ("TORCHELASTIC_RESTART_COUNT", (context.generation.0 - 1).to_string()),
+        ("TORCHELASTIC_RESTART_COUNT", restarts.to_string()),
     ];
     variables.map(|(name, value)| (name.to_owned(), value)).into()
 }

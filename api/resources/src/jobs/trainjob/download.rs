@@ -23,7 +23,7 @@ const WORKSPACE: &str = "/workspace";
 const CLAIM: &str = "initializer";
 /// A claim outlives its job. Files of two models in one folder would load as either of them, and
 /// a file that has left a data set would still be trained on. `.source` therefore has the address,
-/// followed by the files that came from it.
+/// a line that tells the fetched commit, and the files that came from there.
 const COPY: &str = r#"set -e
 mkdir -p "$2"
 if [ -f "$2/.source" ]; then
@@ -32,7 +32,7 @@ if [ -f "$2/.source" ]; then
         [ -e "$1/$file" ] || [ ! -f "$2/$file" ] || rm -f "$2/$file"
     done
 fi
-describe() (printf '%s\n' "$2"; cd "$1"; find -L . -type f)
+describe() (printf '%s\n' "$2" "mounted $MUSTER_MOUNTS"; cd "$1"; find -L . -type f)
 describe "$1" "$3" > "$2/.source"
 cp -RLf "$1"/. "$2"
 # The source may have such a file too.
@@ -124,7 +124,8 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
     // As upstream, this downloads the whole repository of a data set whose address names a folder.
     let uri = match written.strip_prefix("hf://") {
         Some(rest) if content == "dataset" && !rest.contains(':') => {
-            format!("hf://{}", rest.split('/').take(2).collect::<Vec<_>>().join("/"))
+            let count = if rest.starts_with("datasets/") { 3 } else { 2 };
+            format!("hf://{}", rest.split('/').take(count).collect::<Vec<_>>().join("/"))
         }
         _ => written,
     };

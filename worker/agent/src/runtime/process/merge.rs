@@ -5,6 +5,7 @@
 //! replica is not ready before its node has done so, and no rank starts before all are ready.
 
 mod checkpoints;
+pub(super) mod claims;
 mod copy;
 mod files;
 pub(super) mod mounted;

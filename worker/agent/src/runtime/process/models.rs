@@ -45,19 +45,26 @@ pub(super) async fn provide(
     let guard = match Arc::clone(&lock).try_lock_owned() {
         Ok(guard) => guard,
         Err(_) => {
-            shared.report_progress(key, "waiting for its model".to_owned());
+            let what = if spec.role.pod.is_service() { "its model" } else { "what it mounts" };
+            shared.report_progress(key, format!("waiting for {what}"));
             lock.lock_owned().await
         }
     };
 
     let cancel = cancel_guard.0.clone();
-    let account = chosen.as_ref().map(|chosen| chosen.account.clone());
+    let rights = chosen.as_ref().map(|chosen| {
+        let mut rights =
+            isolation::file_rights(&shared.data, &spec.job_uid, chosen.account.clone());
+        rights.paths.extend_from_slice(&chosen.cached_paths);
+        rights
+    });
+    let peer = spec.downloads.holder.clone().or_else(|| spec.fetch_from.clone());
     let task_shared = Arc::clone(shared);
     let providing = tokio::task::spawn_blocking(move || {
         let shared = task_shared;
         let _guard = guard;
         let data = &shared.data;
-        let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
+
         let gather = |source: &OutputsSource, path: &str, folder: &Path| {
             let gathering = Box::pin(mounted::gather(&shared, source, path, folder));
             let cancelled = async {
@@ -82,11 +89,12 @@ pub(super) async fn provide(
             variables: &shared.config.model_variables,
             isolates_users: shared.config.isolates_users,
             rights: rights.as_ref(),
-            peer: spec.fetch_from.as_deref().and_then(|address| shared.images.peer(address)),
+            peer: peer.as_deref().and_then(|address| shared.images.peer(address)),
             unpack_folder: &|spec, folder, target| {
                 let unpacked = shared.images.materialize_folder(spec, folder, None, target);
                 unpacked.map_err(|error| error.reason)
             },
+            fetch_data_set: &|id, node| shared.images.data_set(id, node),
             is_cancelled: &|| cancel.is_cancelled(),
             progress: &|text| shared.report_progress(key, text),
         };
@@ -115,7 +123,7 @@ pub(super) async fn provide(
         shared.emit(key, EventKind::Notice { text }).await;
     }
     if let Some(chosen) = chosen {
-        chosen.cached_paths = provided.paths;
+        chosen.cached_paths.extend(provided.paths);
     }
 
     in_place.extend(provided.in_place);

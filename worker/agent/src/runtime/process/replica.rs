@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::{Observation, Update};
+use muster_model::downloads::DownloadMode;
 use muster_model::{Exit, ExitStatus, LaunchSpec, Millis};
 use muster_models::InPlaceModel;
 use muster_service::Backoff;
@@ -20,6 +21,7 @@ use tracing::warn;
 
 use super::account::{self, ReplicaAccount};
 use super::directory::{self, connect};
+use super::downloads;
 use super::folder;
 use super::gpu_access;
 use super::index_hint;
@@ -200,13 +202,26 @@ impl Replica {
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
 
+        let only_downloads = spec.downloads.mode == DownloadMode::Released;
         let prepared = async {
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
             let spec = Box::pin(self.prepare_folder(spec, chosen.as_ref())).await?;
             let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
-            let (spec, leases) =
-                models::provide(&self.shared, self.key, spec, chosen.as_mut(), in_place).await?;
+            let (spec, leases) = Box::pin(downloads::provide(
+                &self.shared,
+                self.key,
+                spec,
+                chosen.as_mut(),
+                in_place,
+            ))
+            .await?;
+            if only_downloads {
+                let ready = Observation::Ready { store_port: None, free_port: None };
+                self.shared.observe(self.key, ready).await;
+                // The leases keep the files in the cache until the other nodes have theirs.
+                std::future::pending::<()>().await;
+            }
             let spec =
                 super::inputs::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =

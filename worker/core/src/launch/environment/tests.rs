@@ -50,6 +50,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        downloads: Default::default(),
         claims: Default::default(),
         metrics: None,
         account: None,

@@ -3,18 +3,21 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_blobs::{BlobChunk, Chunks, Source};
 use muster_disk::{FileSystem, human_size};
-use muster_folders::outputs::{self, Answer, Download, Holder, JobNodes, Node, Rivals, Workspace};
+use muster_folders::outputs::{
+    self, Answer, Download, Holder, JobNodes, Listing, Node, Rivals, Workspace,
+};
 use muster_folders::tree::chunks::write_stream;
 use muster_model::{OutputsPeer, OutputsSource};
 use muster_models::TaskError;
 use muster_outputs::Output;
 use muster_outputs::versions::Kind;
 use muster_proto::v1 as wire;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::Status;
 
@@ -24,6 +27,7 @@ use crate::runtime::process::shared::Shared;
 
 /// How long a node may take to accept a question. The reader limits the time for its answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why the outputs of a job were not gathered.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +77,17 @@ pub(in crate::runtime::process) async fn gather(
     };
     let listing = job.list_path(inside).await?;
     listing.require_complete()?;
+    download(listing, inside, folder, drop).await
+}
 
+/// Copies the listing of the path `inside` into the empty directory `folder`. `progress` gets
+/// texts such as `1 MiB of 2 GiB`. Returns warnings.
+pub(super) async fn download(
+    listing: Listing,
+    inside: &Path,
+    folder: &Path,
+    progress: impl Fn(String) + Send + Sync + 'static,
+) -> Result<Vec<String>, Error> {
     let needed = listing.outputs.iter().map(Output::size).sum();
     let spare = FileSystem::of(folder)?.spare();
     if needed > spare {
@@ -86,7 +100,16 @@ pub(in crate::runtime::process) async fn gather(
         _ => folder.to_owned(),
     };
     let mut warnings = listing.warnings();
-    let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes: Arc::new(drop) };
+    let counted = Mutex::new((0, Instant::now()));
+    let on_bytes = Arc::new(move |bytes| {
+        let (done, shown_at) = &mut *counted.lock();
+        *done += bytes as u64;
+        if shown_at.elapsed() >= PROGRESS_INTERVAL {
+            *shown_at = Instant::now();
+            progress(format!("{} of {}", human_size(*done), human_size(needed)));
+        }
+    });
+    let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes };
     let downloaded = download.run(listing).await?;
     if !downloaded.gaps.is_empty() {
         return Err(outputs::Error::Incomplete(downloaded.gaps).into());
@@ -116,20 +139,31 @@ fn node(shared: &Arc<Shared>, source: &OutputsSource, name: &str, peer: &Outputs
         generation: peer.generation.0,
         must_have_copy: true,
     };
-    Node { record, holder: Arc::new(Peer(copy)) }
+    Node { record, holder: Arc::new(Peer { copy, claim: None }) }
 }
 
-/// A node with outputs, or `None` if it cannot be asked.
-struct Peer(Option<RemoteCopy>);
+/// A node with the outputs of a job, or with a claim.
+pub(super) struct Peer {
+    /// `None` if the node cannot be asked.
+    pub(super) copy: Option<RemoteCopy>,
+    pub(super) claim: Option<wire::ClaimWanted>,
+}
 
 impl Holder for Peer {
     fn ask(&self, question: wire::OutputsQuestion) -> Answer {
-        let copy = self.0.clone();
+        let copy = self.copy.clone();
+        let question = match self.claim.clone() {
+            None => Question::Outputs(question.encode_to_vec()),
+            claim => {
+                let call = wire::FilesCall { claim, outputs: Some(question), ..Default::default() };
+                Question::Claim(call.encode_to_vec())
+            }
+        };
         let opening = async move {
             let copy = copy.ok_or_else(|| {
                 io::Error::other("its agent is unreachable, serves no files, or is older than 0.5")
             })?;
-            let chunks = copy.get(Question::Outputs(question.encode_to_vec()), CONNECT_TIMEOUT);
+            let chunks = copy.get(question, CONNECT_TIMEOUT);
             let chunks = chunks.await.map_err(io::Error::other)?;
             let failed = |status: Status| io::Error::other(status.message().to_owned());
             Ok::<_, io::Error>(chunks.map_ok(|chunk| chunk.data).map_err(failed))

@@ -25,7 +25,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::copy::{FolderCopy, Inventory};
-use super::{Error, checkpoints, mounted};
+use super::{Error, checkpoints, claims, mounted};
 use crate::runtime::process::directory::is_safe_component;
 use crate::runtime::process::shared::Shared;
 
@@ -58,6 +58,8 @@ pub(super) enum Question {
     Checkpoints(Vec<String>),
     /// An encoded `OutputsQuestion` of a job that mounts these outputs.
     Outputs(Vec<u8>),
+    /// An encoded `FilesCall` of a job that reads a claim of this node.
+    Claim(Vec<u8>),
 }
 
 /// This node's copies, as a source for other agents.
@@ -70,6 +72,9 @@ impl Source for CopySource {
         let Some(Request { job, name, question }) = parse(&request.selection) else {
             return Err(Status::invalid_argument("this version does not know that request"));
         };
+        if let Question::Claim(call) = question {
+            return Ok(claims::answer_agent(Arc::clone(&self.0), call));
+        }
         let copy = Arc::new(FolderCopy::open(&self.0, job, name));
 
         if let Question::Files(paths) = question {
