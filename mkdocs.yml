@@ -102,6 +102,7 @@ nav:
       - reference/python.md
       - Training:
           - reference/training/running.md
+          - reference/runs.md
           - reference/training/environments.md
           - reference/training/checkpoints.md
           - reference/training/checkpoint-storage.md

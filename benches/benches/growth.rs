@@ -1,6 +1,7 @@
 //! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start,
 //! its memory and `muster get` with 100,000 finished jobs. It also measures how long the web page
-//! takes to sort 10,000 jobs. An argument of `trials`, `jobs` or `sorting` runs only that part.
+//! takes to sort 10,000 jobs. The jobs in the page are earlier runs. An argument of `trials`, `jobs`
+//! or `sorting` runs only that part.
 
 use std::fs;
 use std::sync::{Arc, Mutex};
@@ -57,8 +58,8 @@ fn trials(experiments: usize, trials: usize) {
     );
 }
 
-/// Runs jobs on a simulated agent until all have finished.
-fn run_jobs(cluster: &Cluster, jobs: usize) {
+/// Runs jobs on a simulated agent until all have finished. `keep_run` makes them earlier runs.
+fn run_jobs(cluster: &Cluster, jobs: usize, keep_run: bool) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -97,6 +98,14 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
         until_within(BATCH_TIMEOUT, "the jobs have finished", || {
             (record.lock().expect("no thread panics").finished == end).then_some(())
         });
+        if keep_run {
+            for name in (first..end).map(|number| format!("job-{number}")) {
+                let request = api::DeleteRequest { name, keep_run, ..Default::default() };
+                until("the job has stopped", || {
+                    runtime.block_on(client.delete(request.clone())).ok()
+                });
+            }
+        }
     }
 
     // The coordinator archives jobs every 5 s.
@@ -110,7 +119,7 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
 
 fn finished_jobs(jobs: usize) {
     let mut cluster = Cluster::start(0, "");
-    run_jobs(&cluster, jobs);
+    run_jobs(&cluster, jobs, false);
     let before = coordinator_megabytes(&cluster);
     let mut starts = Samples::default();
     let mut lists = Samples::default();
@@ -153,7 +162,7 @@ fn sorting(jobs: usize) {
         return;
     };
     let cluster = Cluster::start(0, "");
-    run_jobs(&cluster, jobs);
+    run_jobs(&cluster, jobs, true);
     let mut web = cluster.muster(&["web", "--no-open", "-o", "json"]);
     web.env("MUSTER_DATA_DIR", cluster.path().join("coordinator"));
     web.env_remove("MUSTER_SERVER").env_remove("MUSTER_TOKEN_FILE");
@@ -168,7 +177,7 @@ fn sorting(jobs: usize) {
     let first_rows = start.elapsed().as_secs_f64();
     tab.wait_for_text("h1", &format!("There are {jobs} jobs"));
     let all_rows = start.elapsed().as_secs_f64();
-    println!("{jobs} finished jobs in the web page");
+    println!("{jobs} earlier runs in the web page");
     println!("  the first visit has rows after {first_rows:.1} s, and all after {all_rows:.1} s");
 
     for title in ["Name", "Duration", "seed"] {
@@ -180,7 +189,12 @@ fn sorting(jobs: usize) {
         println!("  from a click on {title} to the sorted rows: {samples}");
     }
     // An odd number of clicks sorts in ascending order, and the oldest job has the lowest seed.
-    assert_eq!(tab.run("document.querySelector('td.name a').innerText"), "job-0");
+    assert_eq!(tab.run("document.querySelector('td.name a').innerText"), "job-0@1");
+
+    for command in [&["get"][..], &["get", "runs"], &["disk", "prune", "--outputs"]] {
+        let took = timed(&mut cluster.muster(command)).0;
+        println!("  muster {}: {:.2} s", command.join(" "), took.as_secs_f64());
+    }
 }
 
 fn main() {

@@ -1,174 +1,164 @@
-//! The runs of `muster run -- PROGRAM`: those whose jobs exist, and earlier ones from the data
-//! directory.
+//! The list of runs: current jobs, the earlier runs that the cluster keeps, and those of which only
+//! the history in the data directory is left.
 
 pub(crate) mod history;
 pub(crate) mod record;
+pub(crate) mod table;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_model::ErrorCode;
-use serde_json::{Value, json};
+use muster_model::annotations::JobOptions;
+use muster_model::{ErrorCode, RunNumber};
+use serde_json::Value;
 
 use self::history::{RunHistory, StoredRun};
 use self::record::Record;
-use crate::args::{Format, Global};
+use crate::args::Global;
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::age;
-use crate::output::{
-    TableOptions, TextTable, elapsed, line, print_list, print_message, print_rows, print_value,
-};
+use crate::output::{age, print_message};
 
 /// The type name for runs in `muster get`.
 pub(crate) const RESOURCE_TYPE: &str = "runs";
-/// How many runs `muster get` lists below the jobs.
-const MAX_RECENT_RUNS: usize = 10;
-/// The maximum width of a command in a table.
-const MAX_COMMAND_WIDTH: usize = 60;
+/// How many jobs that have ended are searched for the last run, or the one before another.
+const MAX_SEARCHED: u32 = 100;
 
-/// `muster get runs`
-pub(crate) async fn print(client: &Client, global: &Global, format: Format) -> Result<(), Failure> {
-    let jobs = client.list(jobs_request(global)).await?.items;
-    let runs = all_runs(global, &jobs)?;
-    match format {
-        Format::Table | Format::Wide if runs.is_empty() => print_message("nothing found"),
-        Format::Table | Format::Wide => print_rows(&table(&runs, format)),
-        Format::Name => runs.iter().for_each(|stored| line(format!("run/{}", stored.run.name))),
-        Format::Json | Format::Yaml => {
-            let items = runs.iter().map(to_json).collect::<Result<Vec<_>, _>>()?;
-            print_value(&json!({"kind": "List", "items": items}), format)?;
-        }
-    }
-    Ok(())
+/// One submission of a program or a manifest.
+pub(crate) struct Run {
+    pub(crate) record: Record,
+    /// `None` once the cluster has deleted it.
+    pub(crate) job: Option<RunJob>,
+    /// This machine's copy of its output.
+    pub(crate) log: Option<PathBuf>,
 }
 
-/// Prints jobs, and the most recent runs below them.
-pub(crate) fn print_jobs_and_runs(
+/// What the cluster has of a run.
+pub(crate) struct RunJob {
+    pub(crate) reference: api::Ref,
+    pub(crate) summary: api::JobSummary,
+    /// The name that `muster run -- PROGRAM` has given it, without a suffix such as `-2`.
+    pub(crate) program: Option<String>,
+}
+
+impl Run {
+    /// Returns the name that stays with it, such as `train@2`, if the cluster keeps it.
+    pub(crate) fn id(&self) -> Option<String> {
+        let number = self.job.as_ref()?.summary.run_number?;
+        Some(format!("{}@{number}", self.record.name))
+    }
+
+    /// Returns its job, unless a later run has taken its name.
+    pub(crate) fn current_job(&self) -> Option<&RunJob> {
+        self.job.as_ref().filter(|job| !is_earlier_run(&job.reference))
+    }
+
+    fn has_output(&self) -> bool {
+        self.log.is_some() || self.job.is_some() && self.record.started_ms.is_some()
+    }
+}
+
+/// Whether a reference that the coordinator has sent is that of a job that was replaced.
+pub(crate) fn is_earlier_run(job: &api::Ref) -> bool {
+    RunNumber::split(&job.name).1.is_some()
+}
+
+/// Selects runs of the namespace.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Filter<'a> {
+    /// The name under which they were submitted.
+    pub(crate) name: Option<&'a str>,
+    /// Asks the cluster only for this many of those that have ended last.
+    pub(crate) max_ended: Option<u32>,
+}
+
+/// Returns the request for the jobs of all runs in the namespace.
+pub(crate) fn request(global: &Global) -> api::ListRequest {
+    api::ListRequest {
+        kind: "jobs".to_owned(),
+        namespace: global.namespace.clone(),
+        skip_owned: true,
+        as_runs: true,
+        ..api::ListRequest::default()
+    }
+}
+
+/// Returns runs, the newest first.
+pub(crate) async fn list(
+    client: &Client,
     global: &Global,
-    jobs: &[api::Object],
-    options: TableOptions,
-) -> Result<(), Failure> {
-    let mut runs = all_runs(global, jobs)?;
-    runs.truncate(MAX_RECENT_RUNS);
-    if runs.is_empty() {
-        return print_list(jobs, options);
-    }
-    if !jobs.is_empty() {
-        print_list(jobs, options)?;
-        line("");
-    }
-    print_rows(&table(&runs, options.format));
-    Ok(())
-}
+    filter: Filter<'_>,
+) -> Result<Vec<Run>, Failure> {
+    let stored = match filter.name {
+        Some(name) => RunHistory::of(global, &global.namespace, name)?.runs()?,
+        None => RunHistory::all(global, &global.namespace)?,
+    };
+    let key = |record: &Record| (Reverse(record.created_ms), record.name.clone());
+    let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (key(&it.run), it)).collect();
 
-/// The source of the output that `muster logs` shows without a name.
-pub(crate) enum LastRun {
-    Job(api::Ref),
-    /// The output of a run whose job is gone.
-    File(PathBuf),
-}
-
-/// Finds the most recent run of a program or a manifest, and tells the user which one it is.
-pub(crate) async fn last(client: &Client, global: &Global) -> Result<LastRun, Failure> {
-    let request =
-        api::ListRequest { max_ended: Some(100), skip_owned: true, ..jobs_request(global) };
-    let mut jobs = Vec::new();
-    for job in client.list(request).await?.items {
+    let job = filter.name.unwrap_or_default().to_owned();
+    let request = api::ListRequest { job, max_ended: filter.max_ended, ..request(global) };
+    let mut runs = Vec::new();
+    for object in client.list(request).await?.items.into_iter().rev() {
+        let manifest: Value = decode(&object.json)?;
         // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
-        if !decode::<Value>(&job.json)?["metadata"]["ownerReferences"].is_array() {
-            jobs.push(job);
+        if manifest["metadata"]["ownerReferences"][0].is_object() {
+            continue;
         }
+        let Some(record) = Record::read(&object, &manifest) else { continue };
+
+        let job = RunJob {
+            reference: object.r#ref.unwrap_or_default(),
+            summary: object.summary.unwrap_or_default(),
+            program: JobOptions::of(&manifest).run.map(str::to_owned),
+        };
+        let log = stored.remove(&key(&record)).and_then(|stored| stored.log);
+        runs.push(Run { record, job: Some(job), log });
     }
 
-    let created = |job: &api::Object| job.summary.as_ref().map_or(0, |summary| summary.created_ms);
-    let newest = jobs.iter().max_by_key(|job| created(job));
-    let stored = RunHistory::all(global, &global.namespace)?.into_iter();
-    let stored = stored.filter_map(|stored| Some((stored.run, stored.log?)));
-    let stored = stored.max_by_key(|(run, _)| run.created_ms);
-    match (newest, stored) {
-        (Some(job), stored)
-            if stored.as_ref().is_none_or(|(run, _)| run.created_ms < created(job)) =>
-        {
-            let reference = job.r#ref.clone().unwrap_or_default();
-            let command = Record::of(job)?.map(|run| format!(": {}", run.command_line()));
-            print_message(format!(
-                "the last run is {}{}",
-                reference.name,
-                command.unwrap_or_default()
-            ));
-            Ok(LastRun::Job(reference))
-        }
-        (_, Some((run, file))) => {
-            let command = run.command_line();
-            let ago = age(run.created_ms);
-            print_message(format!(
-                "the last run with output was {}, {ago} ago: {command}",
-                run.name
-            ));
-            Ok(LastRun::File(file))
-        }
-        _ => Err(Failure::refused(
-            ErrorCode::NOT_FOUND,
-            format!("there is no job in the namespace {}", global.namespace),
-        )),
+    for StoredRun { run, log } in stored.into_values() {
+        runs.push(Run { record: run, job: None, log });
     }
-}
-
-fn jobs_request(global: &Global) -> api::ListRequest {
-    let kind = "jobs".to_owned();
-    let namespace = global.namespace.clone();
-    api::ListRequest { kind, namespace, ..api::ListRequest::default() }
-}
-
-/// Returns all runs, newest first.
-fn all_runs(global: &Global, jobs: &[api::Object]) -> Result<Vec<StoredRun>, Failure> {
-    let mut runs = RunHistory::all(global, &global.namespace)?;
-    for job in jobs {
-        runs.extend(Record::of(job)?.map(|run| StoredRun { run, log: None }));
-    }
-    runs.sort_by_key(|stored| std::cmp::Reverse(stored.run.created_ms));
+    runs.sort_by_key(|run| Reverse(run.record.created_ms));
     Ok(runs)
 }
 
-fn table(runs: &[StoredRun], format: Format) -> TextTable {
-    let is_wide = format == Format::Wide;
-    let mut header = vec!["RUN", "RESULT", "DURATION", "AGE", "COMMAND"];
-    if is_wide {
-        header.extend(["DIRECTORY", "DETAIL"]);
-    }
-    let row = |StoredRun { run, .. }: &StoredRun| {
-        let mut command = run.command_line();
-        if !is_wide && command.chars().count() > MAX_COMMAND_WIDTH {
-            command = command.chars().take(MAX_COMMAND_WIDTH - 3).chain("...".chars()).collect();
-        }
-        let duration = run.duration().map_or("-".to_owned(), format_duration);
-        let mut row =
-            vec![run.name.clone(), run.phase.clone(), duration, age(run.created_ms), command];
-        if is_wide {
-            let detail = run.detail.lines().next().unwrap_or_default();
-            row.extend([run.directory.clone(), detail.to_owned()]);
-        }
-        row
+/// Finds the run that `muster logs` shows without a name, and tells the user which one it is.
+pub(crate) async fn last(client: &Client, global: &Global) -> Result<Run, Failure> {
+    let runs = list(client, global, Filter { name: None, max_ended: Some(MAX_SEARCHED) }).await?;
+    let Some(run) = runs.into_iter().find(|run| run.current_job().is_some() || run.has_output())
+    else {
+        let message = format!("there is no job in the namespace {}", global.namespace);
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     };
-    TextTable { header, rows: runs.iter().map(row).collect() }
+
+    let name = &run.record.name;
+    let command = run.record.command_line();
+    print_message(match run.current_job() {
+        Some(RunJob { program: Some(_), .. }) => format!("the last run is {name}: {command}"),
+        Some(_) => format!("the last run is {name}"),
+        None => {
+            let name = run.id().unwrap_or_else(|| name.clone());
+            let ago = age(run.record.created_ms);
+            format!("the last run with output was {name}, {ago} ago: {command}")
+        }
+    });
+    Ok(run)
 }
 
-/// Formats a duration, with tenths of a second if it is short.
-fn format_duration(span: Duration) -> String {
-    if span < Duration::from_secs(10) {
-        format!("{:.1}s", span.as_secs_f64())
-    } else {
-        elapsed(span)
-    }
-}
+/// Finds the last run with output before the job or the run of this name.
+pub(crate) async fn previous(
+    client: &Client,
+    global: &Global,
+    name: &str,
+) -> Result<Option<Run>, Failure> {
+    let (job_name, number) = RunNumber::split(name);
+    let max_ended = number.is_none().then_some(MAX_SEARCHED);
+    let runs = list(client, global, Filter { name: Some(job_name), max_ended }).await?;
 
-fn to_json(stored: &StoredRun) -> Result<Value, Failure> {
-    let mut value = serde_json::to_value(&stored.run).map_err(std::io::Error::other)?;
-    let duration = stored.run.duration().and_then(|span| u64::try_from(span.as_millis()).ok());
-    value["durationMs"] = duration.into();
-    // Null for a job that still exists, whose output `muster logs` shows.
-    value["output"] = stored.log.as_ref().map(|file| file.to_string_lossy()).into();
-    Ok(value)
+    let position = runs.iter().position(|run| run.id().as_deref() == Some(name));
+    let mut before = runs.into_iter().skip(position.map_or(0, |position| position + 1));
+    Ok(before.find(|run| run.current_job().is_none() && run.has_output()))
 }

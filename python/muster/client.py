@@ -84,42 +84,54 @@ def run(
     return Job(name, namespace=namespace)
 
 
-def runs(*, namespace: str | None = None) -> list[Run]:
-    """Returns the runs that `muster get runs` lists, newest first, as rows for pandas."""
+def runs(name: str | None = None, *, namespace: str | None = None) -> list[Run]:
+    """Returns the runs that `muster get runs` lists, newest first, as rows for pandas.
+
+    `pandas.json_normalize(muster.runs())` gives each parameter and each metric a column.
+
+    Args:
+        name: A job name, such as `train`. The default is all.
+        namespace: The namespace of the runs. The default is that of the command.
+    """
+    names = [] if name is None else [name]
     return [
         Run(
-            name=item["name"],
+            name=item["run"] or item["name"],
             phase=item["phase"],
             created=datetime.fromtimestamp(item["createdMs"] / 1000, timezone.utc),
             seconds=None if item["durationMs"] is None else item["durationMs"] / 1000,
             command=shlex.join(item["command"]),
             directory=item["directory"],
             detail=item["detail"],
+            parameters=item["parameters"],
+            metrics={key: float(value) for key, value in (item["metrics"] or {}).items()},
         )
-        for item in json.loads(call(namespace, "get", "runs", "--output=json"))["items"]
+        for item in json.loads(call(namespace, "get", "-ojson", "--", "runs", *names))["items"]
     ]
 
 
 class Job:
-    """An existing job. Once a later run has replaced it, its methods raise `NotFoundError`.
+    """One run of a job. It stays the same run when a later one takes the job's name.
 
     Args:
-        name: `NAME` or `KIND/NAME`.
+        name: `NAME`, `KIND/NAME`, or a run such as `train@2`.
         namespace: The job's namespace. The default is that of the command.
     """
 
     def __init__(self, name: str, *, namespace: str | None = None) -> None:
         target = name if "/" in name else f"jobs/{name}"
-        found = json.loads(call(namespace, "get", "--output=json", "--", target))
-        self.name = str(found["metadata"]["name"])
-        """The job's name."""
-        self.namespace = str(found["metadata"]["namespace"])
+        found = json.loads(call(namespace, "explain", "--output=json", "--", target))
+        self.name = str(found["name"]).partition("@")[0]
+        """The name under which the job was submitted."""
+        self.run = f"{self.name}@{found['runNumber']}" if found["runNumber"] else self.name
+        """The name of this run, such as `train@2`, or the job's if the cluster cannot keep it."""
+        self.namespace = str(found["namespace"])
         """The job's namespace."""
-        self._uid = str(found["metadata"]["uid"])
-        self._target = f"{found['kind'].lower()}/{self.name}"
+        self._uid = str(found["uid"])
+        self._target = f"{found['kind'].lower()}/{self.run}"
 
     def __repr__(self) -> str:
-        return f"Job({self.name!r}, namespace={self.namespace!r})"
+        return f"Job({self.run!r}, namespace={self.namespace!r})"
 
     def wait(self, timeout: float | None = None) -> None:
         """Waits until the job has succeeded. An interrupt ends only the wait.
@@ -153,7 +165,7 @@ class Job:
         text = self._read("curves", "--csv", "--", self._target, *names)
         return [
             Point(
-                job=self.name,
+                job=self.run,
                 name=_FORMULA_ESCAPE.sub("", row["name"]),
                 axis=row["axis"],
                 step=int(row["step"]),
@@ -170,7 +182,7 @@ class Job:
             path: A file or folder in the job's working directory. The default is all outputs.
             to: An existing directory, or the name of the copy.
         """
-        source = f"job://{self.name}" if path is None else f"{self._target}:{path}"
+        source = f"job://{self.run}" if path is None else f"{self._target}:{path}"
         # A relative path with a colon would name a job.
         copied = self._read("cp", "--output=json", source, str(Path(to).absolute()))
         return Path(json.loads(copied)["to"])
@@ -181,7 +193,7 @@ class Job:
         call(self.namespace, "delete", self._target)
 
     def _read(self, verb: str, *arguments: str) -> str:
-        # Commands take names, and another run can take this one at any time.
+        # Commands take names, and another run can take that of a deleted one.
         self._require_same_job()
         output = call(self.namespace, verb, *arguments)
         self._require_same_job()
@@ -189,7 +201,7 @@ class Job:
 
     def _require_same_job(self) -> None:
         if Job(self._target, namespace=self.namespace)._uid != self._uid:
-            message = f"a later run has replaced {self.name}; give each run its own name"
+            message = f"{self.run} has been deleted, and another run has its name"
             raise NotFoundError(message, NOT_FOUND)
 
 
@@ -210,7 +222,9 @@ class Point(TypedDict):
 class Run(TypedDict):
     """A run, with the keys `name`, `phase`, `created`, `seconds`, `command`, `directory`, `detail`.
 
-    `seconds` is `None` if it never started, and `detail` is the reason for a failure.
+    `seconds` is `None` if it never started, and `detail` is the reason for a failure. `parameters`
+    has the options of its command, and `metrics` the last values of its curves. A run that the
+    cluster no longer has lacks its metrics, and the number in its name.
     """
 
     name: str
@@ -220,3 +234,5 @@ class Run(TypedDict):
     command: str
     directory: str
     detail: str
+    parameters: dict[str, str]
+    metrics: dict[str, float]

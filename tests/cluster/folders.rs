@@ -88,10 +88,9 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
 
     run("truncate -s 5G model.pt").ok();
     let uid = instance.object("train")["metadata"]["uid"].clone();
-    let refused = run("true");
-    assert_eq!(refused.code, 3, "{refused:#?}");
-    assert!(refused.stderr.contains("train is not replaced"), "{refused:#?}");
-    assert_eq!(instance.object("train")["metadata"]["uid"], uid);
+    let large = run("true").ok();
+    assert!(large.stderr.contains("the files of train@3 stay on its nodes"), "{large:#?}");
+    assert_eq!(instance.object("train@3")["metadata"]["uid"], uid);
     assert_eq!(saved(), ["first\n"]);
 }
 

@@ -1,5 +1,6 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
+mod earlier_runs;
 pub(crate) mod private_tmp;
 
 use std::path::PathBuf;

@@ -9,6 +9,7 @@ mod browser;
 mod clocks;
 mod closed_network;
 mod curves;
+mod earlier_runs;
 mod examples;
 mod fine_tuning;
 mod folder_copies;

@@ -217,6 +217,7 @@ pub(crate) fn to_json(item: &api::DataItem) -> Value {
         "node": text(&item.node),
         "owner": text(&item.owner),
         "size": item.bytes,
+        "isOfEarlierRuns": item.is_of_earlier_runs,
         "state": state_name(item),
         "onlyCopy": item.is_only_copy,
         "secondary": item.is_secondary,

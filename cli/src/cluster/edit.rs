@@ -8,6 +8,7 @@ use super::submit::{ApplyOptions, refused, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::json::decode;
+use crate::runs::is_earlier_run;
 use crate::target::{Target, get_request};
 
 /// How many times to try an edit that fails with a conflict.
@@ -59,6 +60,14 @@ async fn try_edit(
     let request = get_request(&target.kind, namespace, &target.name);
 
     let object = client.get(request).await?;
+    let name = &target.name;
+    if object.r#ref.as_ref().is_some_and(is_earlier_run) {
+        let message = format!(
+            "{name} is an earlier run, and cannot be changed; `muster run --from {name}` repeats \
+             it, and `muster run --resume {name} -- PROGRAM` continues from its checkpoints"
+        );
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
+    }
     let mut job: Value = decode(&object.json)?;
 
     let phase = object.summary.unwrap_or_default().phase();

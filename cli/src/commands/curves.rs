@@ -16,7 +16,7 @@ use super::experiment::summary::sparkline;
 use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
-use crate::output::{TextTable, line, print_message, print_rows, print_value, printable};
+use crate::output::{TextTable, line, print_message, print_rows, print_value, printable, rounded};
 use crate::resolve;
 use crate::target::Target;
 
@@ -206,12 +206,6 @@ fn sketch(curve: &Curve) -> String {
         points.iter().map(|point| point.value()).filter(|value| value.is_finite()).reduce(f64::max)
     });
     sparkline(&highest.collect::<Vec<_>>())
-}
-
-/// Formats a number with at most six significant digits.
-fn rounded(value: f64) -> String {
-    let rounded: f64 = format!("{value:.5e}").parse().unwrap_or(value);
-    format!("{rounded:?}").trim_end_matches(".0").to_owned()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use crate::files;
 use crate::jobs::outputs;
 use crate::output::{line, print_message};
 use crate::resolve::{Family, Intent, resolve};
+use crate::runs::history::RunHistory;
 use crate::target::{Target, is_job, is_type};
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
@@ -83,6 +84,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
             }
             Err(error) => return Err(error.into()),
         };
+        RunHistory::forget(global, &deleted)?;
         if !args.no_wait {
             wait_until_gone(&client, &deleted).await?;
         }

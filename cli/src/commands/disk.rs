@@ -3,9 +3,11 @@
 pub(crate) mod args;
 mod caches;
 mod change;
+mod prune;
 mod report;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use muster_client::api;
 
@@ -21,6 +23,7 @@ pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failur
     let args = match &args.command {
         Some(DiskCommand::Move(args)) => return change::relocate(global, args).await,
         Some(DiskCommand::Delete(args)) => return change::delete(global, args).await,
+        Some(DiskCommand::Prune(args)) => return prune::run(global, args).await,
         Some(DiskCommand::List(args)) => args,
         None => &args.list,
     };
@@ -30,6 +33,7 @@ pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failur
     if !asks_for_cluster && !is_workstation(global)? {
         caches::print(global, format)?;
         if matches!(format, Format::Table | Format::Wide) {
+            mention_earlier_runs(global).await;
             print_message("`muster disk --cluster` shows claims, homes and logs by node and team");
         }
         return Ok(ExitCode::SUCCESS);
@@ -56,6 +60,16 @@ pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failur
         print_message(format!("no node named {node} has data that is shown to you"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The caches of a machine are shown also while its coordinator is down.
+async fn mention_earlier_runs(global: &Global) {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let Ok(client) = connect(global) else { return };
+    let request = api::ListDataRequest { refresh: true, ..api::ListDataRequest::default() };
+    if let Ok(Ok(listing)) = tokio::time::timeout(TIMEOUT, client.data(request)).await {
+        report::mention_earlier_runs(&listing);
+    }
 }
 
 /// Whether this machine uses a cluster, and has no agent or coordinator of its own.

@@ -90,6 +90,8 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             "kind": reference.kind,
             "namespace": reference.namespace,
             "name": reference.name,
+            "uid": reference.uid,
+            "runNumber": summary.run_number,
             "phase": summary.phase,
             "gangPhase": summary.gang_phase,
             "attempt": summary.attempt,

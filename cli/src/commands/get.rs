@@ -9,6 +9,7 @@ use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
+use muster_model::JobName;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
@@ -31,8 +32,8 @@ const MAX_ENDED_JOBS: u32 = 20;
 pub(crate) struct Get {
     /// TYPE[,TYPE...] [NAME...], TYPE/NAME... or one NAME; by default, jobs of all kinds and the
     /// most recent runs of programs. Types have the same names as in kubectl, such as pytorchjobs,
-    /// pods, cm or roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs
-    /// of `muster run -- PROGRAM`.
+    /// pods, cm or roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs,
+    /// such as train@2, with their metrics.
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) what: Vec<String>,
     /// List objects in all namespaces.
@@ -62,13 +63,17 @@ pub(super) async fn run_for(global: &Global, kind: &str, args: Get) -> Result<Ex
 
 pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure> {
     let format = args.output.output;
-    if args.what == [runs::RESOURCE_TYPE] {
+    if args.what.len() <= 2 && args.what.first().is_some_and(|word| word == runs::RESOURCE_TYPE) {
         if args.watch || args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty() {
             return Err(Failure::usage(
                 "runs cannot be filtered or watched; only -n and -o apply to them",
             ));
         }
-        runs::print(&connect(global)?, global, format).await?;
+        let name = args.what.get(1).map(String::as_str);
+        if name.is_some_and(|name| JobName::new(name).is_err()) {
+            return Err(Failure::usage("`muster get runs` takes the name of a job, such as train"));
+        }
+        runs::table::print(&connect(global)?, global, name, format).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -121,7 +126,9 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     let is_single_object = matches!(&selections[..], [selection] if selection.names.len() == 1);
     let has_filter = args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty();
     if args.what.is_empty() && !has_filter && matches!(format, Format::Table | Format::Wide) {
-        runs::print_jobs_and_runs(global, &found, TableOptions::of(format))?;
+        let max_ended = (!args.all).then_some(MAX_ENDED_JOBS);
+        let options = TableOptions::of(format);
+        runs::table::print_jobs_and_runs(&client, global, &found, max_ended, options).await?;
         print_omitted(omitted);
         return Ok(ExitCode::SUCCESS);
     }

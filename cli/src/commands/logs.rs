@@ -9,8 +9,8 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use muster_client::api;
-use muster_model::ErrorCode;
+use muster_client::{Client, api};
+use muster_model::{ErrorCode, RunNumber};
 
 use self::args::Logs;
 use super::pipeline;
@@ -21,7 +21,7 @@ use crate::jobs::log_stream::{Printed, previous_generation, print};
 use crate::output::{LogFormatter, print_message, write_stdout};
 use crate::resolve::{Family, Intent, Replica, find, replica_of, resolve};
 use crate::runs::history::RunHistory;
-use crate::runs::{self, LastRun};
+use crate::runs::{self, Run};
 use crate::target::Target;
 
 /// What has logs.
@@ -32,10 +32,13 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
     let client = connect(global)?;
     let target = match &args.job {
         Some(job) => Target::parse(job),
-        None => match runs::last(&client, global).await? {
-            LastRun::Job(job) => Target { kind: job.kind, name: job.name },
-            LastRun::File(file) => return print_saved_log(args, "the last run", &file),
-        },
+        None => {
+            let run = runs::last(&client, global).await?;
+            let Some(job) = run.current_job() else {
+                return print_earlier_run(&client, args, "the last run", run).await;
+            };
+            Target { kind: job.reference.kind.clone(), name: job.reference.name.clone() }
+        }
     };
     // An experiment counts only if nothing else has the name.
     let target = match find(&client, global, &target, Intent::Show, FAMILIES).await? {
@@ -60,15 +63,27 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         (Some(generation), _) => generation,
         (None, true) => match previous_generation(&client, &global.namespace, &target).await? {
             Some(generation) => generation,
-            None => return print_replaced_run(global, args, &target.name),
+            None => return print_replaced_run(&client, global, args, &target.name).await,
         },
         (None, false) => 0,
     };
 
+    let Target { kind, name } = target;
+    let job = api::Ref { kind, namespace: global.namespace.clone(), name, ..api::Ref::default() };
+    print_job(&client, args, job, replicas, generation).await
+}
+
+async fn print_job(
+    client: &Client,
+    args: &Logs,
+    job: api::Ref,
+    replicas: Vec<String>,
+    generation: u32,
+) -> Result<ExitCode, Failure> {
     let request = api::LogsRequest {
-        kind: target.kind,
-        namespace: global.namespace.clone(),
-        name: target.name,
+        kind: job.kind,
+        namespace: job.namespace,
+        name: job.name,
         replicas,
         follow: args.follow,
         tail: args.tail,
@@ -76,7 +91,7 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
     };
 
     let formatter = LogFormatter::new(args.timestamps, None);
-    if print(&client, request, formatter).await? == Printed::Nothing {
+    if print(client, request, formatter).await? == Printed::Nothing {
         print_message("no output");
     }
 
@@ -84,19 +99,51 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
 }
 
 /// Prints the output of the run that the job has replaced.
-fn print_replaced_run(global: &Global, args: &Logs, name: &str) -> Result<ExitCode, Failure> {
+async fn print_replaced_run(
+    client: &Client,
+    global: &Global,
+    args: &Logs,
+    name: &str,
+) -> Result<ExitCode, Failure> {
+    let label = format!("the run before {name}");
+    if let Some(run) = runs::previous(client, global, name).await? {
+        return print_earlier_run(client, args, &label, run).await;
+    }
+
+    // A log can outlast its record.
     match RunHistory::of(global, &global.namespace, name)?.last()? {
-        Some(file) => print_saved_log(args, &format!("the run before {name}"), &file),
-        None => {
+        Some(file) if RunNumber::split(name).1.is_none() => print_saved_log(args, &label, &file),
+        _ => {
             let message = format!("{name} was neither restarted nor run before");
             Err(Failure::refused(ErrorCode::NOT_FOUND, message))
         }
     }
 }
 
+/// Prefers this machine's copy of the output, which is there also while a node is down.
+async fn print_earlier_run(
+    client: &Client,
+    args: &Logs,
+    label: &str,
+    run: Run,
+) -> Result<ExitCode, Failure> {
+    match (run.job, run.log) {
+        (Some(job), log) if log.is_none() || selects_lines(args) => {
+            print_job(client, args, job.reference, args.replicas.clone(), 0).await
+        }
+        (_, Some(file)) => print_saved_log(args, label, &file),
+        (_, None) => Err(Failure::refused(ErrorCode::NOT_FOUND, format!("{label} has no output"))),
+    }
+}
+
+/// Whether the options need more than a saved log has.
+fn selects_lines(args: &Logs) -> bool {
+    !args.replicas.is_empty() || args.tail.is_some() || args.timestamps
+}
+
 /// Prints the output of a run whose job is gone.
 fn print_saved_log(args: &Logs, run_label: &str, file: &Path) -> Result<ExitCode, Failure> {
-    if !args.replicas.is_empty() || args.tail.is_some() || args.timestamps {
+    if selects_lines(args) {
         let file = file.display();
         let message = format!("the job of {run_label} is gone; its whole output is in {file}");
         return Err(Failure::usage(message));

@@ -1,5 +1,5 @@
-//! The history of runs whose jobs were replaced or deleted. The data directory holds a record of
-//! each run and, if it was replaced, its output.
+//! This machine's history of runs whose jobs were replaced or deleted. The data directory holds a
+//! record of each run and, if it was replaced, a copy of its output.
 
 use std::ffi::OsStr;
 use std::ffi::OsString;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, RunNumber};
 
 use super::record::Record;
 use crate::args::Global;
@@ -44,6 +44,7 @@ pub(crate) struct StoredRun {
 impl RunHistory {
     /// Returns the history of a job name.
     pub(crate) fn of(global: &Global, namespace: &str, name: &str) -> Result<Self, Failure> {
+        let (name, _) = RunNumber::split(name);
         Ok(Self { folder: data_dir(global)?.join("runs").join(namespace).join(name) })
     }
 
@@ -52,23 +53,55 @@ impl RunHistory {
         let folders = entries(&data_dir(global)?.join("runs").join(namespace))?;
         let mut runs = Vec::new();
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
-            for file in files(&folder, "json")? {
-                match muster_disk::parse_optional(&file, |bytes| serde_json::from_slice(bytes)) {
-                    Ok(Some(run)) => {
-                        let log = Some(file.with_extension("log")).filter(|log| log.exists());
-                        runs.push(StoredRun { run, log });
-                    }
-                    Ok(None) => {}
-                    Err(error) => print_message(format!("warning: a run is left out: {error}")),
+            runs.extend(Self { folder }.runs()?);
+        }
+        Ok(runs)
+    }
+
+    /// Returns the runs of this name, the oldest first.
+    pub(crate) fn runs(&self) -> io::Result<Vec<StoredRun>> {
+        let mut runs = Vec::new();
+        for (file, run) in self.records()? {
+            let log = Some(file.with_extension("log")).filter(|log| log.exists());
+            runs.push(StoredRun { run, log });
+        }
+        Ok(runs)
+    }
+
+    fn records(&self) -> io::Result<Vec<(PathBuf, Record)>> {
+        let mut records = Vec::new();
+        for file in files(&self.folder, "json")? {
+            match muster_disk::parse_optional(&file, |bytes| serde_json::from_slice(bytes)) {
+                Ok(record) => records.extend(record.map(|record| (file, record))),
+                Err(error) => print_message(format!("warning: a run is left out: {error}")),
+            }
+        }
+        Ok(records)
+    }
+
+    /// Removes the record and the log of an earlier run that the user has deleted. The copies of
+    /// its files stay.
+    pub(crate) fn forget(global: &Global, job: &api::Ref) -> Result<(), Failure> {
+        if !super::is_earlier_run(job) || job.uid.is_empty() {
+            return Ok(());
+        }
+        for (file, record) in Self::of(global, &job.namespace, &job.name)?.records()? {
+            if record.uid == job.uid {
+                for path in [file.with_extension("log"), file].iter().filter(|path| path.exists()) {
+                    fs::remove_file(path)?;
                 }
             }
         }
-        Ok(runs)
+        Ok(())
     }
 
     /// Returns the file with the output of the most recent earlier run.
     pub(crate) fn last(&self) -> io::Result<Option<PathBuf>> {
         Ok(files(&self.folder, "log")?.pop())
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
     }
 
     /// Returns the folder for the files that replaced runs wrote on their nodes.

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_client::{JobPhase, JobPhases, api};
 use muster_launch::shell::shell_line;
+use muster_model::RunNumber;
 use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,11 +12,15 @@ use serde_json::Value;
 use crate::exit::Failure;
 use crate::json::decode;
 
-/// One run of `muster run -- PROGRAM`. Stored, so fields are only ever added, with defaults.
+/// One run. Stored, so fields are only ever added, with defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
+    /// The name under which it was submitted.
     pub(crate) name: String,
+    /// Empty in the records of versions before 0.5.
+    #[serde(default)]
+    pub(crate) uid: String,
     pub(crate) command: Vec<String>,
     pub(crate) directory: String,
     /// The job's phase, with `Interrupted` in place of `Suspended`.
@@ -32,32 +37,33 @@ pub(crate) struct Record {
 impl Record {
     /// Returns the record of a job, or `None` if the job was created from a manifest.
     pub(crate) fn of(object: &api::Object) -> Result<Option<Self>, Failure> {
-        Ok(Self::read(object, &decode(&object.json)?))
+        let job = decode(&object.json)?;
+        Ok(JobOptions::of(&job).run.and_then(|_| Self::read(object, &job)))
     }
 
-    fn read(object: &api::Object, job: &Value) -> Option<Self> {
+    /// Returns the record of any job.
+    pub(super) fn read(object: &api::Object, job: &Value) -> Option<Self> {
         let summary = object.summary.as_ref()?;
+        let reference = object.r#ref.as_ref()?;
         let options = JobOptions::of(job);
-        let program = options.run?;
-        let worker = job.pointer("/spec/pytorchReplicaSpecs/Worker");
-        let entrypoint = job["spec"]["entrypoint"].as_str();
-        let is_array = worker.is_none() && entrypoint.is_none();
-        let mut command: Vec<String> = match entrypoint {
+        let mut command = match job["spec"]["entrypoint"].as_str() {
             Some(line) => shlex::split(line).unwrap_or_else(|| vec![line.to_owned()]),
-            None => {
-                let pod = &worker.unwrap_or(&job["spec"])["template"]["spec"];
-                let words = pod["containers"][0]["command"].as_array()?;
-                words.iter().filter_map(Value::as_str).map(unescape).collect()
-            }
+            None => first_command(&job["spec"]).unwrap_or_default(),
         };
 
         // The job of an interactive program only stores the program's name.
-        if command == PLACEHOLDER_COMMAND {
+        if let Some(program) = options.run
+            && command == PLACEHOLDER_COMMAND
+        {
             command = vec![program.to_owned()];
         }
 
-        let is_interrupted = summary.is_suspended();
-        let has_failed = summary.phase() == Some(JobPhase::Failed);
+        // A suspended job that was replaced has failed for the cluster, and keeps this condition.
+        let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
+        let is_interrupted = summary.is_suspended()
+            || super::is_earlier_run(reference)
+                && conditions.any(|it| it["type"] == "Suspended" && it["status"] == "True");
+        let has_failed = summary.phase() == Some(JobPhase::Failed) && !is_interrupted;
         let transition_time = |kind: &str| {
             let mut conditions = job["status"]["conditions"].as_array()?.iter();
             let condition = conditions.find(|condition| condition["type"] == kind)?;
@@ -69,10 +75,13 @@ impl Record {
         let started = Some(summary.started_ms).filter(|at| *at > 0).unwrap_or(summary.created_ms);
         let ended = Some(summary.completed_ms).filter(|at| *at > 0);
         // A PyTorchJob has the Running condition from the first time that its ranks ran.
+        let has_condition =
+            job["spec"]["pytorchReplicaSpecs"].is_object() || job["spec"]["entrypoint"].is_string();
         let has_run =
-            if is_array { summary.attempt > 0 } else { transition_time("Running").is_some() };
+            if has_condition { transition_time("Running").is_some() } else { summary.attempt > 0 };
         Some(Self {
-            name: object.r#ref.as_ref()?.name.clone(),
+            name: RunNumber::split(&reference.name).0.to_owned(),
+            uid: reference.uid.clone(),
             command,
             directory: options.submit_dir.unwrap_or_default().to_owned(),
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
@@ -93,6 +102,25 @@ impl Record {
     /// Returns the command, quoted for a shell on one line.
     pub(crate) fn command_line(&self) -> String {
         shell_line(&self.command)
+    }
+}
+
+/// Returns the first command in the spec of a job of any kind, apart from init containers.
+fn first_command(value: &Value) -> Option<Vec<String>> {
+    let words = ["command", "args"].into_iter().filter_map(|field| value[field].as_array());
+    let command: Vec<String> = words.flatten().filter_map(Value::as_str).map(unescape).collect();
+    // The probes of a container have commands too.
+    if !command.is_empty() || value["image"].is_string() {
+        return Some(command);
+    }
+
+    match value {
+        Value::Array(items) => items.iter().find_map(first_command),
+        Value::Object(fields) => {
+            let mut fields = fields.iter().filter(|(name, _)| *name != "initContainers");
+            fields.find_map(|(_, field)| first_command(field))
+        }
+        _ => None,
     }
 }
 

@@ -42,5 +42,6 @@ pub use artifact::{Content as ArtifactContent, read as read_artifact};
 pub use browser::BrowserGuard;
 pub use points::{CURVE_CSV_HEADER, curve_csv_rows};
 pub use proxy::WebProxy;
+pub use results::parameters_of_command;
 pub use routes::{WebService, is_call_path, is_site_request};
 pub use streams::WebStreams;

@@ -14,6 +14,6 @@ mod table;
 pub(crate) use cache::RecordCache;
 pub(crate) use column::Column;
 pub(crate) use lists::{is_incomplete, jobs, overlay, runs};
-pub(crate) use parameters::of_command as parameters_of_command;
+pub use parameters::of_command as parameters_of_command;
 pub(crate) use record::{Record, Values};
 pub(crate) use table::{Entry, Order, Table};

@@ -286,7 +286,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
         }
     }
 
-    let name = format!("{:.32}-{}", subject.name, name_suffix());
+    let name = format!("{:.32}-{}", muster_model::RunNumber::split(&subject.name).0, name_suffix());
     let mut metadata = json!({"name": name, "namespace": subject.namespace});
     for field in ["labels", "annotations"] {
         if let Some(kept) = old["metadata"].get(field) {

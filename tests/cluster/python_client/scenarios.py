@@ -47,7 +47,14 @@ def results():
     assert job.download("model.txt").read_text() == "Job"
     raises(muster.NotFoundError, job.download, "missing.txt")
     [run] = muster.runs()
-    assert (run["name"], run["phase"]) == ("train", "Succeeded"), run
+    assert (run["name"], run["phase"]) == ("train@1", "Succeeded"), run
+    assert run["metrics"]["loss"] == 0.5 and math.isnan(run["metrics"]["-log p"]), run
+
+    Path("train.py").write_text("")
+    muster.run([*command, "--lr", 2], no_install=True, workspace="private", export="none").wait()
+    assert [run["parameters"] for run in muster.runs("train")] == [{"lr": "2"}, {}]
+    assert len(job.curves("loss")) == 2
+    assert job.download("model.txt", to="first.txt").read_text() == "Job"
 
 
 def failures():
@@ -60,6 +67,8 @@ def failures():
     raises(muster.NotFoundError, failed.curves)
 
     running = muster.run("sh -c 'exec sleep 600'", name="job", no_install=True)
+    raises(muster.JobFailedError, failed.wait)
+    failed.delete()
     raises(muster.NotFoundError, failed.logs)
     raises(muster.NotFoundError, failed.delete)
     raises(muster.WaitTimeoutError, running.wait, 0.1)

@@ -61,6 +61,7 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
 
     run(&["--rm", "--fetch", "results"], "echo 3 >/tmp/model").ok();
     assert_eq!(read("results/private-tmp/worker-0/model"), "3\n");
+    instance.muster(&["disk", "prune", "--outputs"]).ok();
     muster_tests::until("the files are deleted with their jobs", || {
         let mut folders = fs::read_dir(instance.data().join("agent/folders")).unwrap();
         folders.next().is_none().then_some(())

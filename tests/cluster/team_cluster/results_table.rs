@@ -29,7 +29,7 @@ pub(super) fn sign_in<'b>(browser: &'b Browser, cluster: &TeamCluster) -> Tab<'b
 }
 
 #[track_caller]
-fn wait_for_rows(tab: &Tab<'_>, names: &[&str]) {
+pub(super) fn wait_for_rows(tab: &Tab<'_>, names: &[&str]) {
     tab.wait(&format!(
         "[...document.querySelectorAll('td.name a')].map(one => one.innerText).join() == {}",
         json!(names.join(","))

@@ -1,8 +1,12 @@
 //! The flags of `muster disk`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+use muster_model::JobName;
 
 use crate::args::Output;
+use crate::args::duration::age;
 
 /// `muster disk`
 #[derive(Debug, Args)]
@@ -39,6 +43,33 @@ pub(crate) enum DiskCommand {
     Move(Move),
     /// Permanently delete the files of a claim or of the team's home, or accept that they are lost.
     Delete(Delete),
+    /// Delete earlier runs, such as train@1, with their logs and curves. Current jobs stay.
+    Prune(Prune),
+}
+
+/// `muster disk prune`
+#[derive(Debug, Args)]
+pub(crate) struct Prune {
+    /// Delete only the earlier runs of these jobs. [default: all in the namespace]
+    #[arg(value_name = "NAME", value_parser = |name: &str| JobName::new(name))]
+    pub(crate) names: Vec<JobName>,
+    /// Delete only runs that ended at least this long ago, such as 30d.
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    pub(crate) older_than: Option<Duration>,
+    /// Keep this many of the newest earlier runs of each name.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) keep: usize,
+    /// Also delete runs that have outputs on their nodes, together with these files.
+    #[arg(long)]
+    pub(crate) outputs: bool,
+    /// Delete runs in all namespaces.
+    #[arg(long, short = 'A')]
+    pub(crate) all_namespaces: bool,
+    /// Only list what would be deleted.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 /// `muster disk move`

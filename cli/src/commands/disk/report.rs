@@ -36,6 +36,9 @@ pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), 
         Format::Wide => print_rows(&details(listing)),
     }
 
+    if matches!(format, Format::Table | Format::Wide) {
+        mention_earlier_runs(listing);
+    }
     for node in listing.nodes.iter().filter(|node| !node.problem.is_empty()) {
         print_message(format!(
             "warning: the numbers of node {} may be outdated or incomplete: {}",
@@ -52,6 +55,14 @@ pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+pub(super) fn mention_earlier_runs(listing: &api::ListDataReply) {
+    let items: Vec<_> = listing.items.iter().filter(|item| item.is_of_earlier_runs).collect();
+    if !items.is_empty() {
+        let size = sum(&items);
+        print_message(format!("earlier runs take {size}; `muster disk prune` deletes them"));
+    }
 }
 
 /// One row for each node and team.

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use muster_client::{Client, JobPhase, JobPhases, api};
-use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::{JobOptions, RESTART_ARGS};
 use serde_json::Value;
@@ -37,6 +36,8 @@ impl EarlierRun {
     pub(super) async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
         let manifest = decode(&object.json)?;
+        // `train@3` may stand for the job `train`.
+        let job = api::Ref { name: object.r#ref.unwrap_or_default().name, ..job };
         Self::new(client, job, manifest, object.summary).await.map(Some)
     }
 
@@ -53,41 +54,6 @@ impl EarlierRun {
             configuration: Configuration::of(&manifest),
             manifest,
         })
-    }
-
-    /// Returns the runs of this program from this directory, the one with the newest checkpoint
-    /// first.
-    pub(super) async fn all_of_program(
-        client: &Client,
-        global: &Global,
-        training: &TrainingSpec,
-    ) -> Result<Vec<Self>, Failure> {
-        let request = api::ListRequest {
-            kind: PROGRAM_KIND.into(),
-            namespace: global.namespace.clone(),
-            refs_only: true,
-            skip_owned: true,
-            ..api::ListRequest::default()
-        };
-
-        let mut runs = Vec::new();
-        for job in client.list(request).await?.items.into_iter().filter_map(|item| item.r#ref) {
-            if !is_name_of(&training.run, &job.name) {
-                continue;
-            }
-            let job = program_job(global, job.name);
-            let Some(object) = fetch_existing(client, &job).await? else { continue };
-            let manifest: Value = decode(&object.json)?;
-            let options = JobOptions::of(&manifest);
-            if options.run == Some(&*training.run)
-                && options.submit_dir == Some(&*training.directory)
-            {
-                runs.push(Self::new(client, job, manifest, object.summary).await?);
-            }
-        }
-
-        Self::sort_by_checkpoint(&mut runs);
-        Ok(runs)
     }
 
     /// Puts the run with the newest checkpoint first, and of those without one the newest.

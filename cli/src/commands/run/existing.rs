@@ -6,12 +6,12 @@ use muster_model::ErrorCode;
 use super::node_files;
 use super::rerun::Start;
 use crate::args::Global;
-use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::deletion;
 use crate::exit::Failure;
 use crate::jobs::outputs::has_private_workspace;
 use crate::jobs::training;
 use crate::output::print_message;
-use crate::target::{Target, get_request, is_job};
+use crate::target::{get_request, is_job};
 
 /// Returns the jobs among the applied objects.
 pub(super) fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
@@ -53,7 +53,7 @@ pub(super) async fn fetch_existing(
     Ok(Some(object))
 }
 
-/// Deletes a job if it has ended.
+/// Frees the name of a job if it has ended.
 pub(super) async fn delete_ended(
     client: &Client,
     global: &Global,
@@ -79,18 +79,25 @@ pub(super) async fn replace(
     replace_before(client, job, phase, Start::Beginning).await
 }
 
-/// Deletes a job to make room for a run that has this start.
+/// Frees the name of a job for a run that has this start. The job stays as an earlier run if the
+/// cluster can keep it, and is deleted otherwise.
 pub(super) async fn replace_before(
     client: &Client,
     job: &api::Ref,
     phase: &str,
     start: Start<'_>,
 ) -> Result<Existing, Failure> {
-    print_message(format!("replacing {} from an earlier run ({phase})", job.name));
+    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
+    let number = object.summary.and_then(|summary| summary.run_number);
+    let name = &job.name;
+    let kept = number.map(|number| format!(", which is kept as {name}@{number}"));
+    let kept = kept.unwrap_or_default();
+    print_message(format!("replacing {name} from an earlier run ({phase}){kept}"));
+
     if let Ok(Some(status)) = training::status(client, job).await
         && let Some(checkpoint) = status.checkpoints.last()
     {
-        // A private workspace is deleted with its job, once its files are saved elsewhere.
+        // The path of a private workspace is the agent's own.
         let is_visible = status.folder.is_dir() && !has_private_workspace(client, job).await;
         let place =
             if is_visible { format!(" in {}", status.folder.display()) } else { String::new() };
@@ -103,12 +110,21 @@ pub(super) async fn replace_before(
             checkpoint.step
         ));
     }
-    let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-    match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
-        // Someone else has deleted it.
-        Err(error) if error.is_not_found() => return Ok(Existing::Gone),
-        other => drop(other?),
+
+    let request = api::DeleteRequest {
+        kind: job.kind.clone(),
+        namespace: job.namespace.clone(),
+        name: name.clone(),
+        uid: object.r#ref.unwrap_or_default().uid,
+        keep_run: number.is_some(),
+        ..api::DeleteRequest::default()
+    };
+    match client.delete(request).await {
+        // Someone else has deleted or replaced it.
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error.into()),
+        Ok(_) if number.is_some() => {}
+        Ok(_) => deletion::wait_until_gone(client, job).await?,
     }
-    deletion::wait_until_gone(client, job).await?;
     Ok(Existing::Gone)
 }

@@ -22,7 +22,7 @@ use crate::runs::history::RunHistory;
 use crate::target::get_request;
 
 /// How much the replaced runs of one name may take in the data directory. Muster never deletes
-/// their files, so it stops replacing jobs at this limit.
+/// their files, so it stops copying at this limit.
 const MAX_SAVED_BYTES: u64 = 4_000_000_000;
 /// How long a new run waits for the ranks of the earlier one to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,40 +34,66 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Copies the files of a job that is about to be replaced into the data directory. The job must
 /// stay if this fails.
 pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
-    wait_for_ranks(client, job).await?;
+    let number = wait_for_ranks(client, job).await?.run_number;
+    let originals = if number.is_some() { Originals::Stay } else { Originals::AreDeleted };
+    let Err(failure) = copy(client, global, job, originals).await else { return Ok(()) };
 
+    let name = &job.name;
+    let option = namespace_option(job);
+    let folder = RunHistory::of(global, &job.namespace, name)?.files_folder();
+    let folder = folder.display();
+    if let Some(number) = number {
+        print_message(format!(
+            "the files of {name}@{number} stay on its nodes, without a copy in {folder}: {failure}"
+        ));
+        return Ok(());
+    }
+
+    let message = format!(
+        "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in \
+         {folder}: {failure}. Copy them with `muster cp {option}job://{name} DIRECTORY`, then run \
+         `muster delete {option}{name}`"
+    );
+    Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message))
+}
+
+/// What becomes of the files on the nodes once they are copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Originals {
+    Stay,
+    AreDeleted,
+}
+
+/// Copies the files of a job that has stopped into the data directory.
+pub(super) async fn copy(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+    originals: Originals,
+) -> Result<(), Failure> {
     let name = &job.name;
     let history = RunHistory::of(global, &job.namespace, name)?;
     let folder = history.new_files_folder();
-    let saved = Box::pin(save_to(client, job, &history, &folder)).await;
+    let saved = Box::pin(save_to(client, job, &history, &folder, originals)).await;
     if saved.as_ref().is_ok_and(|files| *files > 0) {
         let folder = folder.display();
         print_message(format!(
             "the files that the earlier run of {name} wrote are now in {folder}"
         ));
-        return Ok(());
+    } else {
+        let _ = fs::remove_dir_all(&folder);
     }
-
-    let _ = fs::remove_dir_all(&folder);
-    saved.map(drop).map_err(|failure| {
-        let option = namespace_option(job);
-        let message = format!(
-            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved \
-             in {}: {failure}. Copy them with `muster cp {option}job://{name} DIRECTORY`, then run \
-             `muster delete {option}{name}`",
-            history.files_folder().display()
-        );
-        Failure::refused(ErrorCode::ALREADY_EXISTS, message)
-    })
+    saved.map(drop)
 }
 
 /// Waits while ranks may still be writing, for example a checkpoint while they stop.
-async fn wait_for_ranks(client: &Client, job: &api::Ref) -> Result<(), Failure> {
+async fn wait_for_ranks(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
-        let stage = summary(client, job).await?.gang_stage();
+        let summary = summary(client, job).await?;
+        let stage = summary.gang_stage();
         if !matches!(stage, Some(GangStage::Running | GangStage::Draining | GangStage::Stopping)) {
-            return Ok(());
+            return Ok(summary);
         }
         if Instant::now() > deadline {
             let message =
@@ -89,6 +115,7 @@ async fn save_to(
     job: &api::Ref,
     history: &RunHistory,
     folder: &Path,
+    originals: Originals,
 ) -> Result<usize, Failure> {
     let room = || {
         // Programs may write secrets.
@@ -110,14 +137,16 @@ async fn save_to(
     let is_empty = listing.files().next().is_none();
     if is_empty && !outputs.nodes.has_copies {
         // Scripts rely on repeating a run in a shared folder while one of its nodes is down.
-        outputs::warn_of_unseen_files(job, &listing);
+        if originals == Originals::AreDeleted {
+            outputs::warn_of_unseen_files(job, &listing);
+        }
         return Ok(0);
     }
     listing.require_all_nodes().map_err(|error| outputs::failure(job, error))?;
     if is_empty {
         return Ok(0);
     }
-    fit(&mut listing, room()?)?;
+    fit(&mut listing, room()?, originals)?;
 
     let folder = cp::directory(folder)?;
     let earlier = history.last_fetch()?;
@@ -126,7 +155,7 @@ async fn save_to(
 
 /// Leaves out the largest files in `/tmp` until the rest fits. Scripts rely on repeating a run,
 /// however much scratch data it leaves there.
-fn fit(listing: &mut Listing, room: u64) -> io::Result<()> {
+fn fit(listing: &mut Listing, room: u64, originals: Originals) -> io::Result<()> {
     let mut bytes: u64 = listing.files().map(|output| output.size()).sum();
     let mut in_tmp: Vec<_> = listing.files().filter(|it| it.location.area == Area::Tmp).collect();
     in_tmp.sort_by_key(|output| output.size());
@@ -139,9 +168,15 @@ fn fit(listing: &mut Listing, room: u64) -> io::Result<()> {
     }
 
     if let Some(first) = left_out.first() {
+        let fate = match originals {
+            Originals::Stay => "stays on its nodes until `muster disk prune --outputs`",
+            Originals::AreDeleted => {
+                "is deleted, so write results to the working directory instead of /tmp"
+            }
+        };
         print_message(format!(
             "warning: there is no room to save {} of the earlier run, such as {:?}; what is not \
-             saved is deleted, so write results to the working directory instead of /tmp",
+             saved {fate}",
             counted(left_out.len(), "file"),
             first.shown()
         ));

@@ -68,7 +68,7 @@ fn namespace_folder(global: &Global, namespace: &str) -> Result<PathBuf, Failure
 
 impl Notes {
     pub(super) fn of(global: &Global, job: &api::Ref) -> Result<Self, Failure> {
-        Self::read(&namespace_folder(global, &job.namespace)?.join(&job.name))
+        Self::read(RunHistory::of(global, &job.namespace, &job.name)?.folder())
     }
 
     fn read(folder: &Path) -> Result<Self, Failure> {
@@ -82,9 +82,10 @@ impl Notes {
     }
 
     fn write(&self, global: &Global, job: &api::Ref) -> Result<(), Failure> {
-        let folder = namespace_folder(global, &job.namespace)?.join(&job.name);
-        fs::create_dir_all(&folder)?;
-        let file = tempfile::NamedTempFile::new_in(&folder)?;
+        let history = RunHistory::of(global, &job.namespace, &job.name)?;
+        let folder = history.folder();
+        fs::create_dir_all(folder)?;
+        let file = tempfile::NamedTempFile::new_in(folder)?;
         serde_json::to_writer(&file, self).map_err(io::Error::other)?;
         file.persist(folder.join(FILE_NAME)).map_err(io::Error::from)?;
         Ok(())

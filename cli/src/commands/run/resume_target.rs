@@ -1,21 +1,25 @@
 //! Finds what `muster run --resume` continues. It refuses wherever that would be a guess.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
-use muster_model::{ErrorCode, JobName};
+use muster_model::{ErrorCode, JobName, RunNumber};
 
 use super::configuration::{Choice, Configuration, choose};
 use super::earlier_run::{EarlierRun, is_name_of, program_job};
+use super::node_files::{self, Originals};
+use super::notes;
 use super::saved_run::{DEFAULT_FOLDER, SavedRun};
-use super::{node_files, notes};
 use crate::args::Global;
 use crate::commands::checkpoints::saved::SavedCheckpoint;
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::runs::history::RunHistory;
+use crate::runs::{self, Filter, Run};
 
 pub(super) enum ResumeTarget {
     /// The job runs again.
@@ -65,7 +69,9 @@ impl<'a> Search<'a> {
 
     /// `word` is a run or a path, perhaps followed by `:PIN` or `:STEP`.
     pub(super) async fn find(&self, word: Option<&str>) -> Result<ResumeTarget, Failure> {
-        let Some(word) = word else { return self.of_program().await };
+        let Some(word) = word else {
+            return self.with_latest_checkpoint(self.of_program().await?).await;
+        };
         let (place, checkpoint) = match word.rsplit_once(':') {
             Some((place, checkpoint)) if !checkpoint.contains('/') && !Path::new(word).exists() => {
                 (place, Some(checkpoint))
@@ -82,10 +88,10 @@ impl<'a> Search<'a> {
 
         let is_path = place.contains('/')
             || place.starts_with('.')
-            || (JobName::new(place).is_err() && Path::new(place).exists());
+            || (JobName::for_lookup(place).is_err() && Path::new(place).exists());
         let target =
             if is_path { self.at_path(Path::new(place))? } else { self.named(place).await? };
-        let Some(checkpoint) = checkpoint else { return Ok(target) };
+        let Some(checkpoint) = checkpoint else { return self.with_latest_checkpoint(target).await };
         match target {
             ResumeTarget::Job(run) => self.checkpoint_of_job(run.job, checkpoint).await,
             ResumeTarget::Saved(mut run) => {
@@ -95,6 +101,61 @@ impl<'a> Search<'a> {
                 run.narrow(checkpoint, matches)?;
                 Ok(ResumeTarget::Saved(run))
             }
+        }
+    }
+
+    /// An earlier run never runs again, so a new job starts from its checkpoints.
+    async fn with_latest_checkpoint(&self, target: ResumeTarget) -> Result<ResumeTarget, Failure> {
+        let ResumeTarget::Job(run) = &target else { return Ok(target) };
+        if !runs::is_earlier_run(&run.job) {
+            return Ok(target);
+        }
+
+        let name = &run.job.name;
+        let Some(latest) = &run.latest else {
+            let message = format!(
+                "--resume: {name} has no checkpoint that Muster knows; `muster run --from {name}` \
+                 repeats it, and `--volume job://{name}:/in` gives its files to a new run"
+            );
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        };
+        Ok(ResumeTarget::Saved(self.saved_checkpoints(run, &latest.name).await?))
+    }
+
+    /// Returns the runs of this program from this directory, the newest first.
+    async fn runs_of_program(&self) -> Result<Vec<Run>, Failure> {
+        let TrainingSpec { run: program, directory, .. } = self.training;
+        let request = api::ListRequest { refs_only: true, ..runs::request(self.global) };
+        let jobs = self.client.list(request).await?.items.into_iter().filter_map(|it| it.r#ref);
+        let mut names: BTreeSet<_> =
+            jobs.map(|it| RunNumber::split(&it.name).0.to_owned()).collect();
+        names.retain(|name| is_name_of(program, name));
+
+        // The same command may have run under any name.
+        for stored in RunHistory::all(self.global, &self.global.namespace)? {
+            if stored.run.command == self.training.command {
+                names.insert(stored.run.name);
+            }
+        }
+
+        let mut found = Vec::new();
+        for name in &names {
+            let filter = Filter { name: Some(name), max_ended: None };
+            found.extend(runs::list(self.client, self.global, filter).await?);
+        }
+        found.retain(|run| run.record.directory == *directory);
+        found.sort_by_key(|run| Reverse(run.record.created_ms));
+        Ok(found)
+    }
+
+    /// Fetches the job of a run, if this program has submitted it under its usual name.
+    async fn job_of(&self, run: &Run) -> Result<Option<EarlierRun>, Failure> {
+        match &run.job {
+            Some(job) if job.program.as_ref() == Some(&self.training.run) => {
+                let job = program_job(self.global, job.reference.name.clone());
+                EarlierRun::fetch(self.client, job).await
+            }
+            _ => Ok(None),
         }
     }
 
@@ -135,7 +196,17 @@ impl<'a> Search<'a> {
 
     async fn of_program(&self) -> Result<ResumeTarget, Failure> {
         let TrainingSpec { run: program, directory, .. } = self.training;
-        let jobs = EarlierRun::all_of_program(self.client, self.global, self.training).await?;
+        let mut jobs = Vec::new();
+        let mut replaced = Vec::new();
+        for run in self.runs_of_program().await? {
+            if run.current_job().is_some() {
+                jobs.extend(self.job_of(&run).await?);
+            } else if run.record.command == self.training.command {
+                replaced.push(run);
+            }
+        }
+        EarlierRun::sort_by_checkpoint(&mut jobs);
+
         let mut saved = SavedRun::discover(self.global, directory, |job| is_name_of(program, job))?;
         saved.retain(|run| !jobs.iter().any(|job| run.is_of_job(notes::uid_of(&job.manifest))));
 
@@ -146,6 +217,15 @@ impl<'a> Search<'a> {
         let mut candidates: Vec<ResumeTarget> = usable.into_iter().map(of_job).collect();
         candidates.extend(saved.into_iter().map(ResumeTarget::Saved));
         candidates.extend(empty.into_iter().map(of_job));
+
+        // The checkpoints of an earlier run may be only on its nodes.
+        let has_arguments = |other: &Configuration| other.has_same_arguments(&self.wanted);
+        if let Some(run) = replaced.first()
+            && !self.configurations(&candidates).iter().any(has_arguments)
+        {
+            candidates.extend(self.job_of(run).await?.filter(|it| it.latest.is_some()).map(of_job));
+        }
+
         if candidates.is_empty() {
             let message = format!(
                 "there is no run of {program} from {directory} to resume; `muster get` lists the \
@@ -155,27 +235,18 @@ impl<'a> Search<'a> {
         }
 
         let configurations = self.configurations(&candidates);
-        if !configurations.iter().any(|other| other.has_same_arguments(&self.wanted)) {
+        if !configurations.iter().any(has_arguments) {
             if !configurations.iter().all(Configuration::is_known) {
                 let reason = "a checkpoint folder does not say which command wrote it";
                 return Err(self.ask_for_name(reason, &candidates));
             }
-            if self.is_in_history()? {
+            if !replaced.is_empty() {
                 let reason = "the run with these arguments was replaced or deleted and has left no \
                               checkpoint here, and the remaining ones have others";
                 return Err(self.ask_for_name(reason, &candidates));
             }
         }
         self.choose(candidates)
-    }
-
-    /// Whether the history has a run of the same command from the same directory.
-    fn is_in_history(&self) -> Result<bool, Failure> {
-        let history = RunHistory::all(self.global, &self.global.namespace)?;
-        Ok(history.iter().any(|stored| {
-            stored.run.command == self.training.command
-                && stored.run.directory == self.training.directory
-        }))
     }
 
     /// Finds the files of a job's pinned checkpoint, or of its checkpoint of a step.
@@ -194,21 +265,36 @@ impl<'a> Search<'a> {
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         };
 
-        node_files::save(self.client, self.global, &run.job).await?;
-        notes::update(self.client, self.global, &run.job, false).await?;
-        let directory = run.directory().unwrap_or_default();
-        let saved = SavedRun::discover(self.global, directory, |job| job == name)?;
-        let uid = notes::uid_of(&run.manifest);
-        let Some(mut saved) = saved.into_iter().find(|saved| saved.is_of_job(uid)) else {
-            let message = format!(
-                "--resume: this machine does not see the checkpoints of {name}, or they are another \
-                 user's; run the command on a machine that does, or copy {} and name the copy",
-                wanted.name
-            );
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
-        };
+        let mut saved = self.saved_checkpoints(&run, &wanted.name).await?;
         saved.narrow(word, |checkpoint| checkpoint.id.to_string() == wanted.name)?;
         Ok(ResumeTarget::Saved(saved))
+    }
+
+    /// Finds the checkpoints of a job on this machine, after copying those that are on its nodes.
+    async fn saved_checkpoints(&self, run: &EarlierRun, wanted: &str) -> Result<SavedRun, Failure> {
+        let name = &run.job.name;
+        let find = || {
+            let directory = run.directory().unwrap_or_default();
+            let is_wanted = |job: &str| job == RunNumber::split(name).0;
+            let saved = SavedRun::discover(self.global, directory, is_wanted)?;
+            let uid = notes::uid_of(&run.manifest);
+            Ok::<_, Failure>(saved.into_iter().find(|saved| saved.is_of_job(uid)))
+        };
+        if runs::is_earlier_run(&run.job)
+            && let Some(saved) = find()?.filter(|saved| saved.latest().id.to_string() == wanted)
+        {
+            return Ok(saved);
+        }
+
+        node_files::copy(self.client, self.global, &run.job, Originals::Stay).await?;
+        notes::update(self.client, self.global, &run.job, false).await?;
+        find()?.ok_or_else(|| {
+            let message = format!(
+                "--resume: this machine does not see the checkpoints of {name}, or they are another \
+                 user's; run the command on a machine that does, or copy {wanted} and name the copy"
+            );
+            Failure::refused(ErrorCode::NOT_FOUND, message)
+        })
     }
 
     fn configurations(&self, candidates: &[ResumeTarget]) -> Vec<Configuration> {

@@ -6,6 +6,7 @@ use muster_model::{
 };
 use muster_state::State;
 
+use super::versions::numbered;
 use super::{ModelAddress, ModelError, ModelRequest, Place, Scope, outputs, resolve_model};
 
 /// An address that a job cannot use.
@@ -77,6 +78,7 @@ pub fn locate_mounts(
                 nodes.extend(place.node);
             }
             model.location = place.location;
+            model.uri = numbered(state, namespace.as_str(), &model.uri);
         }
         for node in nodes {
             role.pod.require_node(&node);
@@ -94,7 +96,7 @@ fn if_unfinished(scope: Scope<'_>, uri: StorageUri<'_>) -> Result<Option<Unfinis
         return Ok(None);
     };
     let job = outputs::find_job(scope, name)?;
-    if job.key.name.as_str() != name {
+    if !job.is_named(name) {
         let status = outputs::experiment_status(scope, name)?;
         let has_ended = status.is_some_and(|status| status.is_completed());
         let trial = job.key.name.to_string();

@@ -5,7 +5,7 @@ use muster_state::{Body, Effect, Expire, IndexGroup, Owned, State};
 
 use crate::world::{Shape, World, key};
 
-fn finish(world: &mut World, name: &str, shape: &Shape) -> JobId {
+pub(crate) fn finish(world: &mut World, name: &str, shape: &Shape) -> JobId {
     let job = world.submit(name, shape);
     world.settle();
     world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));

@@ -12,12 +12,13 @@ use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
 
 use crate::world::{Shape, World, key};
-use crate::{admission, cancellation};
+use crate::{admission, cancellation, earlier_runs};
 
 #[derive(Debug, Clone)]
 enum Operation {
     Submit { name: u8, shape: Shape },
     Delete { name: u8 },
+    KeepRun { name: u8 },
     Suspend { name: u8, suspend: bool },
     Scale { name: u8, desired: u32 },
     Throttle { name: u8, parallelism: u32 },
@@ -145,6 +146,7 @@ fn step() -> impl Strategy<Value = Operation> {
         1 => (0u8..4, 1u32..6).prop_map(|(name, parallelism)| Operation::Throttle { name, parallelism }),
         2 => (0u8..4, 0u32..5).prop_map(|(name, rank)| Operation::Cancel { name, rank }),
         1 => (0u8..4, 1u64..200).prop_map(|(name, seconds)| Operation::Extend { name, seconds }),
+        3 => (0u8..4).prop_map(|name| Operation::KeepRun { name }),
         4 => Just(Operation::Plan),
         2 => Just(Operation::Archive),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
@@ -173,6 +175,7 @@ fn take(world: &mut World, step: Operation) {
             let _ = world.try_submit(&format!("job-{name}"), &shape);
         }
         Operation::Delete { name } => _ = world.delete(&format!("job-{name}")),
+        Operation::KeepRun { name } => _ = earlier_runs::keep(world, &format!("job-{name}")),
         Operation::Suspend { name, suspend } => {
             let _ = world.suspend(&format!("job-{name}"), suspend);
         }
@@ -357,7 +360,7 @@ proptest! {
     #[test]
     #[ignore = "verify: takes more than a few seconds"]
     fn any_history_keeps_the_invariants_and_every_job_ends(
-        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0"]),
+        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {
         let mut world = World::with_scheduler(&[2, 3], version);
@@ -370,7 +373,7 @@ proptest! {
             take(&mut world, step);
             cpu_millis += millicores * world.now.since(before).0 / 1000;
         }
-        if matches!(version, "0.3.0" | "0.4.0") {
+        if matches!(version, "0.3.0" | "0.4.0" | "0.5.0") {
             let counted = crate::usage::total(&world.state, world.now);
             prop_assert_eq!(counted.map_or(0, |sum| sum.cpu_millis), cpu_millis);
         }

@@ -9,7 +9,7 @@ const SHELL_SYNTAX: [char; 12] = ['"', '\'', '\\', '$', '`', '|', '<', '>', '(',
 /// Returns the options `--name value`, `--name=value` and `--flag`, and the overrides `name=value`,
 /// in their order. Numbers that follow each other, as in `--betas 0.9 0.99`, are one value. Options
 /// that name a secret are left out.
-pub(crate) fn of_command<'c>(command: &[&'c str]) -> Vec<(&'c str, String)> {
+pub fn of_command<'c>(command: &[&'c str]) -> Vec<(&'c str, String)> {
     let words = program_words(command);
     // What precedes the script or module belongs to a launcher, such as torchrun.
     let is_script = |word: &&str| word.ends_with(".py") && !word.contains('=');

@@ -1,0 +1,156 @@
+//! `muster disk prune`: deletes earlier runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
+use futures_util::{StreamExt as _, stream};
+use muster_client::{Client, api};
+use muster_model::{Millis, RunNumber};
+use serde::Serialize;
+use serde_json::json;
+
+use super::args::Prune;
+use crate::args::{Format, Global};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::jobs::outputs::{self, Outputs};
+use crate::jobs::training;
+use crate::output::{Spinner, counted, line, print_message, print_value};
+use crate::runs;
+use crate::runs::history::RunHistory;
+
+/// How many runs are examined and deleted at once.
+const MAX_IN_FLIGHT: usize = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Outcome {
+    Deleted,
+    WouldBeDeleted,
+    HasOutputs,
+    /// One of its nodes has not said what it has.
+    MayHaveOutputs,
+    HasPin,
+}
+
+pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failure> {
+    let client = &connect(global)?;
+    let selected = Spinner::show_during("selecting", select(client, global, args)).await?;
+    if selected.is_empty() {
+        print_message("nothing found");
+    }
+
+    let format = args.output.output;
+    let is_text = !matches!(format, Format::Json | Format::Yaml);
+    let pruning = selected.into_iter().map(|job| async move {
+        Box::pin(prune(client, args, &job)).await.map(|outcome| (job, outcome))
+    });
+    let mut pruning = stream::iter(pruning).buffered(MAX_IN_FLIGHT);
+
+    let mut items = Vec::new();
+    let mut names: BTreeMap<Outcome, Vec<String>> = BTreeMap::new();
+    while let Some(pruned) = pruning.next().await {
+        let (job, outcome) = pruned?;
+        if outcome == Outcome::Deleted {
+            RunHistory::forget(global, &job)?;
+        }
+
+        let api::Ref { kind, namespace, name, .. } = job;
+        let place = if args.all_namespaces { format!(" in {namespace}") } else { String::new() };
+        let object = format!("{}/{name}{place}", kind.to_lowercase());
+        match outcome {
+            Outcome::Deleted if is_text => line(format!("{object} deleted")),
+            Outcome::WouldBeDeleted if is_text => line(format!("{object} would be deleted")),
+            _ => {}
+        }
+        items.push(json!({"kind": kind, "namespace": namespace, "name": name, "outcome": outcome}));
+        names.entry(outcome).or_default().push(name);
+    }
+
+    for (outcome, names) in names {
+        let (reason, remedy) = match outcome {
+            Outcome::Deleted | Outcome::WouldBeDeleted => continue,
+            Outcome::HasOutputs => ("with outputs", "--outputs"),
+            Outcome::MayHaveOutputs => ("whose nodes have not listed their files", "--outputs"),
+            Outcome::HasPin => ("with a pinned checkpoint", "`muster delete`"),
+        };
+        let count = counted(names.len(), "run");
+        let first = &names[0];
+        print_message(format!("kept {count} {reason}, such as {first}; {remedy} deletes those"));
+    }
+    if !is_text {
+        print_value(&items.into(), format)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the earlier runs that the options select, the oldest first.
+async fn select(client: &Client, global: &Global, args: &Prune) -> Result<Vec<api::Ref>, Failure> {
+    let mut request = api::ListRequest { refs_only: true, ..runs::request(global) };
+    if args.all_namespaces {
+        request.namespace.clear();
+    }
+    let all = earlier_runs(client, request.clone()).await?;
+    request.ended_ms_ago = args.older_than.map(|age| Millis::from(age).0);
+    let old = earlier_runs(client, request).await?;
+    let old: BTreeSet<&str> = old.iter().map(|job| job.uid.as_str()).collect();
+
+    let mut seen: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    let mut selected = Vec::new();
+    for job in all.iter().rev() {
+        let (name, _) = RunNumber::split(&job.name);
+        let position = seen.entry((&job.namespace, name)).or_default();
+        *position += 1;
+
+        let is_named = args.names.is_empty() || args.names.iter().any(|it| it.as_str() == name);
+        if is_named && *position > args.keep && old.contains(job.uid.as_str()) {
+            selected.push(job.clone());
+        }
+    }
+    selected.reverse();
+    Ok(selected)
+}
+
+async fn earlier_runs(
+    client: &Client,
+    request: api::ListRequest,
+) -> Result<Vec<api::Ref>, Failure> {
+    let jobs = client.list(request).await?.items.into_iter().filter_map(|item| item.r#ref);
+    Ok(jobs.filter(runs::is_earlier_run).collect())
+}
+
+async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome, Failure> {
+    let status = training::status(client, job).await?;
+    let mut checkpoints = status.iter().flat_map(|status| &status.checkpoints);
+    if checkpoints.any(|checkpoint| !checkpoint.pins.is_empty()) {
+        return Ok(Outcome::HasPin);
+    }
+
+    if args.outputs {
+        outputs::warn_of_deletion(client, job).await;
+    } else if let Some(outcome) = check_outputs(client, job).await {
+        return Ok(outcome);
+    }
+    if args.dry_run {
+        return Ok(Outcome::WouldBeDeleted);
+    }
+
+    let api::Ref { kind, namespace, name, uid } = job.clone();
+    let request = api::DeleteRequest { kind, namespace, name, uid, ..Default::default() };
+    match client.delete(request).await {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(Outcome::Deleted),
+    }
+}
+
+/// Returns `None` only if it is certain that the nodes have no files that the run wrote.
+async fn check_outputs(client: &Client, job: &api::Ref) -> Option<Outcome> {
+    let Ok(Some(outputs)) = Outputs::find(client, job, "").await else {
+        return Some(Outcome::MayHaveOutputs);
+    };
+    let listing = outputs.list(job).await?;
+    if listing.files().next().is_some() {
+        return Some(Outcome::HasOutputs);
+    }
+    listing.require_complete().err().map(|_| Outcome::MayHaveOutputs)
+}

@@ -1,0 +1,63 @@
+//! Jobs that stay when a later run takes their name.
+
+use muster_model::{DependencyState, JobId, JobKey, JobName, JobPhase, Reason};
+use muster_state::{Accepted, Body, Owned};
+
+use crate::archive::finish;
+use crate::world::{Shape, World, key};
+
+pub(crate) fn keep(world: &mut World, name: &str) -> Result<Accepted, Reason> {
+    let job = find(world, name).ok_or_else(|| Reason::JobNotFound { job: key(name) })?;
+    world.command(Body::KeepRun(job)).into_result()
+}
+
+fn find(world: &World, name: &str) -> Option<JobId> {
+    world.state.job_id(&JobKey { name: JobName::for_lookup(name).unwrap(), ..key("a") })
+}
+
+#[test]
+fn numbers_stay_through_the_archive_and_the_deletion_of_other_runs() {
+    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut runs = Vec::new();
+    for number in 1..=11 {
+        let job = finish(&mut world, "train", &Shape::ddp(0));
+        runs.push(job);
+        assert_eq!(find(&world, &format!("train@{number}")), Some(job));
+        world.command(Body::ArchiveJobs(runs.clone()));
+        keep(&mut world, "train").unwrap();
+        assert_eq!(find(&world, &format!("train@{number}")), Some(job));
+    }
+    let usage = world.state.usage(&key("train").namespace).unwrap();
+    assert!(usage.jobs.is_empty() && usage.earlier_runs == 11, "{usage:?}");
+
+    let current = world.submit("train", &Shape::ddp(0));
+    world.command(Body::DeleteAll(runs.into_iter().map(Owned::Job).collect()));
+    assert_eq!(find(&world, "train@1"), None);
+    assert_eq!(find(&world, "train@12"), Some(current));
+    assert_eq!(world.state.earlier_run_count(), 0);
+}
+
+#[test]
+fn an_interrupted_run_ends_without_starting_the_jobs_that_wait_for_it() {
+    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let job = world.submit("train", &Shape::ddp(0));
+    let next = world.submit("next", &Shape { after: vec!["train".into()], ..Shape::ddp(0) });
+    world.settle();
+    assert!(keep(&mut world, "train").is_err(), "it is running");
+
+    world.suspend("train", true).unwrap();
+    world.settle();
+    keep(&mut world, "train").unwrap();
+    assert_eq!(world.phase(job), Some(JobPhase::Failed));
+    assert_eq!(world.state.status(next).unwrap().dependencies, [DependencyState::Deleted]);
+
+    finish(&mut world, "train", &Shape::ddp(0));
+    assert_eq!(world.phase(next), Some(JobPhase::Running));
+}
+
+#[test]
+fn no_run_is_kept_while_a_member_could_not_read_it() {
+    let mut world = World::with_scheduler(&[4], "0.4.0");
+    finish(&mut world, "train", &Shape::ddp(0));
+    assert!(matches!(keep(&mut world, "train"), Err(Reason::MembersTooOld { .. })));
+}

@@ -1,0 +1,67 @@
+//! Runs that later ones have replaced, on one machine.
+
+use muster_tests::{Instance, Job, Role, until};
+use serde_json::json;
+
+use super::Project;
+use crate::kubernetes::Clients;
+
+#[test]
+fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
+    let mut project = Project::new("fit.sh", "echo step 1 loss $2; echo $2 > model");
+    for rate in ["3", "2", "1"] {
+        project.run(&["--image", "busybox", "--", "sh", "fit.sh", "--rate", rate]).ok();
+    }
+    project.instance.kill(Role::Up);
+    project.instance.start(Role::Up);
+    project.instance.wait_for_node();
+    let muster = |line: &str| project.instance.muster(&line.split(' ').collect::<Vec<_>>());
+
+    assert_eq!(muster("logs fit@1").ok().stdout, "[worker-0] step 1 loss 3\n");
+    assert_eq!(muster("logs fit@2 --previous --tail 1").ok().stdout, "[worker-0] step 1 loss 3\n");
+    assert_eq!(muster("logs fit@1 --previous").code, 3);
+    for verb in ["get", "describe", "explain", "wait", "curves"] {
+        muster(&format!("{verb} fit@1")).ok();
+        muster(&format!("{verb} fit@3")).ok();
+    }
+    assert!(muster("resume fit@1").stderr.contains("is an earlier run"));
+
+    let copy = project.folder.join("copy").display().to_string();
+    for command in [format!("cp fit@1:model {copy}"), "model add net job://fit@1/model".into()] {
+        let refused = muster(&command);
+        assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
+    }
+
+    assert!(muster("disk").ok().stderr.contains("earlier runs take"));
+    assert_eq!(muster("disk prune --older-than 1h").ok().stdout, "");
+    assert_eq!(muster("disk prune --keep 1").ok().stdout, "pytorchjob/fit@1 deleted\n");
+    let runs = muster("get runs -o json").ok().json();
+    assert_eq!(runs["items"].as_array().unwrap().len(), 2, "{runs:#}");
+    assert_eq!(runs["items"][1]["name"], "fit");
+    assert_eq!(runs["items"][1]["run"], "fit@2");
+    assert_eq!(runs["items"][1]["parameters"], json!({"rate": "2"}));
+    assert_eq!(runs["items"][1]["metrics"], json!({"loss": 2.0}));
+
+    muster("retention 1s").ok();
+    until("the run has expired", || (muster("get jobs fit@2").code == 3).then_some(()));
+}
+
+#[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
+fn an_earlier_run_is_in_no_list_and_no_quota() {
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    clients.run(&["create", "quota", "one", "--hard=count/pytorchjobs.kubeflow.org=1"]).ok();
+    let job = clients.write(Job::shell("fit", 1, "true"));
+    let muster = |words: &[&str]| clients.instance.muster(words).ok();
+    for _ in 0..2 {
+        muster(&["run", &job]);
+    }
+    assert_eq!(muster(&["get", "jobs", "-o", "name"]).stdout, "pytorchjob/fit\n");
+    assert_eq!(muster(&["status", "-o", "json"]).json()["jobs"], 1);
+
+    muster(&["delete", "--all"]);
+    let list = ["get", "pytorchjobs,pods,events,workloads", "-o", "name"];
+    assert_eq!(clients.run(&list).ok().stdout, "");
+    assert_eq!(muster(&list).stdout, "");
+    assert!(muster(&["get", "runs"]).stdout.contains("fit@1"));
+}
