@@ -445,6 +445,9 @@ pub struct FolderName {
     /// The namespace of the job that will use the folder.
     #[prost(string, tag = "2")]
     pub namespace: ::prost::alloc::string::String,
+    /// The folder only records a run, so the reply does not wait until others have been evicted.
+    #[prost(bool, tag = "3")]
+    pub is_record: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SendFolderReply {
@@ -516,6 +519,58 @@ pub struct FolderFile {
     /// The permission bits, as in chmod.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunName {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordCodeRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub job_uid: ::prost::alloc::string::String,
+    /// The digest of an uploaded folder. It is ignored if the job runs in a sent folder.
+    #[prost(string, tag = "3")]
+    pub code: ::prost::alloc::string::String,
+    /// The git commit, followed by -dirty if tracked files were edited.
+    #[prost(string, tag = "4")]
+    pub commit: ::prost::alloc::string::String,
+    /// Paths of the project that the code may lack, and the number of further ones.
+    #[prost(string, repeated, tag = "5")]
+    pub left_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "6")]
+    pub more_left_out: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordCodeReply {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunRecordReply {
+    /// muster_model::run_record::RunRecord as JSON.
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: ::prost::alloc::vec::Vec<u8>,
+    /// The FolderList of the code, if it can be read.
+    #[prost(bytes = "vec", tag = "2")]
+    pub list: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareRunsRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<RunName>,
+    /// Whether the files of each run are compared with those of the first.
+    #[prost(bool, tag = "2")]
+    pub with_code: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompareRunsReply {
+    /// As `muster diff -o json` prints it.
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: ::prost::alloc::vec::Vec<u8>,
 }
 /// Generated client implementations.
 pub mod folders_client {
@@ -645,6 +700,78 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "SendFolder"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Records the code of a job that has just been submitted.
+        pub async fn record_code(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordCodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordCodeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/RecordCode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "RecordCode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// What made a run.
+        pub async fn get_run_record(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunName>,
+        ) -> std::result::Result<tonic::Response<super::RunRecordReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/GetRunRecord",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "GetRunRecord"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// What differs between jobs, or between runs of pipelines.
+        pub async fn compare_runs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompareRunsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompareRunsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/CompareRuns",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "CompareRuns"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -670,6 +797,24 @@ pub mod folders_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::FolderPart>>,
         ) -> std::result::Result<tonic::Response<super::SendFolderReply>, tonic::Status>;
+        /// Records the code of a job that has just been submitted.
+        async fn record_code(
+            &self,
+            request: tonic::Request<super::RecordCodeRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecordCodeReply>, tonic::Status>;
+        /// What made a run.
+        async fn get_run_record(
+            &self,
+            request: tonic::Request<super::RunName>,
+        ) -> std::result::Result<tonic::Response<super::RunRecordReply>, tonic::Status>;
+        /// What differs between jobs, or between runs of pipelines.
+        async fn compare_runs(
+            &self,
+            request: tonic::Request<super::CompareRunsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompareRunsReply>,
+            tonic::Status,
+        >;
     }
     /// Called by clients that submit jobs.
     #[derive(Debug)]
@@ -832,6 +977,139 @@ pub mod folders_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/RecordCode" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordCodeSvc<T: Folders>(pub Arc<T>);
+                    impl<
+                        T: Folders,
+                    > tonic::server::UnaryService<super::RecordCodeRequest>
+                    for RecordCodeSvc<T> {
+                        type Response = super::RecordCodeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordCodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::record_code(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordCodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/GetRunRecord" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRunRecordSvc<T: Folders>(pub Arc<T>);
+                    impl<T: Folders> tonic::server::UnaryService<super::RunName>
+                    for GetRunRecordSvc<T> {
+                        type Response = super::RunRecordReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunName>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::get_run_record(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRunRecordSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/CompareRuns" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompareRunsSvc<T: Folders>(pub Arc<T>);
+                    impl<
+                        T: Folders,
+                    > tonic::server::UnaryService<super::CompareRunsRequest>
+                    for CompareRunsSvc<T> {
+                        type Response = super::CompareRunsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompareRunsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::compare_runs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompareRunsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1358,6 +1636,9 @@ pub struct OutputsHeader {
     pub last_start: ::core::option::Option<OutputsFence>,
     #[prost(message, repeated, tag = "6")]
     pub absorbed: ::prost::alloc::vec::Vec<AbsorbedNode>,
+    /// The node's clock, from which the times of its files come, in nanoseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "7")]
+    pub now_ns: ::core::option::Option<i64>,
 }
 /// A node whose files a restart has taken over, up to a generation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6831,7 +7112,7 @@ pub struct Report {
     /// muster_model::downloads::DownloadPins.
     #[prost(bytes = "vec", tag = "21")]
     pub model_pins: ::prost::alloc::vec::Vec<u8>,
-    #[prost(oneof = "report::What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30")]
+    #[prost(oneof = "report::What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 36")]
     pub what: ::core::option::Option<report::What>,
 }
 /// Nested message and enum types in `Report`.
@@ -6864,6 +7145,9 @@ pub mod report {
         /// muster_model::curves::CurveReport as JSON.
         #[prost(bytes, tag = "30")]
         Curves(::prost::alloc::vec::Vec<u8>),
+        /// muster_model::run_record::Software as JSON.
+        #[prost(bytes, tag = "36")]
+        Software(::prost::alloc::vec::Vec<u8>),
     }
 }
 /// The latest progress that the program has reported.

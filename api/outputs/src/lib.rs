@@ -10,6 +10,7 @@ mod histories;
 mod listing;
 pub mod moved;
 mod placement;
+mod user_file;
 pub mod versions;
 
 pub use class::{CACHE_MARKERS, Class, is_bookkeeping};
@@ -17,3 +18,4 @@ pub use listing::{
     Area, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine, is_missed,
 };
 pub use placement::{Rivals, place};
+pub use user_file::{UserFile, UserFileKind};

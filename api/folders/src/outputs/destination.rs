@@ -152,7 +152,7 @@ fn passes_downloaded_link(path: &Path) -> io::Result<bool> {
 /// Whether a link was marked, or was unpacked from an archive, as by the copies of versions before
 /// 0.5. Archives have times in whole seconds. So do some file systems, but there a link that was
 /// created in place has never changed since.
-fn is_downloaded(link: &fs::Metadata) -> bool {
+pub fn is_downloaded(link: &fs::Metadata) -> bool {
     link.mtime_nsec() == 0 && (link.mtime() != link.ctime() || link.ctime_nsec() != 0)
 }
 

@@ -19,6 +19,7 @@ use muster_proto::v1::outputs_entry::Kind as WireKind;
 use muster_proto::v1::outputs_question::Operation;
 
 use super::ask::{Failure, Node, batches};
+use super::scan::current_time;
 use super::serve::DIGEST_BYTES;
 use super::wire::{decode_entry, decode_fence, decode_path, read_message};
 use super::{Error, Gap, join};
@@ -52,6 +53,8 @@ pub struct Listing {
     pub outputs: Vec<Output>,
     /// The nodes to which the outputs refer by position.
     pub nodes: Vec<Node>,
+    /// How far each node's clock is known to be ahead of this machine's, in nanoseconds.
+    pub clock_offsets: Vec<i64>,
     /// What may be missing from `outputs`.
     pub gaps: Vec<Gap>,
     /// The nodes that do not answer, and whose files a restart has taken over. They may still have
@@ -82,6 +85,7 @@ struct Answered {
     header: wire::OutputsHeader,
     listing: NodeListing,
     closed: Vec<Location>,
+    clock_offset: i64,
 }
 
 type Answers = Vec<Result<Answered, Failure>>;
@@ -136,7 +140,9 @@ impl JobNodes {
         for node in nodes {
             let total = Arc::clone(&total);
             questions.push(async move {
-                let read = move |input: &mut ChunkReader| Answered::read(input, &total, limit);
+                let asked = current_time();
+                let read =
+                    move |input: &mut ChunkReader| Answered::read(input, asked, &total, limit);
                 node.ask(Operation::List, path, &[], read).await
             });
         }
@@ -149,6 +155,9 @@ impl JobNodes {
             let nodes = answer.header.absorbed.iter();
             absorb(&mut absorbed, nodes.map(|it| (it.name.clone(), Generation(it.generation))));
         }
+
+        let offsets = answers.iter().map(|answer| answer.as_ref().map_or(0, |it| it.clock_offset));
+        let clock_offsets = offsets.collect();
 
         let mut listings = Vec::new();
         let mut gaps = Vec::new();
@@ -200,7 +209,16 @@ impl JobNodes {
         let outputs = combine(&listings);
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
         let nodes = self.nodes.clone();
-        Listing { outputs, nodes, gaps, superseded, unchecked: Vec::new(), removed_nodes, path }
+        Listing {
+            outputs,
+            nodes,
+            clock_offsets,
+            gaps,
+            superseded,
+            unchecked: Vec::new(),
+            removed_nodes,
+            path,
+        }
     }
 }
 
@@ -220,8 +238,17 @@ impl Answered {
     }
 
     /// `total` counts the entries of all nodes.
-    fn read(input: &mut ChunkReader, total: &AtomicUsize, max_entries: usize) -> io::Result<Self> {
+    fn read(
+        input: &mut ChunkReader,
+        asked: i64,
+        total: &AtomicUsize,
+        max_entries: usize,
+    ) -> io::Result<Self> {
         let header: wire::OutputsHeader = read_message(input)?;
+        // A node whose time lies between the question and the answer may have the same clock.
+        let offset_of = |now: i64| now.saturating_sub(now.max(asked).min(current_time()));
+        let clock_offset = header.now_ns.map_or(0, offset_of);
+
         let mut entries = Vec::new();
         let mut closed = Vec::new();
         while !input.fill_buf()?.is_empty() {
@@ -242,7 +269,7 @@ impl Answered {
 
         let last_start = header.last_start.map(decode_fence);
         let listing = NodeListing { writer: header.writer.clone(), last_start, entries };
-        Ok(Self { header, listing, closed })
+        Ok(Self { header, listing, closed, clock_offset })
     }
 }
 

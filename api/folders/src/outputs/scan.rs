@@ -202,3 +202,9 @@ pub fn modification_time(metadata: &Metadata) -> i64 {
     }
     metadata.mtime().wrapping_mul(1_000_000_000).wrapping_add(metadata.mtime_nsec())
 }
+
+/// Returns the time that [`modification_time`] would give a file that is written now.
+pub(super) fn current_time() -> i64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
+}

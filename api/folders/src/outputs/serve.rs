@@ -57,6 +57,7 @@ pub fn answer(
 fn header(workspace: &Workspace, selection: &Selection<'_>) -> wire::OutputsHeader {
     let mut header = wire::OutputsHeader {
         is_found: selection.is_found(),
+        now_ns: Some(super::scan::current_time()),
         resolved: selection.resolved().as_deref().map(encode_path),
         ..wire::OutputsHeader::default()
     };

@@ -1,14 +1,10 @@
 //! Finds the user's files that must not replace those of a job that resumes.
-//!
-//! As in a shared folder, the later write counts. A fetched file has the time of its original, so
-//! it never replaces what the job wrote afterwards.
 
-use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
-use muster_folders::outputs::{Area, Kind, Output, modification_time};
+use muster_folders::outputs::{Area, UserFile, UserFileKind, is_downloaded, modification_time};
 
 use super::earlier_run::EarlierRun;
 use crate::exit::Failure;
@@ -36,27 +32,27 @@ pub(super) async fn files(
         ));
     }
 
+    let submitted = i64::try_from(run.summary.created_ms * 1_000_000).unwrap_or(i64::MAX);
     for versions in listing.outputs.chunk_by(|left, right| left.location == right.location) {
         let location = &versions[0].location;
-        let path = directory.join(&location.path);
-        let Ok(own) = path.symlink_metadata() else { continue };
-        let changed_ms = own.ctime() * 1000 + own.ctime_nsec() / 1_000_000;
-        let is_new = i128::from(changed_ms) >= i128::from(run.summary.created_ms);
-        if location.area == Area::Folder && is_new && is_outdated(&path, &own, versions) {
+        if location.area == Area::Folder
+            && let Some(file) = user_file(&directory.join(&location.path))
+            && file.is_outdated(versions, submitted, &listing.clock_offsets)
+        {
             outdated.push(location.path.clone());
         }
     }
     Ok(outdated)
 }
 
-fn is_outdated(path: &Path, own: &Metadata, versions: &[Output]) -> bool {
-    // A fetched link has no time.
-    if let Ok(target) = path.read_link() {
-        return own.mtime() == 0 && versions[0].kind != Kind::Link(target.into());
-    }
-
-    let latest = versions.iter().map(|version| version.modified).max().unwrap_or_default();
-    let time = modification_time(own);
-    // A copy of one rank's version must not replace those of the others.
-    own.is_file() && latest != 0 && (time < latest || (time == latest && versions.len() > 1))
+fn user_file(path: &Path) -> Option<UserFile> {
+    let metadata = path.symlink_metadata().ok()?;
+    let kind = if metadata.is_file() {
+        UserFileKind::File { modified: modification_time(&metadata) }
+    } else if metadata.is_symlink() && is_downloaded(&metadata) {
+        UserFileKind::FetchedLink(path.read_link().ok()?.into())
+    } else {
+        return None;
+    };
+    Some(UserFile { kind, changed: metadata.ctime() * 1_000_000_000 + metadata.ctime_nsec() })
 }

@@ -100,6 +100,9 @@ impl Merge<'_> {
         own.versions.0.extend(adopted.0.clone());
         let recording = self.copy.blocking(move |copy| {
             copy.as_job(|root| adopt(root, &adopted))?;
+            if superseded.0.is_empty() {
+                return Ok(());
+            }
             let path = copy.records().join(SUPERSEDED_FILE);
             let mut all: Versions = read_record(&path)?;
             all.0.append(&mut superseded.0);
