@@ -6,5 +6,6 @@ pub(crate) mod edit;
 pub(crate) mod folder;
 pub(crate) mod nodes;
 pub(crate) mod objects;
+pub(crate) mod recording;
 pub(crate) mod submit;
 pub(crate) mod workspace;

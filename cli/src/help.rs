@@ -12,8 +12,8 @@ const UNGROUPED_TITLE: &str = "Other commands";
 
 /// The titles of the groups on the first page, with the names of their commands.
 const GROUPS: [(&str, &str); 9] = [
-    ("Start work", "run search notebook pipeline experiment serve model apply examples"),
-    ("Inspect", "get describe logs curves explain wait top web tensorboard api-resources"),
+    ("Start work", "run search notebook pipeline experiment serve model data apply examples"),
+    ("Inspect", "get describe logs curves diff explain wait top web tensorboard api-resources"),
     ("Control", "suspend resume stop delete scale extend cancel checkpoints"),
     ("Work inside a job or notebook", "exec cp ssh ssh-config stacks"),
     ("Connect to a cluster", "login logout whoami kubeconfig shell-env"),

@@ -28,6 +28,7 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_ENVIRONMENTS",
                 "The directory of a node's cached [environments](training/environments.md)",
             ),
+            ("MUSTER_RECORD", "`0` turns off the [recording](run-records.md) of code in place"),
             ("MUSTER_UV", "The `uv` program that builds environments, or `off` to use pip"),
             (
                 "MUSTER_ISOLATE_GPUS",

@@ -2,6 +2,7 @@
 
 mod earlier_runs;
 pub(crate) mod private_tmp;
+mod records;
 
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -93,9 +93,11 @@ macro_rules! call_until {
     }};
 }
 
+mod data_sets;
 mod job_changes;
 mod outputs;
 mod people;
+mod run_records;
 mod sign_in;
 mod tokens;
 

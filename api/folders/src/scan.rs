@@ -1,6 +1,8 @@
 //! Scans and hashes a local folder, and sends its parts.
 
 mod ignored;
+pub(crate) mod secrets;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
@@ -128,9 +130,20 @@ impl Scan {
     ) -> Result<Self, Error> {
         let since = SystemTime::now();
         let walked = Walked::new(root, additions, limits)?;
-        let Walked { mut entries, files, left_out, links_out, .. } = walked;
         let cache = DigestCache::read(cache_file);
-        let files = hash(files, additions, &cache)?;
+        Self::of_walked(root, walked, additions, (&cache, cache_file), since)
+    }
+
+    /// Hashes the files of a walk that began at `since`.
+    fn of_walked(
+        root: &Path,
+        walked: Walked,
+        additions: &Additions,
+        (cache, cache_file): (&DigestCache, &Path),
+        since: SystemTime,
+    ) -> Result<Self, Error> {
+        let Walked { mut entries, files, left_out, links_out, .. } = walked;
+        let files = hash(files, additions, cache)?;
         // If the folder itself was moved or deleted, its files must not count as left out.
         fs::metadata(root).map_err(Error::io(root))?;
 
@@ -217,6 +230,7 @@ impl Scan {
 }
 
 /// The entries found by walking a folder, before any file is hashed.
+#[derive(Default)]
 struct Walked {
     /// Directories and links.
     entries: Vec<Entry>,
@@ -228,14 +242,7 @@ struct Walked {
 
 impl Walked {
     fn new(root: &Path, additions: &Additions, limits: Limits) -> Result<Self, Error> {
-        let mut walked = Self {
-            entries: Vec::new(),
-            files: Vec::new(),
-            bytes: 0,
-            left_out: Vec::new(),
-            links_out: Vec::new(),
-        };
-
+        let mut walked = Self::default();
         let real = fs::canonicalize(root).map_err(Error::io(root))?;
         let mut errors = Vec::new();
         let mut sizes: BTreeMap<PathBuf, u64> = BTreeMap::new();

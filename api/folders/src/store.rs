@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use muster_blobs::Digest;
+use muster_model::run_record::Code;
 
 use crate::boot_stamp;
 use crate::content::Content;
@@ -134,6 +135,23 @@ impl Store {
             return Ok(None);
         }
         List::decode(&bytes).map(Some)
+    }
+
+    /// Returns the list of a run's code, and counts that as a use. If parts of it are missing,
+    /// `code` becomes [`Code::Expired`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn open_code(&self, code: &mut Code) -> Result<Option<List>, Error> {
+        let Code::Stored(digest) = code else { return Ok(None) };
+        let list = match digest.parse() {
+            Ok(folder) if self.missing(folder)?.is_empty() => self.list(folder)?,
+            _ => None,
+        };
+        if list.is_none() {
+            *code = Code::Expired;
+        }
+        Ok(list)
     }
 
     /// Returns the bytes of a file whose parts are in the store.

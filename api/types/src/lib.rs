@@ -60,6 +60,7 @@ mod reason;
 mod resources;
 mod restart;
 pub mod routes;
+pub mod run_record;
 mod scheduling;
 mod secret_name;
 mod security;
@@ -157,7 +158,7 @@ pub use resources::{
 };
 pub use restart::{RestartArguments, SetAside, UnfinishedQuote};
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
-pub use secret_name::names_a_secret;
+pub use secret_name::{matches_any_pattern, may_be_secret, names_a_secret};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;

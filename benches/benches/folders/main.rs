@@ -1,8 +1,11 @@
 //! Measures the time from submission to completion of an empty job whose folder of 2,000 files and
 //! 100 MB is sent to its nodes, compared with the same job without a folder. The parts
-//! `large-file`, `small-files` and `jobs` measure large folders.
+//! `large-file`, `small-files` and `jobs` measure large folders, and `data-set-bytes` and
+//! `data-set-files` data sets.
 
+mod data_sets;
 mod long_link;
+mod recording;
 mod rsync;
 mod transfers;
 
@@ -76,11 +79,20 @@ fn main() {
     if is_selected("starts") {
         measure_starts();
     }
+    if is_selected("recording") {
+        recording::measure();
+    }
     if is_selected("large-file") {
         transfers::measure_large_file();
     }
     if is_selected("small-files") {
         transfers::measure_small_files();
+    }
+    if is_selected("data-set-bytes") {
+        data_sets::measure_bytes();
+    }
+    if is_selected("data-set-files") {
+        data_sets::measure_files();
     }
     if is_selected("jobs") {
         transfers::measure_jobs();

@@ -19,6 +19,12 @@ pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {
     vec![(COMMIT_VARIABLE.into(), commit), (DIRTY_VARIABLE.into(), is_dirty.to_string())]
 }
 
+/// Returns the commit, followed by `-dirty` if tracked files have been edited.
+pub fn commit(directory: &Path) -> Option<String> {
+    let [(_, commit), (_, is_dirty)] = &commit_variables(directory)[..] else { return None };
+    Some(if is_dirty == "true" { format!("{commit}-dirty") } else { commit.clone() })
+}
+
 /// Returns the files below a directory that git tracks, relative to it.
 pub fn tracked_files(directory: &Path) -> Vec<PathBuf> {
     let listing =

@@ -5,6 +5,9 @@
 
 use std::path::Path;
 
+use muster_model::matches_any_pattern as matches_any;
+pub use muster_model::may_be_secret;
+
 use crate::options::Export;
 use crate::variables;
 
@@ -28,9 +31,6 @@ const GPU_CHOICE: &str = "*_VISIBLE_DEVICES CUDA_DEVICE_ORDER";
 const MACHINE: &str = "*_IFNAME *_IFACE *_DEVICES *_NUM_THREADS *_PROXY *_proxy *_VERSION \
     NCCL_IB_* NCCL_NET* NCCL_SOCKET_FAMILY NCCL_COMM_ID NCCL_HOSTID UCX_TLS FI_* OMP_PLACES \
     TORCH_CUDA_ARCH_LIST WANDB_SERVICE";
-/// The words of a name that mark a secret.
-const SECRET_WORDS: &str = "*TOKEN *KEY *KEYS *SECRET *SECRETS *PASSWORD *PASSWD PASS PASSPHRASE \
-    PWD PAT AUTH AUTHORIZATION CREDENTIAL* COOKIE* HEADERS DSN WEBHOOK";
 
 /// What happens to a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,22 +115,6 @@ impl Rules<'_> {
             Treatment::Passed
         }
     }
-}
-
-/// Whether a variable has the name of a secret, or a URL with a login.
-pub fn may_be_secret(name: &str, value: &str) -> bool {
-    let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
-    let is_switch = matches!(&*value.to_ascii_lowercase(), "" | "0" | "1" | "true" | "false");
-    let name = name.to_ascii_uppercase();
-    authority.is_some_and(|authority| authority.contains('@'))
-        || !is_switch && name.split('_').any(|word| matches_any(SECRET_WORDS, word))
-}
-
-fn matches_any(patterns: &str, name: &str) -> bool {
-    patterns.split_whitespace().any(|pattern| match pattern.split_once('*') {
-        Some((start, end)) => name.starts_with(start) && name.ends_with(end),
-        None => name == pattern,
-    })
 }
 
 #[cfg(test)]

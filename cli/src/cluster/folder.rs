@@ -163,7 +163,8 @@ async fn scan_and_send(
     loop {
         let scan = scan_folder(root, additions.clone(), &scan_cache).await?;
         attempts += 1;
-        let reason = match upload_missing(client, global, &scan, directory).await {
+        let name = folder_name(&scan, &global.namespace);
+        let reason = match upload_missing(client, name, &scan, directory).await {
             Ok(Upload::Interrupted(error)) => {
                 format!("a file changes while it is sent ({error}); add it to .musterignore")
             }
@@ -184,6 +185,28 @@ async fn scan_and_send(
         if attempts == MAX_ATTEMPTS {
             return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
         }
+    }
+}
+
+/// Uploads the recorded code of a run, without a summary. Returns its digest.
+pub(crate) async fn send_record(
+    client: &Client,
+    namespace: &str,
+    scan: &Arc<Scan>,
+    directory: &Path,
+) -> Result<String, Failure> {
+    let name = api::FolderName { is_record: true, ..folder_name(scan, namespace) };
+    match upload_missing(client, name, scan, directory).await? {
+        Upload::Complete { .. } => Ok(scan.digest.to_string()),
+        Upload::Interrupted(error) => Err(not_sent(&error)),
+    }
+}
+
+fn folder_name(scan: &Scan, namespace: &str) -> api::FolderName {
+    api::FolderName {
+        digest: scan.digest.to_bytes(),
+        namespace: namespace.into(),
+        is_record: false,
     }
 }
 
@@ -214,13 +237,10 @@ enum Upload {
 /// Uploads the parts that the coordinator is missing.
 async fn upload_missing(
     client: &Client,
-    global: &Global,
+    name: api::FolderName,
     scan: &Arc<Scan>,
     directory: &Path,
 ) -> Result<Upload, ClientError> {
-    let digest = scan.digest.to_bytes();
-    let namespace = global.namespace.clone();
-    let name = api::FolderName { digest, namespace };
     let sent = Arc::new(AtomicUsize::new(0));
 
     let mut missing = client.missing_parts(name.clone()).await?;

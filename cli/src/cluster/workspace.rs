@@ -60,6 +60,9 @@ pub(crate) struct WorkspaceOptions {
     /// Let a private workspace read and write this path of the working directory in place.
     #[arg(long, value_name = "PATH")]
     pub(crate) share: Vec<PathBuf>,
+    /// Do not record the code of a job that runs in place, as with MUSTER_RECORD=0.
+    #[arg(long)]
+    pub(crate) no_record: bool,
 }
 
 impl WorkspaceOptions {

@@ -4,9 +4,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use muster_client::api::applied::Outcome;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
+use crate::cluster::recording::Recording;
 use crate::cluster::submit::{
     ApplyOptions, check_all, outcome_word, refused, show_warnings, submit,
 };
@@ -36,9 +38,11 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
     let mut results: Vec<Value> = Vec::new();
     let mut manifests = files::read_all(&args.files)?;
     check_all(&client, &global.namespace, &manifests).await?;
+    let mut recording = Recording::default();
     if !args.dry_run {
         let request = args.workspace.request(Submitter::Apply);
         Box::pin(workspace::manifests::attach(&client, global, &mut manifests, request)).await?;
+        recording = Recording::of_manifests(&client, global, &args.workspace, &manifests).await;
     }
 
     for manifest in manifests {
@@ -50,6 +54,9 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
 
         for applied in reply.applied {
             show_warnings(&applied);
+            if applied.outcome() == Outcome::Created {
+                recording.attach(&client, applied.r#ref.as_slice()).await;
+            }
             let outcome = outcome_word(&applied);
             let reference = applied.r#ref.unwrap_or_default();
             let name = format!("{}/{}", reference.kind.to_lowercase(), reference.name);

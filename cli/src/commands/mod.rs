@@ -10,9 +10,11 @@ mod checkpoints;
 mod coordinator;
 mod cp;
 mod curves;
+mod data;
 mod debug;
 mod delete;
 mod describe;
+mod diff;
 mod disk;
 mod doctor;
 mod down;
@@ -70,6 +72,7 @@ use self::cancel::Cancel;
 use self::checkpoints::args::CheckpointsCommand;
 use self::coordinator::args::Coordinator;
 use self::cp::Copy;
+use self::data::DataCommand;
 use self::debug::Debug;
 use self::delete::args::Delete;
 use self::encryption::Encryption;
@@ -254,6 +257,9 @@ pub(crate) enum Command {
     /// Keep numbered versions of models, and give them aliases.
     #[command(subcommand)]
     Model(ModelCommand),
+    /// Store numbered versions of data sets, which jobs mount with --volume.
+    #[command(subcommand)]
+    Data(DataCommand),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
     /// Stop the coordinator and agent on this machine.
@@ -310,6 +316,8 @@ pub(crate) enum Command {
     Checkpoints(CheckpointsCommand),
     /// Show the curves of a job, such as its loss, or print their points as CSV.
     Curves(curves::CurvesArgs),
+    /// Show what differs between two runs: options, code, data, packages and results.
+    Diff(diff::Diff),
     /// Show the Python stack traces of a job's ranks, outliers first.
     Stacks(NamedObject),
     /// Wait until a job or another object meets a condition.
@@ -416,6 +424,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Run(args) => client(run::run(&global, &args)),
         Command::Search(args) => client(search::run(&global, *args)),
         Command::Serve(args) => client(serve::run(&global, &args)),
+        Command::Data(command) => client(data::run(&global, command)),
         Command::Model(command) => client(model::run(&global, command)),
         Command::Apply(args) => client(apply::run(&global, &args)),
         Command::Get(args) => client(get::run(&global, &args)),
@@ -439,6 +448,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Checkpoint(args) => client(checkpoints::save(&global, &args)),
         Command::Checkpoints(command) => client(checkpoints::run(&global, command)),
         Command::Curves(args) => client(curves::run(&global, &args)),
+        Command::Diff(args) => client(diff::run(&global, &args)),
         Command::Stacks(args) => client(stacks::run(&global, &args)),
         Command::Wait(args) => client(wait::run(&global, &args)),
         Command::Explain(args) => match explain::page(&args.what) {

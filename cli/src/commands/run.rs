@@ -13,6 +13,7 @@ mod notes;
 mod outdated;
 mod pty;
 mod refusals;
+mod repeat;
 mod rerun;
 mod resume;
 mod resume_target;
@@ -29,6 +30,7 @@ use muster_client::api::applied::Outcome;
 use muster_client::{Client, api};
 use muster_launch::search::SearchSpec;
 use muster_model::ErrorCode;
+use muster_model::run_record::RunRecord;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
@@ -39,6 +41,7 @@ use super::cp;
 use super::pipeline::start;
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::recording::Recording;
 use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
 use crate::cluster::workspace::{self, Submitter};
 use crate::connect::Reconnect;
@@ -56,12 +59,23 @@ use crate::target::Target;
 const WAITING_NOTE: &str = "edits that you make before the job starts will affect it; \
     `--workspace private` runs a copy from the time of the submission";
 
+/// What the jobs of a submission are made from.
+#[derive(Clone, Copy)]
+enum Origin<'r> {
+    Files(Source),
+    Record(&'r RunRecord),
+}
+
 pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure> {
-    let manifests = args.manifests()?;
     if let Some(directory) = &args.fetch {
         cp::check_destination(directory)?;
     }
 
+    if let Some(run) = &args.from {
+        return Box::pin(repeat::run(global, args, run)).await;
+    }
+
+    let manifests = args.manifests()?;
     if !manifests.is_empty() {
         if args.detach && args.rm {
             print_message(
@@ -96,12 +110,18 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return pty::run(&client, global, training, name).await;
     }
 
+    let directory = training.directory.as_ref();
+    let is_sent = training.folder.is_some();
+    let recording =
+        Recording::of_program(&client, global, &args.workspace, directory, is_sent).await;
     let submit = async {
         let attachments = training.attachments.clone();
         let Some(run) = &args.resume else {
             let job = rerun::create(&client, global, training, name).await?;
             attachments::create_or_delete_job(&attachments, &client, &job).await?;
-            return Ok(vec![job]);
+            let jobs = vec![job];
+            recording.attach(&client, &jobs).await;
+            return Ok(jobs);
         };
         let request = args.workspace_request();
         let jobs =
@@ -109,11 +129,13 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         for job in &jobs {
             attachments::create(&attachments, &client, job).await?;
         }
+        recording.attach(&client, &jobs).await;
         Ok(jobs)
     };
 
     let note = in_place.map(|_| WAITING_NOTE);
-    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Program, note, submit)).await
+    let origin = Origin::Files(Source::Program);
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, note, submit)).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -149,26 +171,30 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         return Box::pin(experiment::run(&client, global, args, &manifests, in_place)).await;
     }
 
+    let recording = Recording::of_manifests(&client, global, &args.workspace, &manifests).await;
     let submit = async {
         if args.resume.is_some() {
-            return resume::manifests(&client, global, &manifests, request).await;
+            let jobs = resume::manifests(&client, global, &manifests, request).await?;
+            recording.attach(&client, &jobs).await;
+            return Ok(jobs);
         }
         let mut jobs = Vec::new();
         for manifest in &manifests {
-            jobs.extend(create(&client, global, manifest).await?);
+            jobs.extend(create(&client, global, manifest, &recording).await?);
         }
         Ok(jobs)
     };
 
     let note = in_place.map(|_| WAITING_NOTE);
-    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Manifests, note, submit)).await
+    let origin = Origin::Files(Source::Manifests);
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, note, submit)).await
 }
 
 async fn submit_and_follow(
     reconnect: &Reconnect,
     client: &Client,
     args: &Run,
-    source: Source,
+    origin: Origin<'_>,
     waiting_note: Option<&'static str>,
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
@@ -216,7 +242,7 @@ async fn submit_and_follow(
     }
 
     let ended = follow(reconnect, &jobs, args, waiting_note, interrupts.clone()).await?;
-    if matches!(source, Source::Program) {
+    if matches!(origin, Origin::Files(Source::Program)) {
         for (job, ended) in jobs.iter().zip(&ended) {
             let is_interrupted = matches!(ended, Ended::Interrupted);
             notes::record(client, &reconnect.global, job, is_interrupted).await;
@@ -232,8 +258,11 @@ async fn submit_and_follow(
             }
         }
         for (job, ended) in jobs.iter().zip(&ended) {
-            if !args.rm && matches!(ended, Ended::Failed(_) | Ended::Interrupted) {
-                resume::advise(client, job, source).await;
+            let may_resume = !args.rm && matches!(ended, Ended::Failed(_) | Ended::Interrupted);
+            match origin {
+                Origin::Files(source) if may_resume => resume::advise(client, job, source).await,
+                Origin::Files(_) => {}
+                Origin::Record(record) => repeat::check_packages(client, job, record).await,
             }
             if args.resume.is_some() && matches!(ended, Ended::Succeeded(_)) {
                 resume::warn_if_ignored(client, job).await;
@@ -291,6 +320,7 @@ async fn create(
     client: &Client,
     global: &Global,
     manifest: &Manifest,
+    recording: &Recording,
 ) -> Result<Vec<api::Ref>, Failure> {
     let namespace = &global.namespace;
     loop {
@@ -298,7 +328,9 @@ async fn create(
         let reply = submit(client, manifest, namespace, options).await?;
         if reply.refused.is_empty() {
             reply.applied.iter().for_each(show_warnings);
-            return Ok(jobs_of(reply.applied));
+            let jobs = jobs_of(reply.applied);
+            recording.attach(client, &jobs).await;
+            return Ok(jobs);
         }
 
         let existing: Option<Vec<api::Ref>> = reply.refused.iter().map(job_with_name).collect();
@@ -317,7 +349,9 @@ async fn create(
             }
         }
 
-        if !any_deleted && let Some(jobs) = attach(client, global, manifest, &suspended).await? {
+        if !any_deleted
+            && let Some(jobs) = attach(client, global, manifest, &suspended, recording).await?
+        {
             return Ok(jobs);
         }
     }
@@ -334,6 +368,7 @@ async fn attach(
     global: &Global,
     manifest: &Manifest,
     suspended: &[api::Ref],
+    recording: &Recording,
 ) -> Result<Option<Vec<api::Ref>>, Failure> {
     let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
     let is_refused_with = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
@@ -362,6 +397,7 @@ async fn attach(
         }
     }
 
+    recording.attach(client, &created).await;
     let jobs = jobs_of(reply.applied);
     for job in jobs.iter().filter(|job| !created.contains(job)) {
         if suspended.contains(job) {

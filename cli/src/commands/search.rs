@@ -10,7 +10,8 @@ use crate::args::Global;
 use crate::exit::Failure;
 
 /// The options of `muster run` that do not apply to a search.
-const HIDDEN_OPTIONS: [&str; 6] = ["files", "array", "pty", "ray", "resume", "exit_code"];
+const HIDDEN_OPTIONS: [&str; 8] =
+    ["files", "from", "no_record", "array", "pty", "ray", "resume", "exit_code"];
 
 /// `muster search`
 #[derive(Debug, Args)]

@@ -34,6 +34,7 @@ mod quotas;
 mod recurring;
 pub mod replica_set;
 mod retention;
+pub mod run_record;
 mod runs;
 mod services;
 mod serving;
@@ -52,6 +53,7 @@ pub use jobs::{
 };
 pub use maintenance::MaintenanceWindows;
 pub use manager::{Concern, Manager, Task};
+pub use models::data_sets;
 pub use models::versions as model_versions;
 pub use models::{
     ModelAddress, ModelError, ModelOutput, ModelRequest, MountRefusal, OutputFiles, find_output,

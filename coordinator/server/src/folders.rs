@@ -2,6 +2,7 @@
 //! any leader.
 
 mod eviction;
+mod recorded;
 mod take_back;
 
 use std::collections::HashSet;
@@ -150,6 +151,7 @@ pub(crate) async fn replicate(
     let mut present = HashSet::new();
     let mut failed = HashSet::new();
     let mut versions = HashSet::new();
+    let mut tried_code = HashSet::new();
     let mut last_applied = None;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -202,5 +204,11 @@ pub(crate) async fn replicate(
                 Err(_) => {}
             }
         }
+
+        let code = driver.read_applied(recorded::recent);
+        for folder in code.difference(&tried_code) {
+            recorded::copy(&store, &arrivals, *folder, &sources).await;
+        }
+        tried_code = code;
     }
 }

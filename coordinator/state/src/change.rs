@@ -161,6 +161,10 @@ tables! {
     34 people: Person(PersonId => Person);
     /// The summaries of the curves of jobs.
     35 curves: Curves(JobId => JobCurves);
+    /// The code and the software of jobs.
+    36 provenances: Provenance(JobId => crate::Provenance);
+    /// The values that `provenances` refer to, by their hashes.
+    37 shared_values: SharedValue(String => crate::SharedValue);
     /// Present if Secrets are encrypted.
     40 encryption: Encryption(() => Encryption);
 }

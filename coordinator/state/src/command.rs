@@ -70,6 +70,8 @@ pub enum Body {
     LabelNode(LabelNode),
     /// An operator taints a node.
     TaintNode(TaintNode),
+    /// Records the code of a job.
+    RecordCode(Box<crate::RecordCode>),
     /// Evicts a gang from a node that is being drained.
     EvictGang(EvictGang),
     /// An existing member announces its address and version.
@@ -455,6 +457,8 @@ pub enum Reported {
     Metrics(Vec<Metric>),
     /// The summary of the curves that the replica has recorded.
     Curves(CurveReport),
+    /// The software that the replica has found.
+    Software(Box<muster_model::run_record::Software>),
     /// The replica's outputs as a step of a pipeline.
     Outputs(StepOutputs),
     /// The state of the replica's training processes.

@@ -7,6 +7,7 @@
 mod accounting;
 mod archive;
 mod people;
+mod run_records;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -118,6 +119,8 @@ pub(crate) struct Draft<'a> {
     trainings: Overlay<'a, JobId, Training>,
     timelines: Overlay<'a, JobId, Timeline>,
     curves: Overlay<'a, JobId, JobCurves>,
+    provenances: Overlay<'a, JobId, crate::Provenance>,
+    shared_values: Overlay<'a, String, crate::SharedValue>,
     quorums: Overlay<'a, String, Quorum>,
     routings: Overlay<'a, ObjectKey, Routing>,
     scales: Overlay<'a, ObjectKey, Scales>,
@@ -159,6 +162,8 @@ impl<'a> Draft<'a> {
             trainings: Overlay::new(&tables.trainings),
             timelines: Overlay::new(&tables.timelines),
             curves: Overlay::new(&tables.curves),
+            provenances: Overlay::new(&tables.provenances),
+            shared_values: Overlay::new(&tables.shared_values),
             quorums: Overlay::new(&tables.quorums),
             routings: Overlay::new(&tables.routings),
             scales: Overlay::new(&tables.scales),
@@ -204,7 +209,8 @@ impl<'a> Draft<'a> {
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
             timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
             namespace_accounts => NamespaceAccount, outputs => Outputs, data => Data,
-            people => Person, storages => Storage, encryption => Encryption, curves => Curves
+            people => Person, storages => Storage, encryption => Encryption, curves => Curves,
+            provenances => Provenance, shared_values => SharedValue
         );
 
         deletes.reverse();
@@ -768,6 +774,7 @@ impl<'a> Draft<'a> {
         self.set_training(job, None);
         self.set_timeline(job, None);
         self.set_curves(job, None);
+        self.remove_provenance(job);
         self.set_gang(job, None);
         self.set_status(job, None);
         if let Some(job) = self.base.job(job)

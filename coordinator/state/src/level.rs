@@ -198,6 +198,8 @@ pub enum Feature {
     ObjectDependencies,
     /// The nodes that hold the outputs of a job.
     OutputHolders,
+    /// The tables `provenances` and `shared_values`.
+    RunRecords,
     /// People, with their groups and credentials.
     People,
     /// The check of a gang's nodes before it starts.
@@ -304,9 +306,11 @@ impl Feature {
             | Self::Tensorboards
             | Self::TimeExtensions
             | Self::TrainingSequences => Level::V0_4,
-            Self::DataSets | Self::OutputHolders | Self::EarlierRuns | Self::Downloads => {
-                Level::V0_5
-            }
+            Self::DataSets
+            | Self::OutputHolders
+            | Self::RunRecords
+            | Self::EarlierRuns
+            | Self::Downloads => Level::V0_5,
         }
     }
 
@@ -371,6 +375,7 @@ impl fmt::Display for Feature {
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",
             Self::EarlierRuns => "earlier runs",
+            Self::RunRecords => "a record of its code and packages",
             Self::OutputHolders => "a record of the nodes with its outputs",
             Self::Notifications => "webhooks",
             Self::ObjectDependencies => "dependencies on experiments and runs",

@@ -53,6 +53,7 @@ mod quota;
 mod record;
 mod restore;
 mod routes;
+mod run_records;
 mod run_time;
 mod services;
 mod shared_gpus;
@@ -111,6 +112,7 @@ pub use record::{
 };
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
+pub use run_records::{Provenance, RecordCode, SharedValue};
 pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;

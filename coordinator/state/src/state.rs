@@ -162,6 +162,12 @@ impl State {
             Change::Training(key, new) => {
                 replace!(trainings, key, new);
             }
+            Change::Provenance(key, new) => {
+                replace!(provenances, key, new);
+            }
+            Change::SharedValue(key, new) => {
+                replace!(shared_values, key, new);
+            }
             Change::Curves(key, new) => {
                 replace!(curves, key, new);
             }

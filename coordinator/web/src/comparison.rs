@@ -1,114 +1,216 @@
-//! Compares the parameters and results of pipeline runs.
+//! Compares jobs or pipeline runs, for the page, `muster diff` and `muster pipeline compare`.
 
-use std::collections::BTreeSet;
+mod code;
+mod job;
+pub(super) mod pipeline;
 
-use muster_controllers::{RunProgress, run_progress};
-use muster_pipelines::TaskState;
-use serde::Serialize;
-use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::run::{self, display_value, task_label};
-use super::subject::{Result, Subject};
-use super::view::View;
+use muster_apimachinery::{ApiStatus, Query};
+use muster_apiserver::response::driver_status;
+use muster_apiserver::{Caller, RestContext};
+use muster_folders::Store;
+use muster_kinds::pipelines::RUNS;
+use muster_model::run_record::Code;
+use muster_model::{JobId, Uid};
+use muster_state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+pub use self::code::{CodeChanges, FileChange, readable_code};
+use super::subject::{Result, Subject, not_found};
+use super::view::truncate_text;
+
+/// How many runs the page shows side by side.
 const MAX_COMPARED_RUNS: usize = 5;
-/// Maximum number of values per run.
-const MAX_COMPARED_VALUES: usize = 500;
-/// Maximum number of artifacts per run whose curves and matrices are drawn.
-const MAX_PLOTS: usize = 8;
-/// The metadata of `ClassificationMetrics` that is drawn instead of listed.
-pub(super) const PLOTTED_METADATA: [&str; 3] =
-    ["confusionMatrix", "confidenceMetrics", "evaluationSlices"];
 
-#[derive(Serialize)]
-struct Row<'r> {
-    name: &'r str,
-    /// The value in each run.
-    values: Vec<Option<&'r Value>>,
+/// What differs between runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Comparison {
+    pub runs: Vec<RunName>,
+    pub different: Vec<Row>,
+    pub equal: Vec<Row>,
+    /// The changes from the code of the first run to that of each other one.
+    pub code: Vec<CodeChanges>,
+    /// What cannot be compared, and why.
+    pub notes: Vec<String>,
 }
 
-/// Compares a run with those that the page names. Returns `None` if it names none.
-pub(super) fn compare(
-    view: View<'_>,
-    subject: &Subject,
-    ours: &RunProgress,
-) -> Result<Option<Value>> {
-    let mut others = Vec::new();
-    for id in view.list("with").take(MAX_COMPARED_RUNS - 1) {
-        let other = view.by_id("PipelineRun", "run", id)?;
-        let progress = run_progress(view.state, &other.key())?.ok_or_else(|| other.missing())?;
-        others.push((other, progress));
-    }
-
-    if others.is_empty() {
-        return Ok(None);
-    }
-
-    let others = others.iter().map(|(other, progress)| (other, progress));
-    let runs: Vec<(&Subject, &RunProgress)> = [(subject, ours)].into_iter().chain(others).collect();
-    let values: Vec<_> = runs.iter().map(|(_, run)| compared_values(run)).collect();
-    let mut seen = BTreeSet::new();
-    let names = values.iter().flat_map(Map::keys).filter(|name| seen.insert(*name));
-    let rows =
-        names.map(|name| Row { name, values: values.iter().map(|run| run.get(name)).collect() });
-    let (equal, different): (Vec<Row<'_>>, Vec<Row<'_>>) =
-        rows.partition(|row| row.values.iter().all(|value| *value == row.values[0]));
-
-    let rows = runs.iter().map(|(run, _)| run::row(view, &run.key(), run.object(view.state).ok()?));
-    Ok(Some(json!({
-        "runs": rows.collect::<Vec<_>>(),
-        "different": different,
-        "equal": equal,
-        "plots": runs.iter().map(|(_, run)| plots(run)).collect::<Vec<_>>(),
-    })))
+/// A job or a pipeline run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RunName {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
 }
 
-/// Artifact URIs are left out, because they differ between any two runs.
-fn compared_values(run: &RunProgress) -> Map<String, Value> {
-    let parameters = run::used_parameters(&run.spec).into_iter();
-    let mut values: Map<String, Value> =
-        parameters.map(|(name, value)| (format!("parameter {name}"), value)).collect();
-    for task in run.progress.tasks.iter().filter(|task| task.step.is_some()) {
-        let label = task_label(task);
-        // A reused result is no difference.
-        let state = match task.state {
-            TaskState::Cached => TaskState::Succeeded,
-            state => state,
-        };
+/// One value of all runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Row {
+    pub section: Section,
+    pub name: String,
+    /// The value in each run, if it has one.
+    pub values: Vec<Option<String>>,
+}
 
-        // Several tasks may have one display name.
-        let label = if values.contains_key(&label) { task.path.clone() } else { label };
-        values.insert(label.clone(), format!("{state:?}").into());
-        for (name, value) in &task.outputs.parameters {
-            values.insert(format!("{label}: {name}"), display_value(value));
-        }
+/// A group of rows. Causes come before results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Section {
+    Command,
+    Parameters,
+    Inputs,
+    Variables,
+    Data,
+    Code,
+    Environment,
+    Packages,
+    Results,
+    Curves,
+}
 
-        for (name, artifacts) in &task.outputs.artifacts {
-            let metadata = artifacts.iter().take(1).flat_map(|artifact| &artifact.metadata);
-            for (key, value) in
-                metadata.filter(|(key, _)| !PLOTTED_METADATA.contains(&key.as_str()))
-            {
-                values.insert(format!("{label}: {name}.{key}"), display_value(value));
+/// What is compared of one run.
+struct Facts {
+    run: RunName,
+    values: Vec<((Section, String), String)>,
+    /// The sections that were not recorded. Their rows would look like removals.
+    unknown: Vec<Section>,
+    /// `None` for a pipeline without code of a project.
+    code: Option<Code>,
+    notes: Vec<String>,
+}
+
+impl Facts {
+    fn new(subject: &Subject) -> Self {
+        let kind = subject.kind().to_owned();
+        let run =
+            RunName { kind, namespace: subject.namespace.to_string(), name: subject.name.clone() };
+        Self { run, values: Vec::new(), unknown: Vec::new(), code: None, notes: Vec::new() }
+    }
+
+    fn add(&mut self, section: Section, name: impl Into<String>, value: impl ToString) {
+        self.values.push(((section, name.into()), value.to_string()));
+    }
+
+    /// Adds the last value of each of a job's curves.
+    fn add_curves(&mut self, state: &State, job: JobId, prefix: &str) {
+        for (name, curve) in state.curves(job).iter().flat_map(|curves| curves.iter()) {
+            if let Some(last) = curve.last() {
+                self.add(Section::Curves, format!("{prefix}{name}"), last.value());
             }
         }
-
-        if values.len() >= MAX_COMPARED_VALUES {
-            break;
-        }
     }
-
-    values.into_iter().take(MAX_COMPARED_VALUES).collect()
 }
 
-/// Returns the metadata of a run's artifacts that have a curve or a matrix.
-fn plots(run: &RunProgress) -> Map<String, Value> {
-    let steps = run.progress.tasks.iter().filter(|task| task.step.is_some());
-    let artifacts = steps.flat_map(|task| {
-        task.outputs.artifacts.iter().filter_map(move |(name, artifacts)| {
-            let metadata = &artifacts.first()?.metadata;
-            let is_plotted = PLOTTED_METADATA.iter().any(|key| metadata.contains_key(*key));
-            is_plotted.then(|| (format!("{}: {name}", task_label(task)), json!(metadata)))
-        })
+/// Compares runs. Their code is compared only with a `store`, and then this blocks.
+///
+/// # Errors
+/// If a run does not exist or the caller may not see it, or jobs are mixed with pipeline runs.
+pub fn compare(
+    state: &State,
+    caller: &Caller,
+    runs: &[RunName],
+    store: Option<&Store>,
+) -> Result<Comparison> {
+    let mut all = Vec::new();
+    for RunName { kind, namespace, name } in runs {
+        let subject = Subject::new(kind, namespace, name)?;
+        subject.require(caller, "get")?;
+        let is_pipeline = subject.key().resource == RUNS;
+        if is_pipeline && runs.iter().any(|other| other.kind != *kind) {
+            let message = format!("{name} is a pipeline run; compare it with another one");
+            return Err(ApiStatus::bad_request(message));
+        }
+        let read = if is_pipeline { pipeline::facts } else { job::facts };
+        all.push(read(state, caller, &subject)?);
+    }
+
+    let mut notes: Vec<String> = all.iter().flat_map(|run| run.notes.clone()).collect();
+    let code = match store {
+        Some(store) => code::changes(store, &all, &mut notes)?,
+        None => Vec::new(),
+    };
+    let mut seen = BTreeSet::new();
+    notes.retain(|note| seen.insert(note.clone()));
+
+    let (mut equal, mut different): (Vec<Row>, Vec<Row>) =
+        rows(&all).partition(|row| row.values.iter().all(|value| *value == row.values[0]));
+    // Most inputs of steps only repeat a parameter or an output.
+    equal.retain(|row| row.section != Section::Inputs);
+    for row in equal.iter_mut().chain(&mut different) {
+        shorten(&mut row.values);
+    }
+    let runs = all.into_iter().map(|facts| facts.run).collect();
+    Ok(Comparison { runs, different, equal, code, notes })
+}
+
+fn rows(all: &[Facts]) -> impl Iterator<Item = Row> {
+    let mut seen = BTreeSet::new();
+    let mut keys: Vec<_> = all.iter().flat_map(|run| &run.values).map(|(key, _)| key).collect();
+    keys.retain(|key| seen.insert(*key) && all.iter().all(|run| !run.unknown.contains(&key.0)));
+    keys.sort_by_key(|(section, _)| *section);
+
+    let values: Vec<BTreeMap<_, _>> =
+        all.iter().map(|run| run.values.iter().cloned().collect()).collect();
+    keys.into_iter().map(move |key| Row {
+        section: key.0,
+        name: truncate_text(&key.1),
+        values: values.iter().map(|run| run.get(key).cloned()).collect(),
+    })
+}
+
+/// Cuts long values, so that the first difference between them stays visible.
+fn shorten(values: &mut [Option<String>]) {
+    const MAX_COMMON_CHARS: usize = 500;
+    const CONTEXT_CHARS: usize = 80;
+
+    let first = values[0].clone().unwrap_or_default();
+    let others = values.iter().flatten().filter(|value| **value != first);
+    let common = others.map(|it| it.chars().zip(first.chars()).take_while(|(a, b)| a == b).count());
+    let common = common.min().filter(|common| *common > MAX_COMMON_CHARS);
+    for value in values.iter_mut().flatten() {
+        if let Some(common) = common {
+            *value = "…".chars().chain(value.chars().skip(common - CONTEXT_CHARS)).collect();
+        }
+        *value = truncate_text(value);
+    }
+}
+
+/// Compares the jobs whose uids the page gives.
+pub(super) async fn of_jobs(
+    context: &RestContext,
+    store: Store,
+    caller: Caller,
+    query: &Query,
+) -> Result {
+    let uids = query.get("with").unwrap_or_default().split(',').take(MAX_COMPARED_RUNS);
+    let uids: Vec<Uid> = uids.map(|uid| Uid(uid.to_owned())).collect();
+    let rendered = context.driver.render(move |state| {
+        let find = |uid: &Uid| {
+            let key = state.job_key(state.job_by_uid(uid)?)?;
+            let subject = Subject::new(&key.kind.0, key.namespace.as_str(), key.name.as_str());
+            // A refusal would reveal the job's name.
+            let subject = subject.ok().filter(|subject| subject.require(&caller, "get").is_ok())?;
+            Some(Facts::new(&subject).run)
+        };
+        let runs: Option<Vec<RunName>> = uids.iter().map(find).collect();
+        let runs = runs.ok_or_else(|| not_found("A run was deleted, or you may not see it."))?;
+        Ok(json!(compare(state, &caller, &runs, Some(&store))?))
     });
-    artifacts.take(MAX_PLOTS).collect()
+    rendered.await.map_err(|error| driver_status(&error))?
+}
+
+fn internal(error: impl ToString) -> ApiStatus {
+    ApiStatus::new(muster_apimachinery::StatusReason::InternalError, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_difference_in_long_values_stays_visible() {
+        let mut values = ["a", "b"].map(|end| Some("é".repeat(3000) + end));
+        shorten(&mut values);
+        assert_eq!(values, ["a", "b"].map(|end| Some(format!("…{}{end}", "é".repeat(80)))));
+    }
 }

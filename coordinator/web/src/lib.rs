@@ -6,7 +6,7 @@
 mod actions;
 mod artifact;
 mod browser;
-mod comparison;
+pub mod comparison;
 mod editor;
 mod experiment;
 mod graph;

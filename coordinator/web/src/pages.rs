@@ -62,7 +62,7 @@ impl<'v> View<'v> {
             "service" => service::page(self, &self.subject()?),
             "notebooks" => Ok(notebook::list(self)),
             "notebook" => notebook::page(self, &self.subject()?),
-            "submit" => Ok(json!({})),
+            "submit" | "diff" => Ok(json!({})),
             "editor" => Ok(json!({})),
             _ => Err(not_found("There is no such page. The link may be incomplete.")),
         }

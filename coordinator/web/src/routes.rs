@@ -21,8 +21,8 @@ use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
 use super::{
-    actions, artifact, editor, log, notebook, outputs, pipelines, points, remote, sign_in, site,
-    submit,
+    actions, artifact, comparison, editor, log, notebook, outputs, pipelines, points, remote,
+    sign_in, site, submit,
 };
 
 /// Returns whether a request is for the page, its files or its calls.
@@ -51,6 +51,8 @@ pub fn is_call_path(path: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct WebService {
     pub context: RestContext,
+    /// Holds the code of runs.
+    pub folders: muster_folders::Store,
     pub browsers: Arc<BrowserGuard>,
     pub streams: Arc<WebStreams>,
     pub notebook_links: NotebookLinks,
@@ -120,6 +122,7 @@ impl WebService {
             Call::Artifact => return artifact::open(context, &caller, &query).await,
             Call::Download => return outputs::open(context, &caller, &query).await,
             Call::Outputs => outputs::list(context, &caller, &query).await,
+            Call::Diff => comparison::of_jobs(context, self.folders.clone(), caller, &query).await,
             Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
             Call::Times => Ok(pipelines::next_times(&query)),
             Call::Draft => editor::open(context, &caller, &query).await,

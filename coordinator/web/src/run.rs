@@ -12,7 +12,7 @@ use muster_state::{Job, Object, Owned};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::comparison::{self, PLOTTED_METADATA};
+use super::comparison::pipeline::{PLOTTED_METADATA, side_by_side};
 use super::lineage::type_name;
 use super::results;
 use super::subject::{Result, Subject};
@@ -174,7 +174,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "task": shown.map(|task| task_details(view, subject, &run, &origins, task)),
         "artifacts": artifacts.take(PAGE_ROWS).collect::<Vec<_>>(),
         "others": others.collect::<Vec<_>>(),
-        "comparison": comparison::compare(view, subject, &run)?,
+        "comparison": side_by_side(view, subject)?,
     }))
 }
 

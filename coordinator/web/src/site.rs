@@ -32,6 +32,8 @@ const FILES: &[(&str, &str)] = embedded![
     "curves.js",
     "curve-groups.js",
     "curve-points.js",
+    "diff.css",
+    "diff.js",
     "downloads.js",
     "drafts.js",
     "editor.css",

@@ -16,6 +16,7 @@ const PAGES = {
   usage: ['usage.js'],
   jobs: ['results.js'],
   job: ['job.js'],
+  diff: ['diff.js', 'diff.css'],
   nodes: ['nodes.js'],
   node: ['nodes.js'],
   experiments: ['lists.js'],

@@ -1,26 +1,28 @@
-// Pipeline runs side by side, with their differences first.
+// Runs side by side, with their differences first.
 import { html } from './vendor/lit-html.js';
 import { classificationPlots } from './classification.js';
-import { count, figure, link, number, phase, took } from './format.js';
+import { count, figure, link, number, phase, sentence, took } from './format.js';
 import { table } from './lists.js';
 
-/** Numbers are rounded unless that would make different values look equal. */
-function shownValue(values, index) {
+/** Results are rounded unless that would make different values look equal. */
+function shownValue({ section, values }, index) {
   const value = values[index];
-  if (typeof value !== 'string') return value;
+  if (typeof value !== 'string' || !['Results', 'Curves'].includes(section)) return value;
   const hidesDifference = values.some(
     (other) => other !== value && number(other) === number(value),
   );
   return hidesDifference ? value : figure(value);
 }
 
-function valueTable(runs, rows) {
+function valueTable(runs, rows, hasSections) {
   const column = (run, index) => ({
     title: link(run, run.title || run.name),
-    cell: (row) => shownValue(row.values, index),
+    cell: (row) => shownValue(row, index),
+    look: 'long',
     isKept: true,
   });
-  return table([{ title: 'Value', cell: (row) => row.name }, ...runs.map(column)], rows);
+  const section = { title: 'Section', cell: (row) => (hasSections ? row.section : null) };
+  return table([section, { title: 'Value', cell: (row) => row.name }, ...runs.map(column)], rows);
 }
 
 function plotsOf({ runs, plots }, name) {
@@ -31,22 +33,31 @@ function plotsOf({ runs, plots }, name) {
   return [html`<h3>${name}</h3>`, classificationPlots(sources)];
 }
 
-export function comparison(compared) {
-  const { runs, different, equal, plots } = compared;
-  const overall = [
-    { name: 'State', values: runs.map((run) => phase(run.phase)) },
-    { name: 'Duration', values: runs.map(took) },
-  ];
+/** The rows of a comparison. `overall` rows follow those that differ. */
+export function differences(compared, { overall = [], hasSections = false }) {
+  const { runs, different, equal, notes } = compared;
   const equalValues = html`<details>
     <summary>${count(equal.length, 'value is', 'values are')} equal</summary>
-    ${valueTable(runs, equal)}
+    ${valueTable(runs, equal, hasSections)}
   </details>`;
   return [
     html`<p class="lead">
       ${different.length ? count(different.length, 'value differs', 'values differ') : 'No value differs'}.
     </p>`,
-    valueTable(runs, [...different, ...overall]),
+    valueTable(runs, [...different, ...overall], hasSections),
     equal.length ? equalValues : null,
+    notes.map((note) => html`<p class="lead">${sentence(note)}</p>`),
+  ];
+}
+
+export function comparison(compared) {
+  const { runs, plots } = compared;
+  const overall = [
+    { name: 'State', values: runs.map((run) => phase(run.phase)) },
+    { name: 'Duration', values: runs.map(took) },
+  ];
+  return [
+    differences(compared, { overall }),
     [...new Set(plots.flatMap(Object.keys))].map((name) => plotsOf(compared, name)),
   ];
 }

@@ -12,7 +12,7 @@ import { html } from './vendor/lit-html.js';
 /** @type {Record<string, Entry[]>} */
 const GROUPS = {
   Work: [
-    { title: 'Jobs', pages: ['jobs', 'job'], icon: 'M2 2v12h12M4.5 4c1.5 5 4 7 9 7' },
+    { title: 'Jobs', pages: ['jobs', 'job', 'diff'], icon: 'M2 2v12h12M4.5 4c1.5 5 4 7 9 7' },
     {
       title: 'Experiments',
       pages: ['experiments', 'experiment', 'trial'],

@@ -108,6 +108,16 @@ function withOverlay(results, overlay, { before, after, titleOf, action }) {
   </div>`;
 }
 
+/** @param {Overlay} overlay */
+function compareJobs({ chosen }) {
+  const jobs = chosen.filter((one) => !['PipelineRun', 'Experiment'].includes(one.kind));
+  const ids = jobs.slice(0, MAX_COMPARED_RUNS).map((one) => one.id);
+  if (ids.length < 2) return null;
+  return html`<a class="button primary" href="#/diff?with=${ids.join(',')}"
+    >Compare ${count(ids.length, 'run')}</a
+  >`;
+}
+
 /** @param {{table: Results & {jobCount: number}, overlay: Overlay}} view */
 export function jobs({ table, overlay }) {
   const only = route().options.only?.match(/^(running|waiting|suspended|ended|succeeded|failed)$/);
@@ -118,7 +128,7 @@ export function jobs({ table, overlay }) {
   ];
   return [
     heading(listTitle(table.jobCount, only ? `${only[0]} job` : 'job')),
-    withOverlay(table, overlay, { before: [STATE], after }),
+    withOverlay(table, overlay, { before: [STATE], after, action: compareJobs(overlay) }),
     emptyList(table, 'Start a job with `muster run FILE`.'),
   ];
 }

@@ -6,6 +6,7 @@ const PAGES = [
     /^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|models|services|notebooks|submit)$/,
   ],
   [/^\/editor$/, 'editor'],
+  [/^\/diff$/, 'diff'],
   [/^\/nodes\/(?<name>[^/]+)$/, 'node'],
   [/^\/lineage\/(?<namespace>[^/]+)\/(?<name>[^/]+)$/, 'lineage'],
   // kfp.Client prints these routes. Its experiments are groups of runs.

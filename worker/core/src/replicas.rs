@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::curves::CurveReport;
+use muster_model::run_record::Software;
 use muster_model::{
     Exit, ExitStatus, Fence, GenerationContext, LaunchSpec, Metric, Millis, Progress, ReplicaId,
     StepOutputs, Survival, TrainingReport,
@@ -67,6 +68,8 @@ pub enum Update {
     Metrics(Vec<Metric>),
     /// The summary of its curves.
     Curves(CurveReport),
+    /// The software that it has found.
+    Software(Box<Software>),
     /// Its outputs as a pipeline step.
     Outputs(StepOutputs),
     /// Its training status.
@@ -115,6 +118,7 @@ struct Replica {
     progress: Option<Progress>,
     metrics: Vec<Metric>,
     curves: Option<CurveReport>,
+    software: Option<Box<Software>>,
     outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
 }
@@ -444,6 +448,7 @@ impl Replica {
             progress: None,
             metrics: Vec::new(),
             curves: None,
+            software: None,
             outputs: None,
             training: None,
         }
@@ -455,6 +460,7 @@ impl Replica {
             Update::Progress(progress) => self.progress = Some(progress),
             Update::Metrics(metrics) => self.metrics = metrics,
             Update::Curves(curves) => self.curves = Some(curves),
+            Update::Software(software) => self.software = Some(software),
             Update::Outputs(outputs) => self.outputs = Some(outputs),
             Update::Training(report) => self.training = Some(report),
         }
@@ -467,7 +473,8 @@ impl Replica {
         let training = self.training.clone().map(Update::Training);
         let outputs = self.outputs.clone().map(Update::Outputs);
         let curves = self.curves.clone().map(Update::Curves);
-        [self.serving.map(Update::Serving), progress, metrics, outputs, training, curves]
+        let software = self.software.clone().map(Update::Software);
+        [self.serving.map(Update::Serving), progress, metrics, outputs, training, curves, software]
             .into_iter()
             .flatten()
     }

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 
 use muster_model::curves::CurveReport;
+use muster_model::run_record::Software;
 use muster_model::{Metric, Progress, StepOutputs, TrainingReport};
 
 use crate::log_error;
@@ -27,6 +28,7 @@ pub(super) struct Control {
     progress: Option<Progress>,
     metrics: Vec<Metric>,
     curves: Option<CurveReport>,
+    software: Option<Box<Software>>,
     outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
     forecast: Option<Box<Forecast>>,
@@ -52,6 +54,7 @@ impl Control {
             progress: None,
             metrics: Vec::new(),
             curves: None,
+            software: None,
             outputs: None,
             training: None,
             forecast: None,
@@ -96,6 +99,18 @@ impl Control {
             self.curves = Some(curves.clone());
             self.send(&Report::Curves(curves));
         }
+    }
+
+    /// Reports the software of the main container, if it has changed.
+    pub(super) fn report_software(&mut self, software: Software) {
+        if self.software() != Some(&software) {
+            self.software = Some(Box::new(software.clone()));
+            self.send(&Report::Software(Box::new(software)));
+        }
+    }
+
+    pub(super) fn software(&self) -> Option<&Software> {
+        self.software.as_deref()
     }
 
     /// Reports the outputs of a pipeline step.
@@ -171,6 +186,7 @@ impl Control {
         let updates = self.serving.map(Report::Serving).into_iter().chain(progress).chain(metrics);
         let updates = updates.chain(self.outputs.clone().map(Report::Outputs));
         let updates = updates.chain(self.curves.clone().map(Report::Curves));
+        let updates = updates.chain(self.software.clone().map(Report::Software));
         let updates = updates.chain(self.forecast.clone().map(Report::Forecast));
         for update in updates.chain(self.training.clone().map(Report::Training)) {
             greeting.extend(protocol::line(&update));

@@ -19,6 +19,7 @@ pub mod frame;
 mod gpu_probe;
 mod hosts;
 mod image;
+pub mod installed;
 mod keeper;
 mod lease;
 mod leases;

@@ -7,6 +7,7 @@
 //! variants are only ever added, and each side ignores unknown ones.
 
 use muster_model::curves::CurveReport;
+use muster_model::run_record::Software;
 use muster_model::{
     EnvTemplate, Exit, GenerationContext, Metric, Millis, Progress, StepOutputs, TrainingOrder,
     TrainingReport,
@@ -76,6 +77,8 @@ pub enum Report {
     Metrics(Vec<Metric>),
     /// The summary of its curves.
     Curves(CurveReport),
+    /// The software of its main container.
+    Software(Box<Software>),
     /// The outputs of a pipeline step. Sent before the exit is reported.
     Outputs(StepOutputs),
     /// The training status.

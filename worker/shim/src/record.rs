@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
 use muster_model::curves::CurveReport;
+use muster_model::run_record::Software;
 use muster_model::{Exit, GpuVendor, LaunchSpec, Metric, Millis, StepOutputs};
 use muster_privileges::device_cgroup::Cards;
 use muster_privileges::{Confinement, untrusted};
@@ -257,12 +258,14 @@ pub struct ExitRecord {
     pub outputs: Option<StepOutputs>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub curves: Option<CurveReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub software: Option<Box<Software>>,
 }
 
 impl ExitRecord {
     /// For a replica that has reported nothing else.
     pub fn new(exit: Exit) -> Self {
-        Self { exit, metrics: Vec::new(), outputs: None, curves: None }
+        Self { exit, metrics: Vec::new(), outputs: None, curves: None, software: None }
     }
 }
 
@@ -316,7 +319,7 @@ pub(crate) fn reserve_exit(directory: &Path) -> io::Result<()> {
 
 /// Writes the exit record into its reserved space, or else as a new file.
 pub(crate) fn write_exit(directory: &Path, exit: &ExitRecord) -> io::Result<()> {
-    let overwrite_spare = || {
+    let overwrite_spare = |exit: &ExitRecord| {
         let spare = directory.join(EXIT_SPARE_FILE);
         let bytes = serde_json::to_vec(exit)?;
         let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
@@ -325,7 +328,10 @@ pub(crate) fn write_exit(directory: &Path, exit: &ExitRecord) -> io::Result<()> 
         file.set_len(bytes.len() as u64)?;
         fs::rename(&spare, directory.join(EXIT_FILE))
     };
-    overwrite_spare().or_else(|_| write(directory, EXIT_FILE, exit))
+    overwrite_spare(exit).or_else(|_| write(directory, EXIT_FILE, exit)).or_else(|_| {
+        // On a full disk, the list of packages may not fit.
+        overwrite_spare(&ExitRecord { software: None, ..exit.clone() })
+    })
 }
 
 /// Reads a file; `Ok(None)` if it does not exist.

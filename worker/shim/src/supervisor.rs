@@ -30,6 +30,7 @@ mod metrics;
 mod notebook;
 mod probing;
 mod service;
+mod software;
 mod standby;
 mod start;
 mod stop;

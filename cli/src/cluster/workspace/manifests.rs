@@ -257,6 +257,16 @@ pub(crate) fn starts_jobs(document: &Value) -> bool {
     Resource::of_manifest(document).is_ok_and(Resource::starts_jobs)
 }
 
+/// Whether a job names a file, a folder or a Python module of a directory.
+pub(crate) fn names_code_in(document: &Value, directory: &Path) -> bool {
+    let is_code = |word: &str| {
+        let module = word.replace('.', "/");
+        let paths = [word, &module, &format!("{module}.py")].map(|path| directory.join(path));
+        paths.iter().any(|path| path.starts_with(directory) && path.exists())
+    };
+    names_any(document, &|text| text.split_whitespace().any(is_code))
+}
+
 /// Splits the text into words, because an argument may be a shell command line.
 fn has_file(directory: &Path, text: &str) -> bool {
     names_file_in(directory, text.split_whitespace())
@@ -269,7 +279,7 @@ fn has_directory(directory: &Path, text: &str) -> bool {
 
 /// Returns whether `is_named` accepts a command, an entrypoint or a package list, or an initializer
 /// reads a relative path.
-fn names_any(manifest: &Value, is_named: &dyn Fn(&str) -> bool) -> bool {
+pub(crate) fn names_any(manifest: &Value, is_named: &dyn Fn(&str) -> bool) -> bool {
     match manifest {
         Value::Object(fields) => fields.iter().any(|(name, value)| match (&**name, value) {
             ("command" | "args", Value::Array(words)) => {

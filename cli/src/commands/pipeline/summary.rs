@@ -8,6 +8,7 @@ use muster_client::{Client, api};
 use muster_kinds::pipelines::{RunSpec, RunStatus};
 use muster_kinds::{ResourceStatus, timestamp};
 use muster_pipelines::Pipeline;
+use muster_web::comparison::{Comparison, Section};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
@@ -19,7 +20,9 @@ use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{TextTable, elapsed, line, print_field, print_table, print_value, printable};
+use crate::output::{
+    TextTable, elapsed, line, print_field, print_message, print_table, print_value, printable,
+};
 
 /// How much of a value a table shows without `-o wide`.
 const MAX_VALUE_CHARS: usize = 40;
@@ -38,6 +41,10 @@ struct Summary {
     parameters: Values,
     outputs: Values,
     metrics: Values,
+    /// The inputs of steps that differ between the compared runs.
+    inputs: Values,
+    /// The last values of the curves of steps.
+    curves: Values,
 }
 
 impl Summary {
@@ -63,6 +70,8 @@ impl Summary {
                 .unwrap_or_default(),
             outputs: Values::deserialize(&outputs["parameters"]).unwrap_or_default(),
             metrics: metrics.collect(),
+            inputs: Values::new(),
+            curves: Values::new(),
         })
     }
 
@@ -70,8 +79,14 @@ impl Summary {
         elapsed(Duration::from_secs(self.seconds))
     }
 
-    fn sections(&self) -> [(&'static str, &Values); 3] {
-        [("Parameters", &self.parameters), ("Outputs", &self.outputs), ("Metrics", &self.metrics)]
+    fn sections(&self) -> [(&'static str, &Values); 5] {
+        [
+            ("Parameters", &self.parameters),
+            ("Inputs", &self.inputs),
+            ("Outputs", &self.outputs),
+            ("Metrics", &self.metrics),
+            ("Curves", &self.curves),
+        ]
     }
 }
 
@@ -127,6 +142,7 @@ pub(crate) async fn compare(
         let object = fetch_run(&client, global, run).await?;
         runs.push(Summary::new(&object, &progress(&client, global, run).await?)?);
     }
+    add_steps(&client, global, &mut runs).await?;
     match args.output.output {
         Format::Table => print_aligned(comparison(&runs, MAX_VALUE_CHARS)),
         Format::Wide => print_aligned(comparison(&runs, usize::MAX)),
@@ -134,6 +150,36 @@ pub(crate) async fn compare(
         format => print_value(&json!({"kind": "List", "items": runs}), format)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Adds the inputs and the curves of steps from the coordinator's comparison.
+async fn add_steps(client: &Client, global: &Global, runs: &mut [Summary]) -> Result<(), Failure> {
+    let names = runs.iter().map(|run| api::RunName {
+        kind: "PipelineRun".into(),
+        namespace: global.namespace.clone(),
+        name: run.run.clone(),
+    });
+    let request = api::CompareRunsRequest { runs: names.collect(), with_code: false };
+    let compared: Comparison = match client.compare_runs(request).await {
+        Err(error) if error.is_unimplemented() => {
+            print_message("warning: a coordinator before 0.5 compares no inputs and no curves");
+            return Ok(());
+        }
+        reply => decode(&reply?.json)?,
+    };
+
+    for row in compared.different.into_iter().chain(compared.equal) {
+        for (run, value) in runs.iter_mut().zip(row.values) {
+            let values = match row.section {
+                Section::Inputs => &mut run.inputs,
+                Section::Curves => &mut run.curves,
+                _ => continue,
+            };
+            values.extend(value.map(|value| (row.name.clone(), value.into())));
+        }
+    }
+    compared.notes.iter().for_each(print_message);
+    Ok(())
 }
 
 /// Returns a table with a column for each run. A star marks the values that differ.

@@ -12,7 +12,8 @@ use crate::cluster::workspace::{Request, Submitter, WorkspaceOptions};
 #[derive(Debug, Args)]
 #[command(
     override_usage = "muster run [OPTIONS] -- PROGRAM [ARG]...\n       muster run [OPTIONS] -m \
-                      MODULE [-- ARG...]\n       muster run [OPTIONS] FILE..."
+                      MODULE [-- ARG...]\n       muster run [OPTIONS] FILE...\n       muster run \
+                      [OPTIONS] --from RUN"
 )]
 pub(crate) struct Run {
     /// Manifest files or directories; - is standard input.
@@ -39,6 +40,10 @@ pub(crate) struct Run {
     /// [default: the run of this program with the same arguments; the jobs of the manifests]
     #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
     pub(crate) resume: Option<Option<String>>,
+    /// Repeat a run, such as train@1, in a private workspace, with its recorded code, command,
+    /// variables, packages and data.
+    #[arg(long, value_name = "RUN")]
+    pub(crate) from: Option<String>,
     /// The working directory of ranks. [default: the current one; that of the manifest]
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,

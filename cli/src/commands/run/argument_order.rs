@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args as _, Command};
 use muster_launch::options;
 use muster_launch::shell::shell_line;
@@ -191,6 +192,23 @@ fn run_command() -> Command {
     // Global options become those of each command.
     cli.build();
     cli.find_subcommand("run").cloned().unwrap_or_default()
+}
+
+/// Returns the options and arguments of this `muster run`, apart from the global ones.
+pub(super) fn given_options() -> Vec<String> {
+    let run = Run::augment_args(Command::new("run"));
+    let cli = Global::augment_args(Command::new("muster")).subcommand(run.clone());
+    let matches = cli.try_get_matches().ok();
+    let Some((_, matches)) = matches.as_ref().and_then(|it| it.subcommand()) else {
+        return vec!["a search".into()];
+    };
+    let given = run.get_arguments().filter(|argument| {
+        matches.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine)
+    });
+    let name = |argument: &Arg| {
+        argument.get_long().map_or("a program or a manifest".into(), |long| format!("--{long}"))
+    };
+    given.map(name).collect()
 }
 
 /// Returns the option of `muster run` that `word` names.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use muster_client::Client;
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::nodes::LabelledNode;
+use muster_launch::paths::make_relative;
 use muster_launch::scheduling::KnownNames;
 use muster_launch::search::SearchSpec;
 use muster_launch::training::{Cluster, Request, build};
@@ -125,22 +126,6 @@ fn make_parent_absolute(word: &str, directory: &Path) -> String {
     }
 }
 
-/// Makes the paths under `directory` in a word relative to that directory.
-fn make_relative(word: &str, directory: &str) -> String {
-    let mut text = String::new();
-    let mut rest = word;
-    while let Some(at) = rest.find(directory) {
-        let before = &rest[..at];
-        let after = &rest[at + directory.len()..];
-        let starts = !before.ends_with(|c: char| c.is_alphanumeric() || "/._-".contains(c));
-        let ends = !after.starts_with(|c: char| c.is_alphanumeric() || "._-".contains(c));
-        text.push_str(before);
-        text.push_str(if starts && ends { "." } else { directory });
-        rest = after;
-    }
-    text + rest
-}
-
 /// Builds the training from the flags. `is_shared` is whether the nodes share this machine's files.
 fn training(
     args: &Run,
@@ -211,23 +196,4 @@ async fn check(client: &Client, global: &Global, manifest: &Value) -> Result<(),
     }
     reply.applied.iter().for_each(show_warnings);
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_in_the_folder_become_relative() {
-        for (word, expected) in [
-            ("/home/me/x/train.py", "./train.py"),
-            ("--data=/home/me/x/data:/home/me/x", "--data=./data:."),
-            ("cat '/home/me/x/a b'", "cat './a b'"),
-            ("/home/me/xy/z", "/home/me/xy/z"),
-            ("/mnt/home/me/x/z", "/mnt/home/me/x/z"),
-            ("--lr", "--lr"),
-        ] {
-            assert_eq!(make_relative(word, "/home/me/x"), expected);
-        }
-    }
 }

@@ -5,14 +5,19 @@
 const RECORDED: &[&str] = &[
     "Agents/ExecInPeer",
     "Agents/GetParentFolder",
+    "Agents/RelayDataSet",
+    "Folders/RecordCode",
     "Folders/SendFolder",
     "Members/Backup",
     "Members/RemoveMember",
     "Members/ResetTime",
     "Members/RotateKey",
     "Members/TransferLeader",
+    "Models/ChangeDataSet",
     "Models/ChangeModel",
     "Models/ReadAddress",
+    "Models/ReadDataSet",
+    "Models/SendDataSet",
     "Muster/Apply",
     "Muster/AskOutputs",
     "Muster/CancelIndexes",
@@ -49,7 +54,9 @@ const RECORDED: &[&str] = &[
 ];
 
 const READ_ONLY: &[&str] = &[
+    "Folders/CompareRuns",
     "Folders/FindFile",
+    "Folders/GetRunRecord",
     "Members/GetEncryption",
     "Members/ListMembers",
     "Muster/Explain",
@@ -83,6 +90,7 @@ const READ_ONLY: &[&str] = &[
 const TRANSPORT: &[&str] = &[
     "Agents/Exec",
     "Agents/Lighthouse",
+    "Agents/LocateDataSet",
     "Agents/LocateInputs",
     "Agents/SendLog",
     "Agents/ServeCall",

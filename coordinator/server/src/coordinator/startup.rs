@@ -385,6 +385,8 @@ impl Coordinator {
         tasks.spawn(FOLDERS_TASK, run_with_driver(take_back));
         let copies = crate::models::keep_copies(driver.clone(), Arc::clone(&calls));
         tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
+        let copies = crate::data_sets::keep_copies(driver.clone(), Arc::clone(&calls));
+        tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
 
         Ok(Shared { pending_reasons, preparation, leader, calls, tunnels, feed, folders, arrivals })
     }
@@ -535,6 +537,7 @@ impl Coordinator {
         let browsers = Arc::clone(&self.browsers);
         let web = WebService {
             context: context.clone(),
+            folders: folders.clone(),
             browsers,
             streams,
             notebook_links: links,

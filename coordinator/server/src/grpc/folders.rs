@@ -11,15 +11,21 @@ use muster_model::{AccessRole, ISOLATION_LABEL, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::folders_server::Folders;
 use muster_proto::v1::{answer, question};
+use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_state::Node;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::api::ApiContext;
 use super::apply::namespace;
+use super::run_records;
 use crate::folders::{EvictionError, Evictor};
 
 /// Timeout for looking up a file on the nodes.
 const FILE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Measuring the store must not slow the start of the job whose code has been recorded.
+const EVICTION_DELAY: Duration = Duration::from_secs(2);
+const EVICTION_TASK: TaskKind =
+    TaskKind { name: "folder eviction", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// The implementation of the `Folders` gRPC service.
 #[derive(Debug, Clone)]
@@ -37,6 +43,40 @@ impl FoldersApi {
 
 #[tonic::async_trait]
 impl Folders for FoldersApi {
+    async fn record_code(
+        &self,
+        request: Request<wire::RecordCodeRequest>,
+    ) -> Result<Response<wire::RecordCodeReply>, Status> {
+        let caller = caller(&request)?;
+        let reply = run_records::record_code(
+            &self.context,
+            self.store.clone(),
+            caller,
+            request.into_inner(),
+        );
+        reply.await.map(Response::new)
+    }
+
+    async fn get_run_record(
+        &self,
+        request: Request<wire::RunName>,
+    ) -> Result<Response<wire::RunRecordReply>, Status> {
+        let caller = caller(&request)?;
+        let reply =
+            run_records::get(&self.context, self.store.clone(), caller, request.into_inner());
+        reply.await.map(Response::new)
+    }
+
+    async fn compare_runs(
+        &self,
+        request: Request<wire::CompareRunsRequest>,
+    ) -> Result<Response<wire::CompareRunsReply>, Status> {
+        let caller = caller(&request)?;
+        let reply =
+            run_records::compare(&self.context, self.store.clone(), caller, request.into_inner());
+        reply.await.map(Response::new)
+    }
+
     async fn find_file(
         &self,
         request: Request<wire::FindFileRequest>,
@@ -83,8 +123,11 @@ impl Folders for FoldersApi {
         self.context.read(|_| ()).await?;
         let has_list = Arc::new(AtomicBool::new(false));
         let arrived = Arc::clone(&has_list);
+        let has_files = Arc::new(AtomicBool::new(false));
+        let files_arrived = Arc::clone(&has_files);
         let on_part = move |part| {
             arrived.fetch_or(part == folder, Ordering::Relaxed);
+            files_arrived.fetch_or(part != folder, Ordering::Relaxed);
         };
         receive(&self.store, parts, on_part).await.map_err(error_status)??;
 
@@ -106,7 +149,15 @@ impl Folders for FoldersApi {
 
         // Protect this folder from eviction: no job refers to it yet, and its upload takes
         // several calls.
-        self.evictor.shrink(Some(folder)).await.map_err(eviction_status)?;
+        if !first.is_record {
+            self.evictor.shrink(Some(folder)).await.map_err(eviction_status)?;
+        } else if has_files.load(Ordering::Relaxed) || has_list.load(Ordering::Relaxed) {
+            let evictor = self.evictor.clone();
+            self.context.tasks.spawn(EVICTION_TASK, async move {
+                tokio::time::sleep(EVICTION_DELAY).await;
+                evictor.shrink(Some(folder)).await
+            });
+        }
 
         let store = self.store.clone();
         let missing = tokio::task::spawn_blocking(move || store.missing(folder));

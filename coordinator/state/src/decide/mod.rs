@@ -91,6 +91,10 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::RemoveNode(remove) => remove_node::decide(draft, remove),
         Body::CordonNode(cordon) => cordon_node::decide(draft, cordon),
         Body::LabelNode(label) => label_node::decide(draft, label),
+        Body::RecordCode(command) => {
+            draft.record_code(command);
+            Ok(Accepted::Done)
+        }
         Body::TaintNode(taint) => taint_node::decide(draft, taint),
         Body::EvictGang(evict) => evict_gang::decide(draft, evict),
         Body::AnnounceMember(announce) => announce_member::decide(draft, announce),

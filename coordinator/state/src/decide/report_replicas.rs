@@ -71,6 +71,7 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         }
         Reported::Metrics(reported) => return metrics::on_reported(draft, id.job, reported),
         Reported::Curves(report) => return curves::on_reported(draft, id, report),
+        Reported::Software(software) => return draft.record_software(id, software),
         Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
         Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),

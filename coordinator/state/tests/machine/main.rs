@@ -26,6 +26,7 @@ mod preemption;
 mod quorums;
 mod random;
 mod restore;
+mod run_records;
 mod run_time;
 mod scenarios;
 mod sequences;

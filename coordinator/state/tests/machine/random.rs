@@ -298,6 +298,7 @@ fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
     let curves = [("loss".into(), ReportedCurve { numbered, ..ReportedCurve::default() })].into();
     for report in [
         Reported::Progress(Progress { at: world.now, json: "{}".into() }),
+        Reported::Software(Box::default()),
         Reported::Metrics(vec![loss]),
         Reported::Curves(CurveReport { curves, ..CurveReport::default() }),
         Reported::Training(Box::new(training)),

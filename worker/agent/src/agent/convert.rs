@@ -53,6 +53,9 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
         Update::Training(report) => {
             What::Training(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }
+        Update::Software(report) => {
+            What::Software(serde_json::to_vec(&report).expect("a report has only strings as keys"))
+        }
         Update::Curves(report) => {
             What::Curves(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }

@@ -311,6 +311,7 @@ impl Supervisor {
                 self.opened = Some(context.clone());
                 self.phase = Phase::Running;
                 self.control.stage(Stage::Running);
+                self.report_software();
                 self.begin_probing();
                 self.schedule_early_signal();
                 self.schedule_forecast(context);

@@ -239,7 +239,8 @@ impl Supervisor {
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
 
         let exit = Exit { status, after_stop: self.stop_requested, message };
-        let record = ExitRecord { exit: exit.clone(), metrics, outputs, curves };
+        let software = self.finish_software().map(Box::new);
+        let record = ExitRecord { exit: exit.clone(), metrics, outputs, curves, software };
         let mut written = record::write_exit(&self.directory, &record);
         self.control.stage(Stage::Exited(exit.clone()));
         if let Err(error) = &written {

@@ -120,6 +120,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
                 let state = Observation::Exited(record.exit);
                 let outputs = record.outputs.map(Update::Outputs);
                 let others = outputs.into_iter().chain(record.curves.map(Update::Curves));
+                let others = others.chain(record.software.map(Update::Software));
                 let updates = [Update::Metrics(record.metrics)].into_iter().chain(others).collect();
                 adopted
                     .push(AdoptedReplica { updates, ..adopt_exited(shared, launch, state).await });

@@ -537,6 +537,10 @@ impl Replica {
                 self.shared.emit(self.key, EventKind::Update(Update::Metrics(metrics))).await;
                 return None;
             }
+            Report::Software(software) => {
+                self.shared.emit(self.key, EventKind::Update(Update::Software(software))).await;
+                return None;
+            }
             Report::Curves(curves) => {
                 self.shared.emit(self.key, EventKind::Update(Update::Curves(curves))).await;
                 return None;

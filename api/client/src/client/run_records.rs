@@ -1,0 +1,35 @@
+//! The calls for the records of runs. They are unimplemented before version 0.5.
+
+use super::*;
+
+impl Client {
+    /// Records the code of a job.
+    ///
+    /// # Errors
+    /// If the job does not exist, or its code was not uploaded.
+    pub async fn record_code(
+        &self,
+        request: api::RecordCodeRequest,
+    ) -> Result<api::RecordCodeReply, Error> {
+        call!(self, folders, record_code, request)
+    }
+
+    /// Returns what made a run.
+    ///
+    /// # Errors
+    /// If the job does not exist, or the caller may not copy its files.
+    pub async fn run_record(&self, run: api::RunName) -> Result<api::RunRecordReply, Error> {
+        call!(self, folders, get_run_record, run)
+    }
+
+    /// Returns what differs between runs.
+    ///
+    /// # Errors
+    /// If one of them does not exist.
+    pub async fn compare_runs(
+        &self,
+        request: api::CompareRunsRequest,
+    ) -> Result<api::CompareRunsReply, Error> {
+        call!(self, folders, compare_runs, request)
+    }
+}

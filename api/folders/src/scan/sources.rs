@@ -1,0 +1,172 @@
+//! Selects the small source and configuration files of a project, to record a run in place.
+
+use std::collections::HashMap;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use ignore::DirEntry;
+use muster_blobs::Digest;
+
+use super::secrets::{has_secret_content, has_secret_name};
+use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
+use crate::digest_cache::DigestCache;
+use crate::error::Error;
+use crate::list::{Entry, EntryKind, List};
+
+const PROGRAM_EXTENSIONS: [&str; 24] = [
+    "py", "pyi", "pyx", "pxd", "sh", "bash", "sbatch", "slurm", "c", "cc", "cpp", "h", "hpp", "cu",
+    "cuh", "rs", "go", "jl", "r", "R", "lua", "sql", "proto", "cmake",
+];
+const SETTINGS_EXTENSIONS: [&str; 11] =
+    ["yaml", "yml", "toml", "cfg", "ini", "conf", "gin", "jsonnet", "jinja", "j2", "lock"];
+/// These may also be data, so they have a lower limit.
+const TEXT_EXTENSIONS: [&str; 4] = ["json", "txt", "md", "in"];
+const SOURCE_NAMES: [&str; 5] =
+    ["Makefile", "Dockerfile", ".gitignore", IGNORE_FILE, ".python-version"];
+/// Tools fill these with small files that are no sources.
+const GENERATED_FOLDERS: [&str; 5] =
+    ["wandb", "mlruns", "lightning_logs", "node_modules", "site-packages"];
+
+const MAX_SOURCE_BYTES: u64 = 1_000_000;
+const MAX_TEXT_BYTES: u64 = 100_000;
+const MAX_TOTAL_BYTES: u64 = 50_000_000;
+const MAX_ENTRIES: usize = 20_000;
+/// A folder holds data if this many of its entries include no program and no settings.
+const DATA_FOLDER_ENTRIES: usize = 200;
+
+impl Scan {
+    /// Scans the sources of a project. `cache_file` must not be that of another kind of scan.
+    ///
+    /// # Errors
+    /// If there are too many.
+    pub fn read_sources(root: &Path, cache_file: &Path) -> Result<Self, Error> {
+        let since = SystemTime::now();
+        let cache = DigestCache::read(cache_file);
+        let mut walked = walk(root)?;
+        walked.files.retain(|file| is_source(&file.path, &file.metadata));
+        if walked.files.iter().map(|file| file.metadata.len()).sum::<u64>() > MAX_TOTAL_BYTES {
+            return Err(too_large(root, &format!("{} MB of sources", MAX_TOTAL_BYTES / 1_000_000)));
+        }
+
+        // A file in the cache has passed this test before.
+        walked.files.retain(|File { path, source, metadata }| {
+            let is_program = has_extension(path, &["py"]);
+            cache.content(path, metadata).is_some()
+                || fs::read_to_string(source).is_ok_and(|it| !has_secret_content(&it, is_program))
+        });
+        walked.left_out = left_out(root, &walked);
+        Self::of_walked(root, walked, &Additions::default(), (&cache, cache_file), since)
+    }
+
+    /// Returns the paths that a snapshot of a project may lack, without walking its data.
+    ///
+    /// # Errors
+    /// If the project has too many files.
+    pub fn doubtful_paths(root: &Path) -> Result<Vec<String>, Error> {
+        Ok(left_out(root, &walk(root)?))
+    }
+
+    /// Returns a stored folder in which these `paths` are links to those below `root`.
+    ///
+    /// # Errors
+    /// If a path leads out of the folder, or through a file.
+    pub fn with_links(list: &List, root: &Path, paths: &[PathBuf]) -> Result<Self, Error> {
+        let mut entries = list.entries().to_vec();
+        for path in paths {
+            entries.retain(|entry| !entry.path.starts_with(path));
+            for parent in path.ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
+                if entries.iter().all(|entry| entry.path != parent) {
+                    entries.push(Entry { path: parent.to_owned(), kind: EntryKind::Directory });
+                }
+            }
+            let kind = EntryKind::Link(root.join(path).into_os_string());
+            entries.push(Entry { path: path.clone(), kind });
+        }
+
+        let list: Arc<[u8]> = List::new(entries)?.encode().into();
+        Ok(Self {
+            digest: Digest::of(&list),
+            list,
+            bytes: 0,
+            files: 0,
+            left_out: Vec::new(),
+            links_out: Vec::new(),
+            credentials: Vec::new(),
+            locations: HashMap::new(),
+        })
+    }
+}
+
+/// Finds the files that may be sources. What cannot be read counts as left out.
+fn walk(root: &Path) -> Result<Walked, Error> {
+    let additions = Additions::default();
+    let is_allowed = filter(root, &additions);
+    let mut builder = walker(root, &additions);
+    builder.filter_entry(move |entry| is_allowed(entry) && may_have_sources(entry));
+
+    let mut walked = Walked::default();
+    for (count, entry) in builder.build().flatten().filter(|it| it.depth() > 0).enumerate() {
+        if count == MAX_ENTRIES {
+            return Err(too_large(root, &format!("{MAX_ENTRIES} files")));
+        }
+        let Ok(path) = entry.path().strip_prefix(root).map(Path::to_owned) else { continue };
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_symlink() {
+            walked.add_link(path, entry.path(), &[root], &additions)?;
+            // A repeated run must not write through it.
+            if walked.links_out.pop().is_some() {
+                walked.entries.pop();
+            }
+        } else if metadata.is_dir() {
+            walked.entries.push(Entry { path, kind: EntryKind::Directory });
+        } else if metadata.is_file() {
+            walked.files.push(File { path, source: entry.into_path(), metadata });
+        }
+    }
+    Ok(walked)
+}
+
+fn too_large(root: &Path, limit: &str) -> Error {
+    let root = root.display();
+    Error::TooLarge(format!("{root} has more than {limit}; name what is no code in {IGNORE_FILE}"))
+}
+
+fn may_have_sources(entry: &DirEntry) -> bool {
+    let name = entry.file_name().to_string_lossy();
+    if name.starts_with('.') {
+        return SOURCE_NAMES.contains(&&*name);
+    }
+    if has_secret_name(Path::new(&*name)) {
+        return false;
+    }
+    if !entry.file_type().is_some_and(|kind| kind.is_dir()) {
+        return true;
+    }
+
+    let Ok(entries) = fs::read_dir(entry.path()) else { return false };
+    let others = entries.flatten().take_while(|it| !is_code(it.file_name().as_ref()));
+    !GENERATED_FOLDERS.contains(&&*name)
+        && others.take(DATA_FOLDER_ENTRIES).count() < DATA_FOLDER_ENTRIES
+        || entry.path().join("__init__.py").exists()
+}
+
+fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+    path.extension().and_then(|it| it.to_str()).is_some_and(|it| extensions.contains(&it))
+}
+
+fn is_code(path: &Path) -> bool {
+    has_extension(path, &PROGRAM_EXTENSIONS) || has_extension(path, &SETTINGS_EXTENSIONS)
+}
+
+fn is_source(path: &Path, metadata: &Metadata) -> bool {
+    if is_code(path) {
+        return metadata.len() <= MAX_SOURCE_BYTES;
+    }
+    let is_script = path.extension().is_none() && metadata.permissions().mode() & 0o100 != 0;
+    let is_named = SOURCE_NAMES.iter().any(|name| path.ends_with(name));
+    (is_script || is_named || has_extension(path, &TEXT_EXTENSIONS))
+        && metadata.len() <= MAX_TEXT_BYTES
+}

@@ -1,0 +1,297 @@
+//! Turns the record of a run into the manifest of a job that repeats it.
+
+mod software;
+
+use std::collections::BTreeMap;
+
+use muster_model::AddressMount;
+use muster_model::annotations::{
+    AFTER, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES, RESUME,
+};
+use muster_model::run_record::{RunRecord, THREADS_VARIABLE, is_own_secret};
+use serde_json::{Value, json};
+
+use self::software::Installation;
+pub use self::software::own_environment;
+use crate::attachments::Attachments;
+use crate::error::Error;
+use crate::manifest::escape;
+use crate::options::Program;
+use crate::paths::make_relative;
+use crate::variables;
+
+/// The annotations that are about one job, and not about what it runs.
+const JOB_ANNOTATIONS: [&str; 4] =
+    [AFTER, RESUME, KEEP_SUSPENDED, "kubectl.kubernetes.io/last-applied-configuration"];
+
+/// A job that repeats a run. It has neither a name nor its folder yet.
+#[derive(Debug)]
+pub struct Repetition {
+    pub manifest: Value,
+    /// What `--volume` and `--secret` add.
+    pub attachments: Attachments,
+    /// A description of its environment.
+    pub environment: String,
+    /// The inputs that may differ from those of the run, besides its files.
+    pub unrecorded: Vec<String>,
+}
+
+/// Builds the repetition. `has_own_environment` is whether the nodes see the run's
+/// [`own_environment`], and it is unchanged.
+///
+/// # Errors
+/// If options are invalid, or an input no longer exists.
+pub fn build(
+    record: &RunRecord,
+    flags: &Program,
+    has_own_environment: bool,
+) -> Result<Repetition, Error> {
+    let mut problems = Vec::new();
+    let mut unrecorded = record.unrecorded.clone();
+    let attachments = Attachments::read(flags, &mut problems);
+    let mut added = json!({"spec": {"containers": [{}]}});
+    attachments.add_to(&mut added);
+
+    let mut variables = BTreeMap::new();
+    let given = variables::read(&flags.env, &flags.env_file, &mut problems);
+    variables.extend(given.into_iter().map(|(name, value)| (name, escape(&value))));
+    let threads = record.software.as_ref().and_then(|software| software.threads);
+    if threads.is_none() {
+        unrecorded.push(format!("the number of threads ({THREADS_VARIABLE})"));
+    }
+
+    let installation =
+        Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
+    let mut changes = Changes { record, variables, threads, installation, added, problems };
+    let mut manifest = without_history(&record.manifest);
+    if manifest["kind"] == "TrainJob" {
+        changes.apply_to_train_job(&mut manifest["spec"]);
+    } else {
+        for_each_template(&mut manifest["spec"], &mut |template| changes.apply(template));
+    }
+    if let Some(directory) = JobOptions::of(&record.manifest).submit_dir {
+        relocate(&mut manifest["spec"], directory, false);
+    }
+
+    changes.problems.dedup();
+    if !changes.problems.is_empty() {
+        return Err(Error::InvalidOptions(changes.problems));
+    }
+    let environment = changes.installation.description;
+    Ok(Repetition { manifest, attachments, environment, unrecorded })
+}
+
+fn without_history(old: &Value) -> Value {
+    let mut new = json!({"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": {}});
+    for field in ["labels", "annotations"] {
+        if let Some(kept) = old["metadata"].get(field) {
+            new["metadata"][field] = kept.clone();
+        }
+    }
+    new["spec"] = old["spec"].clone();
+    remove(&mut new, "/metadata/annotations", &JOB_ANNOTATIONS);
+    remove(&mut new, "/spec", &["suspend"]);
+    remove(&mut new, "/spec/runPolicy", &["suspend"]);
+    new
+}
+
+fn remove(value: &mut Value, pointer: &str, names: &[&str]) {
+    if let Some(fields) = value.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        fields.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Changes a list that may be absent.
+fn edit_list(object: &mut Value, field: &str, edit: impl FnOnce(&mut Vec<Value>)) {
+    let mut list: Vec<Value> = items(&object[field]).cloned().collect();
+    edit(&mut list);
+    if list.is_empty() {
+        remove(object, "", &[field]);
+    } else {
+        object[field] = list.into();
+    }
+}
+
+fn for_each_template(value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    if value.pointer("/spec/containers").is_some() {
+        return visit(value);
+    }
+    let children: Vec<&mut Value> = match value {
+        Value::Object(fields) => fields.values_mut().collect(),
+        Value::Array(items) => items.iter_mut().collect(),
+        _ => return,
+    };
+    for child in children {
+        for_each_template(child, visit);
+    }
+}
+
+/// Makes the paths in the run's directory relative, so that they name the recorded files.
+fn relocate(value: &mut Value, directory: &str, has_paths: bool) {
+    match value {
+        Value::String(text) if has_paths => *text = make_relative(text, directory),
+        Value::Array(items) => {
+            for item in items {
+                relocate(item, directory, has_paths);
+            }
+        }
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                let names = ["command", "args", "value", "workingDir", "entrypoint", PACKAGES];
+                relocate(field, directory, names.contains(&name.as_str()));
+            }
+        }
+        _ => {}
+    }
+}
+
+fn mounts_of(template: &Value) -> Vec<AddressMount<'_>> {
+    let list = template["metadata"]["annotations"][MOUNTS].as_str().unwrap_or_default();
+    list.split([',', '\n']).filter_map(|text| AddressMount::parse(text.trim()).ok()).collect()
+}
+
+/// What changes in each pod template.
+struct Changes<'r> {
+    record: &'r RunRecord,
+    variables: BTreeMap<String, String>,
+    threads: Option<u32>,
+    installation: Installation,
+    /// A template with the volumes and secrets of the options.
+    added: Value,
+    problems: Vec<String>,
+}
+
+impl Changes<'_> {
+    fn apply(&mut self, template: &mut Value) {
+        remove(template, "/metadata/annotations", &[METRICS_COLLECTOR]);
+        self.installation.apply(template);
+        self.pin_mounts(template);
+
+        let pod = &mut template["spec"];
+        let main = items(&pod["containers"]).position(|it| it["name"] == *self.record.container);
+        let main = main.unwrap_or(0);
+        self.add_volumes(pod, main);
+
+        let container = &mut pod["containers"][main];
+        self.set_variables(container);
+        edit_list(container, "envFrom", |sources| {
+            // It belongs to the earlier job, and perhaps to another user.
+            sources.retain(|it| !it["secretRef"]["name"].as_str().is_some_and(is_own_secret));
+            sources.extend(items(&self.added["spec"]["containers"][0]["envFrom"]).cloned());
+        });
+    }
+
+    /// The templates of a TrainJob are in its runtime, so it gets a patch.
+    fn apply_to_train_job(&mut self, spec: &mut Value) {
+        if self.added["spec"] != json!({"containers": [{}]}) {
+            let problem = "a repeated TrainJob takes no --secret, and only addresses as --volume";
+            self.problems.push(problem.into());
+        }
+        if self.threads.is_some() || !self.variables.is_empty() {
+            self.set_variables(&mut spec["trainer"]);
+        }
+
+        let mut mounts = Vec::new();
+        for target in self.record.mounts.keys() {
+            match target.strip_suffix("-initializer") {
+                Some(content) if spec["initializer"][content]["storageUri"].is_string() => {
+                    spec["initializer"][content]["storageUri"] = self.address_at(target).into();
+                }
+                Some(_) => {}
+                None => mounts.push(target.clone()),
+            }
+        }
+
+        let mut template = json!({});
+        self.set_mounts(&mut template, mounts);
+        self.installation.apply(&mut template);
+        if template.get("metadata").is_some() {
+            let job = json!({"name": "node", "template": {"spec": {"template": template}}});
+            let runtime = json!({"template": {"spec": {"replicatedJobs": [job]}}});
+            let manager = "muster.dev/repetition";
+            edit_list(spec, "runtimePatches", |patches| {
+                patches.retain(|patch| patch["manager"] != manager);
+                patches.push(json!({"manager": manager, "trainingRuntimeSpec": runtime}));
+            });
+        }
+    }
+
+    fn set_variables(&self, container: &mut Value) {
+        edit_list(container, "env", |list| {
+            for (name, value) in &self.variables {
+                // Later variables may refer to it, so it keeps its place.
+                let variable = json!({"name": name, "value": value});
+                match list.iter_mut().rfind(|it| it["name"] == **name) {
+                    Some(old) => *old = variable,
+                    None => list.push(variable),
+                }
+            }
+            if let Some(threads) = self.threads
+                && list.iter().all(|it| it["name"] != THREADS_VARIABLE)
+            {
+                list.push(json!({"name": THREADS_VARIABLE, "value": threads.to_string()}));
+            }
+        });
+    }
+
+    /// Whether `--volume` mounts something at this path.
+    fn replaces(&self, target: &str) -> bool {
+        let mut volumes = items(&self.added["spec"]["containers"][0]["volumeMounts"]);
+        volumes.any(|mount| mount["mountPath"] == target)
+            || mounts_of(&self.added).iter().any(|mount| mount.target == target)
+    }
+
+    fn pin_mounts(&mut self, template: &mut Value) {
+        let targets = mounts_of(template).iter().map(|mount| mount.target.to_owned()).collect();
+        self.set_mounts(template, targets);
+    }
+
+    /// Mounts what the run had at these targets, and the addresses of the options.
+    fn set_mounts(&mut self, template: &mut Value, mut targets: Vec<String>) {
+        targets.retain(|target| !self.replaces(target));
+        let mut mounts: Vec<String> =
+            targets.iter().map(|target| format!("{}:{target}", self.address_at(target))).collect();
+        mounts.extend(self.added["metadata"]["annotations"][MOUNTS].as_str().map(str::to_owned));
+        remove(template, "/metadata/annotations", &[MOUNTS]);
+        if !mounts.is_empty() {
+            template["metadata"]["annotations"][MOUNTS] = mounts.join(",").into();
+        }
+    }
+
+    fn address_at(&mut self, target: &str) -> String {
+        self.record.mounts.get(target).cloned().flatten().unwrap_or_else(|| {
+            self.problems.push(format!(
+                "the job whose outputs {} had at {target} was deleted; mount others with --volume",
+                self.record.name
+            ));
+            String::new()
+        })
+    }
+
+    fn add_volumes(&self, pod: &mut Value, main: usize) {
+        let suffix = uuid::Uuid::new_v4().simple().to_string();
+        let renamed = |item: &Value| {
+            let mut item = item.clone();
+            let name = item["name"].as_str().unwrap_or_default();
+            item["name"] = format!("{name}-{suffix:.8}").into();
+            item
+        };
+        let added = &self.added["spec"];
+        edit_list(&mut pod["containers"][main], "volumeMounts", |mounts| {
+            mounts.retain(|it| !it["mountPath"].as_str().is_some_and(|path| self.replaces(path)));
+            mounts.extend(items(&added["containers"][0]["volumeMounts"]).map(renamed));
+        });
+
+        let containers = items(&pod["containers"]).chain(items(&pod["initContainers"]));
+        let mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
+        let used: Vec<Value> = mounts.map(|mount| mount["name"].clone()).collect();
+        edit_list(pod, "volumes", |volumes| {
+            volumes.retain(|volume| used.contains(&volume["name"]));
+            volumes.extend(items(&added["volumes"]).map(renamed));
+        });
+    }
+}

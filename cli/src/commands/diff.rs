@@ -1,0 +1,136 @@
+//! `muster diff`
+
+use std::process::ExitCode;
+
+use clap::Args;
+use muster_client::{Client, Error as ClientError, api};
+use muster_model::ErrorCode;
+use muster_web::comparison::{Comparison, FileChange, Row};
+use serde_json::json;
+
+use crate::args::{Format, Global, Output};
+use crate::cluster::objects;
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::json::decode;
+use crate::output::{TextTable, line, print_message, print_table, print_value, printable};
+use crate::resolve::{Family, Intent, resolve};
+use crate::target::{Target, get_request};
+
+/// Longer values get a line each.
+const MAX_CELL_CHARS: usize = 48;
+
+/// `muster diff`
+#[derive(Debug, Args)]
+pub(crate) struct Diff {
+    /// A job, an earlier run such as train@1, or a pipeline run.
+    #[arg(value_name = "RUN")]
+    first: String,
+    /// The run to compare it with.
+    #[arg(value_name = "OTHER")]
+    second: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failure> {
+    let client = connect(global)?;
+    let mut runs = Vec::new();
+    for text in [&args.first, &args.second] {
+        runs.push(find(&client, global, text).await?);
+    }
+    let reply = client.compare_runs(api::CompareRunsRequest { runs, with_code: true }).await;
+    let comparison: Comparison = decode(&reply.map_err(explain_old_coordinator)?.json)?;
+
+    let files = comparison.code.iter().flat_map(|changes| &changes.files);
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            print_value(&json!(comparison), format)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Format::Name => {
+            for file in files {
+                line(printable(&file.path));
+            }
+        }
+        format => {
+            print_values(&comparison, format == Format::Wide);
+            for file in files {
+                print_file(file);
+            }
+            if comparison.code.iter().any(|changes| changes.files.is_empty()) {
+                line("\nThe recorded code is the same.");
+            }
+        }
+    }
+    for note in &comparison.notes {
+        print_message(printable(note));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn find(client: &Client, global: &Global, text: &str) -> Result<api::RunName, Failure> {
+    let families = [Family::Job, Family::Run];
+    let target = resolve(client, global, Target::parse(text), Intent::Use, &families).await?;
+    if !target.kind.is_empty() && !families.iter().any(|family| family.includes(&target)) {
+        return Err(Failure::usage(format!("{text} is neither a job nor a pipeline run")));
+    }
+    let object = client.get(get_request(&target.kind, &global.namespace, &target.name)).await?;
+    let kind = objects::parse(&object)?["kind"].as_str().unwrap_or_default().to_owned();
+    Ok(api::RunName { kind, namespace: global.namespace.clone(), name: target.name })
+}
+
+pub(super) fn explain_old_coordinator(error: ClientError) -> Failure {
+    if !error.is_unimplemented() {
+        return error.into();
+    }
+    let message = "this coordinator keeps no records of runs; upgrade it to 0.5";
+    Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message)
+}
+
+fn print_values(comparison: &Comparison, shows_equal: bool) {
+    let mut all: Vec<&Row> = comparison.different.iter().collect();
+    if shows_equal {
+        all.extend(&comparison.equal);
+        all.sort_by_key(|row| row.section);
+    }
+    if all.is_empty() {
+        return line("No recorded value differs.");
+    }
+
+    let names = || comparison.runs.iter().map(|run| run.name.clone());
+    let cell = |value: &Option<String>| value.as_deref().map_or("-".to_owned(), printable);
+    let (long, short): (Vec<&Row>, Vec<&Row>) = all.into_iter().partition(|row| {
+        row.values.iter().flatten().any(|value| value.chars().count() > MAX_CELL_CHARS)
+    });
+    for row in long {
+        line(format!("{:?}: {}", row.section, printable(&row.name)));
+        for (name, value) in names().zip(&row.values) {
+            line(format!("  {name}: {}", cell(value)));
+        }
+        line("");
+    }
+
+    let mut rows = vec![["Run".to_owned()].into_iter().chain(names()).collect()];
+    for section in short.chunk_by(|left, right| left.section == right.section) {
+        rows.push(vec![format!("{:?}", section[0].section)]);
+        for row in section {
+            let label = format!("  {}", printable(&row.name));
+            rows.push([label].into_iter().chain(row.values.iter().map(cell)).collect());
+        }
+    }
+    if !short.is_empty() {
+        print_table(&TextTable { header: Vec::new(), rows }, &mut vec![0]);
+    }
+}
+
+fn print_file(FileChange { path, change, diff, reason }: &FileChange) {
+    line("");
+    if let Some(reason) = reason {
+        line(format!("{} was {change} ({reason})", printable(path)));
+    }
+    for text in diff.iter().flat_map(|diff| diff.lines()) {
+        // Another user's file must not control the terminal.
+        line(text.replace(|c: char| c.is_control() && c != '\t', " "));
+    }
+}

@@ -1,0 +1,263 @@
+//! `muster run --from`: repeats a run from its record.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use muster_client::{Client, api};
+use muster_folders::{List, Scan};
+use muster_launch::repetition::{self, Repetition};
+use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
+use muster_model::run_record::{Code, Python, RunRecord};
+use muster_model::{ErrorCode, RunNumber};
+use muster_shim::installed::{SearchPath, python_at};
+use serde_json::Value;
+
+use super::args::Run;
+use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
+use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
+use crate::args::{Format, Global};
+use crate::cluster::recording::Recording;
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::workspace::manifests::{annotate, names_any};
+use crate::cluster::{folder, nodes};
+use crate::commands::diff::explain_old_coordinator;
+use crate::connect::Reconnect;
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::json::decode;
+use crate::output::{print_message, print_value, printable};
+use crate::resolve;
+use crate::target::Target;
+
+/// The options that apply to a repetition.
+const OPTIONS: &str = "from detach quiet rm exit-code fetch output workspace share name env \
+    env-file secret volume packages no-install dry-run";
+const NAME_SUFFIX: &str = "-repeat";
+
+pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCode, Failure> {
+    check_options(args)?;
+    let reconnect = Reconnect::new(global);
+    let client = reconnect.client().await?;
+    let Target { kind, name } = resolve::job(&client, global, Target::parse(run)).await?;
+    let run = api::RunName { kind, namespace: global.namespace.clone(), name };
+    let reply = client.run_record(run).await.map_err(explain_old_coordinator)?;
+    let record: RunRecord = decode(&reply.json)?;
+    check_record(&record)?;
+
+    // If Muster has just started, wait for its node to join.
+    nodes::of(&client).await?;
+    let has_own_environment = has_own_environment(&client, global, &record).await?;
+    let mut repetition = repetition::build(&record, &args.program, has_own_environment)?;
+    let code = Box::pin(workspace(&client, global, args, &record, &reply.list)).await?;
+    annotate(&mut repetition.manifest, FOLDER, code);
+    annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
+    announce(&record, &repetition);
+
+    let Repetition { mut manifest, attachments, .. } = repetition;
+    let explicit_name = args.program.name.as_deref();
+    let program = RunNumber::split(&record.name).0.trim_end_matches(NAME_SUFFIX);
+    let name = explicit_name.map_or_else(|| format!("{program:.40}{NAME_SUFFIX}"), str::to_owned);
+    manifest["metadata"]["name"] = name.as_str().into();
+    if JobOptions::of(&manifest).run.is_some() {
+        annotate(&mut manifest, RUN, name.clone());
+    }
+    if args.program.dry_run {
+        let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };
+        print_value(&manifest, format)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let submit = async {
+        let jobs = create(&client, global, manifest, &name, explicit_name.is_some()).await?;
+        for job in &jobs {
+            attachments::create_or_delete_job(&attachments, &client, job).await?;
+        }
+        Recording::of_repetition(&global.namespace, &record).attach(&client, &jobs).await;
+        Ok(jobs)
+    };
+    let origin = Origin::Record(&record);
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, None, submit)).await
+}
+
+fn check_options(args: &Run) -> Result<(), Failure> {
+    let mut refused = argument_order::given_options();
+    refused.retain(|given| !OPTIONS.split(' ').any(|name| given.strip_prefix("--") == Some(name)));
+    if args.workspace.workspace == Some(Workspace::Shared) {
+        refused.push("--workspace shared".into());
+    }
+    if args.detach && args.rm {
+        refused.push("both --detach and --rm".into());
+    }
+    if refused.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "--from repeats a run as it was, and does not take {}; with --dry-run, it prints a \
+         manifest that you can edit and run",
+        refused.join(", ")
+    )))
+}
+
+fn check_record(record: &RunRecord) -> Result<(), Failure> {
+    let RunRecord { name, manifest, code, .. } = record;
+    if let Some(owner) = manifest["metadata"]["ownerReferences"][0]["kind"].as_str()
+        && owner != "Trial"
+    {
+        return Err(Failure::usage(format!("{name} is part of a {owner}; run that again instead")));
+    }
+
+    // A manifest may have its whole program in its command or its image.
+    let is_script = |word: &str| !word.starts_with('/') && word.ends_with(".py");
+    let is_in_image = record
+        .software
+        .as_ref()
+        .is_some_and(|software| software.source == muster_model::run_record::SoftwareSource::Image);
+    let needs_code = JobOptions::of(manifest).run.is_some()
+        || !is_in_image && names_any(manifest, &|text| text.split(' ').any(is_script));
+    let Err(reason) = code.digest(name) else { return Ok(()) };
+    if *code == Code::NotRecorded && !needs_code {
+        return Ok(());
+    }
+
+    let place = match record.commit.as_deref().map(printable) {
+        Some(commit) => format!("a checkout of its commit, {commit}"),
+        None => "your own copy of the code".to_owned(),
+    };
+    let message = format!("{reason}, so it cannot be repeated; run it again from {place}");
+    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+}
+
+fn python_of(record: &RunRecord) -> Option<&Python> {
+    record.software.as_ref()?.python.as_ref()
+}
+
+/// Whether the user's environment still has the run's packages, and all nodes see it.
+async fn has_own_environment(
+    client: &Client,
+    global: &Global,
+    record: &RunRecord,
+) -> Result<bool, Failure> {
+    let Some(own) = repetition::own_environment(record) else { return Ok(false) };
+    let user_base = std::env::home_dir().map(|home| home.join(".local"));
+    let now = python_at(&own.join("bin/python"), &SearchPath { user_base, ..Default::default() });
+    Ok(now.as_ref() == python_of(record)
+        && folder::is_shared(client, &global.namespace, &own).await?)
+}
+
+/// Returns the digest of the recorded code, with links to the paths of `--share`.
+async fn workspace(
+    client: &Client,
+    global: &Global,
+    args: &Run,
+    record: &RunRecord,
+    list: &[u8],
+) -> Result<String, Failure> {
+    let share = &args.workspace.share;
+    let mut directory = PathBuf::from(&record.name);
+    let mut paths = Vec::new();
+    if !share.is_empty() {
+        directory = std::env::current_dir()?;
+        if !folder::is_shared(client, &global.namespace, &directory).await? {
+            return Err(Failure::usage(format!(
+                "--share: not all nodes see {}; put the data on a volume (--volume)",
+                directory.display()
+            )));
+        }
+        paths = share.iter().map(|path| inside(&directory, path)).collect::<Result<_, _>>()?;
+    }
+
+    // The coordinator has all files, so at most the list is sent.
+    let scan = List::decode(list).and_then(|list| Scan::with_links(&list, &directory, &paths));
+    let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
+    folder::send_record(client, &global.namespace, &scan, &directory).await
+}
+
+fn inside(directory: &Path, path: &Path) -> Result<PathBuf, Failure> {
+    let whole = directory.join(path);
+    let relative = whole.strip_prefix(directory).ok().filter(|it| {
+        let is_below = it.components().all(|part| matches!(part, Component::Normal(_)));
+        is_below && it.file_name().is_some() && whole.exists()
+    });
+    relative.map(|it| it.components().collect()).ok_or_else(|| {
+        let directory = directory.display();
+        Failure::usage(format!("--share {}: {directory} has no such path", path.display()))
+    })
+}
+
+fn announce(record: &RunRecord, repetition: &Repetition) {
+    print_message(format!("repeating {} in a private workspace", record.name));
+    print_message(printable(&format!("environment: {}", repetition.environment)));
+    let mut inputs = repetition.unrecorded.clone();
+    if record.code == Code::NotRecorded {
+        inputs.push("the files of its directory, so the workspace is empty".into());
+    }
+    if let Some(paths) = record.left_out.describe(usize::MAX) {
+        inputs.push(format!("{paths} (--share PATH adds one from this directory)"));
+    }
+    for input in inputs {
+        print_message(printable(&format!("not recorded: {input}")));
+    }
+}
+
+/// Creates the job. It replaces one of its name that has ended, and otherwise gets a number.
+async fn create(
+    client: &Client,
+    global: &Global,
+    mut document: Value,
+    name: &str,
+    is_name_explicit: bool,
+) -> Result<Vec<api::Ref>, Failure> {
+    let _lock = rerun::lock_names(global).await?;
+    let mut number = 1;
+    loop {
+        let manifest = Manifest {
+            name: format!("the job {name}"),
+            bytes: document.to_string().into_bytes(),
+            directory: std::env::current_dir().unwrap_or_else(|_| "/".into()),
+            folder: None,
+        };
+        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+        let reply = submit(client, &manifest, &global.namespace, options).await?;
+        let Some(refusal) = reply.refused.first() else {
+            reply.applied.iter().for_each(show_warnings);
+            return Ok(jobs_of(reply.applied));
+        };
+
+        let failure = refused(&manifest, &reply.refused);
+        let Some(holder) = job_with_name(refusal) else { return Err(failure) };
+        match delete_ended(client, global, &holder).await? {
+            Existing::Gone => {}
+            _ if is_name_explicit => return Err(failure),
+            _ => {
+                number += 1;
+                document["metadata"]["name"] = format!("{name}-{number}").into();
+            }
+        }
+    }
+}
+
+/// Warns if the repetition had another Python or other packages than its run.
+pub(super) async fn check_packages(client: &Client, job: &api::Ref, record: &RunRecord) {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else { return };
+    let Ok(new) = decode::<RunRecord>(&reply.json) else { return };
+    let Some((before, after)) = python_of(record).zip(python_of(&new)) else { return };
+
+    let versions = |python: &Python| -> BTreeMap<String, String> {
+        let packages = python.packages.clone().into_iter().filter(|(name, _)| name != "pip");
+        packages.chain([("Python".into(), python.version.clone())]).collect()
+    };
+    let after = versions(after);
+    let mut changed = versions(before);
+    changed.retain(|name, version| after.get(name) != Some(version));
+    if !changed.is_empty() {
+        let names = folder::first_names(&changed.into_keys().collect::<Vec<_>>());
+        print_message(printable(&format!(
+            "warning: this run did not have the recorded versions of {names}; see `muster diff {} \
+             {}`",
+            record.name, new.name
+        )));
+    }
+}

@@ -1,0 +1,142 @@
+//! The calls that write, read and compare the records of runs.
+
+use std::path::{Component, Path};
+
+use muster_apimachinery::ApiStatus;
+use muster_apiserver::{Caller, audit, require_own_account, status_of, with_code};
+use muster_controllers::run_record::{self, measured_role};
+use muster_folders::{EntryKind, List, Store};
+use muster_model::run_record::{Code as RunCode, LeftOut};
+use muster_model::{AccessRole, ErrorCode, Uid};
+use muster_proto::v1 as wire;
+use muster_state::{Body, RecordCode};
+use muster_web::comparison::{self, RunName, readable_code};
+use tonic::{Code, Status};
+
+use super::api::ApiContext;
+use super::apply::namespace;
+
+const MAX_LEFT_OUT_PATHS: usize = 50;
+const MAX_COMMIT_BYTES: usize = 80;
+const MAX_COMPARED_RUNS: usize = 1000;
+/// With their code, whose lists are all in memory at once.
+const MAX_RUNS_WITH_CODE: usize = 5;
+
+pub(super) async fn record_code(
+    context: &ApiContext,
+    store: Store,
+    caller: Caller,
+    request: wire::RecordCodeRequest,
+) -> Result<wire::RecordCodeReply, Status> {
+    let namespace = namespace(&request.namespace)?;
+    audit::object("jobs", namespace.as_str(), &request.job_uid);
+    caller.require(AccessRole::Editor, Some(&namespace), "submit jobs")?;
+    if request.commit.len() > MAX_COMMIT_BYTES {
+        return Err(Status::invalid_argument("the name of the commit is too long"));
+    }
+
+    let uploads = context.writer.uploads().clone();
+    let command = context.render(move |state| {
+        let job = state.job_by_uid(&Uid(request.job_uid)).and_then(|id| state.job(id));
+        let job = job.filter(|job| job.key.namespace == namespace).ok_or_else(deleted)?;
+        require_own_account(&caller, job)?;
+
+        let missing = || Status::failed_precondition("the coordinator has not received the code");
+        let code = match measured_role(job).pod.options().folder() {
+            Some(sent) => sent.to_owned(),
+            None if uploads.has(&request.code, namespace.as_str()) => request.code,
+            None => return Err(missing()),
+        };
+        let list = store.list(code.parse().map_err(|_| missing())?).map_err(internal)?;
+        Ok(RecordCode {
+            job: job.uid.clone(),
+            code,
+            commit: Some(request.commit).filter(|commit| !commit.is_empty()),
+            left_out: left_out(&list.ok_or_else(missing)?, request.left_out, request.more_left_out),
+        })
+    });
+    let body = Body::RecordCode(Box::new(command.await??));
+    context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
+    Ok(wire::RecordCodeReply {})
+}
+
+/// Returns those of the `paths` that a folder lacks, and its links to other places.
+fn left_out(list: &List, mut paths: Vec<String>, more: u64) -> LeftOut {
+    paths.retain(|path| list.get(Path::new(path)).is_none());
+    for entry in list.entries() {
+        let EntryKind::Link(target) = &entry.kind else { continue };
+        let target = Path::new(target);
+        let steps_up = target.components().filter(|part| *part == Component::ParentDir).count();
+        if target.is_absolute() || steps_up >= entry.path.components().count() {
+            paths.push(entry.path.display().to_string());
+        }
+    }
+    let more = more.saturating_add(paths.len().saturating_sub(MAX_LEFT_OUT_PATHS) as u64);
+    paths.truncate(MAX_LEFT_OUT_PATHS);
+    LeftOut { paths, more }
+}
+
+pub(super) async fn get(
+    context: &ApiContext,
+    store: Store,
+    caller: Caller,
+    run: wire::RunName,
+) -> Result<wire::RunRecordReply, Status> {
+    caller.require(AccessRole::Editor, Some(&namespace(&run.namespace)?), "repeat runs")?;
+    let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
+    let reply = context.render(move |state| {
+        let job = state.job(id).ok_or_else(deleted)?;
+        let mut record = run_record::of_job(state, job).map_err(internal)?;
+        record.code = readable_code(state, &caller, job);
+        if record.code == RunCode::Forbidden {
+            require_own_account(&caller, job)?;
+        }
+        let list = store.open_code(&mut record.code).map_err(internal)?;
+        Ok(wire::RunRecordReply {
+            json: serde_json::to_vec(&record).map_err(internal)?,
+            list: list.map(|list| list.encode()).unwrap_or_default(),
+        })
+    });
+    reply.await?
+}
+
+pub(super) async fn compare(
+    context: &ApiContext,
+    store: Store,
+    caller: Caller,
+    request: wire::CompareRunsRequest,
+) -> Result<wire::CompareRunsReply, Status> {
+    let limit = if request.with_code { MAX_RUNS_WITH_CODE } else { MAX_COMPARED_RUNS };
+    if request.runs.len() > limit {
+        return Err(Status::invalid_argument(format!("at most {limit} runs can be compared")));
+    }
+
+    let mut runs = Vec::new();
+    for wire::RunName { kind, namespace: text, name } in request.runs {
+        let namespace = namespace(&text)?;
+        caller.require(AccessRole::Viewer, Some(&namespace), "compare runs")?;
+        runs.push(RunName { kind, namespace: namespace.to_string(), name });
+    }
+    let store = request.with_code.then_some(store);
+    let compared =
+        context.render(move |state| comparison::compare(state, &caller, &runs, store.as_ref()));
+    let json = serde_json::to_vec(&compared.await?.map_err(refusal)?).map_err(internal)?;
+    Ok(wire::CompareRunsReply { json })
+}
+
+fn refusal(status: ApiStatus) -> Status {
+    match status.code() {
+        400 => Status::invalid_argument(status.message),
+        403 => Status::permission_denied(status.message),
+        404 => with_code(Code::NotFound, ErrorCode::NOT_FOUND, status.message),
+        _ => Status::internal(status.message),
+    }
+}
+
+fn deleted() -> Status {
+    with_code(Code::NotFound, ErrorCode::NOT_FOUND, "the job was deleted".to_owned())
+}
+
+fn internal(error: impl ToString) -> Status {
+    Status::internal(error.to_string())
+}

@@ -1,0 +1,163 @@
+//! Compares the code of runs.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use muster_apiserver::Caller;
+use muster_controllers::run_record::code_of;
+use muster_folders::{EntryKind, List, Store, has_secret_content, has_secret_name};
+use muster_model::run_record::Code;
+use muster_state::{Job, State};
+use serde::{Deserialize, Serialize};
+use similar::TextDiff;
+
+use super::{Facts, internal};
+use crate::outputs::require_access;
+use crate::subject::Result;
+
+const MAX_FILES: usize = 1000;
+const MAX_FILE_BYTES: u64 = 1_000_000;
+/// Once the diffs of a comparison have this size, further files are only named.
+const MAX_DIFF_BYTES: usize = 1_000_000;
+/// The same applies after this time.
+const MAX_DURATION: Duration = Duration::from_secs(5);
+
+/// The files that differ between two runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CodeChanges {
+    pub from: String,
+    pub to: String,
+    pub files: Vec<FileChange>,
+}
+
+/// A file or a link that differs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FileChange {
+    pub path: String,
+    /// `added`, `removed` or `changed`.
+    pub change: String,
+    /// A unified diff.
+    pub diff: Option<String>,
+    /// Why there is no diff.
+    pub reason: Option<String>,
+}
+
+/// Returns the code of a job, if the caller may copy its files. It may have expired.
+pub fn readable_code(state: &State, caller: &Caller, job: &Job) -> Code {
+    match code_of(state, job) {
+        None => Code::NotRecorded,
+        Some(_) if require_access(caller, job).is_err() => Code::Forbidden,
+        Some(digest) => Code::Stored(digest.to_owned()),
+    }
+}
+
+/// Compares the code of the first run with that of each other one.
+pub(super) fn changes(
+    store: &Store,
+    runs: &[Facts],
+    notes: &mut Vec<String>,
+) -> Result<Vec<CodeChanges>> {
+    if runs.iter().all(|run| run.code.is_none()) {
+        return Ok(Vec::new());
+    }
+    let _lease = store.lease().map_err(internal)?;
+    let mut lists = Vec::new();
+    for Facts { run, code, .. } in runs {
+        let mut code = code.clone().unwrap_or(Code::NotRecorded);
+        lists.push(store.open_code(&mut code).map_err(internal)?);
+        notes.extend(code.digest(&run.name).err());
+    }
+
+    let mut differ = Differ { store, bytes: 0, deadline: Instant::now() + MAX_DURATION };
+    let mut changes = Vec::new();
+    for (facts, list) in runs.iter().zip(&lists).skip(1) {
+        let Some((old, new)) = lists[0].as_ref().zip(list.as_ref()) else { continue };
+        let entries = old.entries().iter().chain(new.entries());
+        let mut paths: BTreeSet<&Path> = entries.map(|entry| &*entry.path).collect();
+        paths.retain(|path| file_at(old, path) != file_at(new, path));
+
+        let to = facts.run.name.clone();
+        if paths.len() > MAX_FILES {
+            notes.push(format!("{} more files of {to} differ", paths.len() - MAX_FILES));
+        }
+        let files = paths.into_iter().take(MAX_FILES).map(|path| differ.file(path, old, new));
+        changes.push(CodeChanges { from: runs[0].run.name.clone(), to, files: files.collect() });
+    }
+    Ok(changes)
+}
+
+/// Of the mode, only the right to run a file counts, because the rest follows the user's umask.
+fn file_at(list: &List, path: &Path) -> Option<EntryKind> {
+    match list.get(path)?.clone() {
+        EntryKind::Directory => None,
+        EntryKind::File { content, mode } => Some(EntryKind::File { content, mode: mode & 0o100 }),
+        link @ EntryKind::Link(_) => Some(link),
+    }
+}
+
+/// A text, or the reason why it is not shown.
+type Shown = std::result::Result<String, &'static str>;
+
+struct Differ<'s> {
+    store: &'s Store,
+    /// The size of the diffs so far.
+    bytes: usize,
+    deadline: Instant,
+}
+
+impl Differ<'_> {
+    fn file(&mut self, path: &Path, old: &List, new: &List) -> FileChange {
+        let old = file_at(old, path);
+        let new = file_at(new, path);
+        let change = match (&old, &new) {
+            (None, _) => "added",
+            (_, None) => "removed",
+            _ => "changed",
+        };
+        let diff = self.diff(path, old.as_ref(), new.as_ref());
+        FileChange {
+            path: path.display().to_string(),
+            change: change.into(),
+            reason: diff.as_ref().err().map(|reason| (*reason).to_owned()),
+            diff: diff.ok(),
+        }
+    }
+
+    fn diff(&mut self, path: &Path, old: Option<&EntryKind>, new: Option<&EntryKind>) -> Shown {
+        if self.bytes > MAX_DIFF_BYTES || Instant::now() > self.deadline {
+            return Err("too many changes to show");
+        }
+        let before = self.text(path, old)?;
+        let after = self.text(path, new)?;
+        if before == after {
+            return Err(if old.and(new).is_some() { "only its mode" } else { "empty" });
+        }
+
+        let name = |side: &str, file: Option<&EntryKind>| {
+            file.map_or("/dev/null".to_owned(), |_| format!("{side}/{}", path.display()))
+        };
+        let lines = TextDiff::configure().deadline(self.deadline).diff_lines(&before, &after);
+        let diff = lines.unified_diff().header(&name("a", old), &name("b", new)).to_string();
+        self.bytes += diff.len();
+        Ok(diff)
+    }
+
+    fn text(&self, path: &Path, file: Option<&EntryKind>) -> Shown {
+        let content = match file {
+            Some(EntryKind::File { content, .. }) => content,
+            Some(EntryKind::Link(to)) => return Ok(format!("a link to {}\n", to.display())),
+            _ => return Ok(String::new()),
+        };
+        if content.size() > MAX_FILE_BYTES {
+            return Err("too large to show");
+        }
+        let bytes = self.store.read(content).map_err(|_| "the coordinator cannot read it")?;
+        let text = String::from_utf8(bytes).ok().filter(|it| !it.contains('\0')).ok_or("binary")?;
+        let is_python = path.extension().is_some_and(|extension| extension == "py");
+        if path.ancestors().any(has_secret_name) || has_secret_content(&text, is_python) {
+            return Err("may hold secrets");
+        }
+        Ok(text)
+    }
+}

@@ -1,0 +1,168 @@
+//! The values by which jobs are compared.
+
+use muster_apiserver::Caller;
+use muster_controllers::run_record::{self, measured_role};
+use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
+use muster_model::{
+    COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RoleSpec, VolumeSource,
+    may_be_secret, names_a_secret, without_query,
+};
+use muster_state::State;
+
+use super::{Facts, Section, internal, readable_code};
+use crate::results::parameters_of_command;
+use crate::subject::{Result, Subject};
+
+const HIDDEN: &str = "(hidden)";
+const MAX_PATHS_SHOWN: usize = 8;
+
+pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result<Facts> {
+    let job = subject.job(state)?;
+    let record = run_record::of_job(state, job).map_err(internal)?;
+    let mut facts = Facts::new(subject);
+    facts.run.name.clone_from(&record.name);
+    facts.code = Some(readable_code(state, caller, job));
+
+    facts.add(Section::Environment, "kind", subject.kind());
+    for role in &job.gang.main_gang().roles {
+        let is_measured = role.name == measured_role(job).name;
+        let prefix = if is_measured { String::new() } else { format!("{}: ", role.name) };
+        add_role(&mut facts, role, &prefix);
+    }
+    add_software(&mut facts, record.software.as_ref());
+    add_inputs(&mut facts, &record);
+
+    if let Some(status) = state.status(job.id) {
+        facts.add(Section::Results, "phase", format!("{:?}", status.phase));
+        facts.add(Section::Results, "restarts", status.restarts);
+    }
+    facts.add_curves(state, job.id, "");
+    Ok(facts)
+}
+
+fn add_role(facts: &mut Facts, role: &RoleSpec, prefix: &str) {
+    facts.add(Section::Environment, format!("{prefix}replicas"), role.replicas);
+    facts.add(Section::Environment, format!("{prefix}processes"), role.processes.max(1));
+    facts.add(Section::Environment, format!("{prefix}uses GPUs"), role.uses_gpus());
+
+    let pod = &role.pod;
+    for container in pod.containers.iter().chain(&pod.init_containers) {
+        if container.name == pod.main_container().name {
+            add_container(facts, container, prefix);
+        } else {
+            add_container(facts, container, &format!("{prefix}{}: ", container.name));
+        }
+        for mount in &container.mounts {
+            let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
+            let source = match volume.map(|volume| &volume.source) {
+                Some(VolumeSource::HostPath { path, .. }) => path.clone(),
+                Some(VolumeSource::Claim { name, of_job: false, .. }) => format!("claim {name}"),
+                _ => continue,
+            };
+            facts.add(Section::Data, format!("{prefix}{}", mount.path), source);
+        }
+    }
+}
+
+fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
+    let words = without_secrets(container.command.iter().chain(&container.args));
+    let quote = |word: &String| {
+        let is_plain = !word.is_empty() && !word.contains(char::is_whitespace);
+        if is_plain { word.clone() } else { format!("'{word}'") }
+    };
+    let line = words.iter().map(quote).collect::<Vec<_>>().join(" ");
+    facts.add(Section::Command, format!("{prefix}command"), line);
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    for (name, value) in parameters_of_command(&words) {
+        facts.add(Section::Parameters, format!("{prefix}{name}"), value);
+    }
+    facts.add(Section::Environment, format!("{prefix}image"), &container.image);
+
+    for variable in &container.env {
+        let name = variable.name.as_str();
+        let value = match &variable.source {
+            EnvSource::Value(value) if may_be_secret(name, value) => {
+                facts.notes.push(format!("{name} may be secret, and is not compared"));
+                HIDDEN.to_owned()
+            }
+            EnvSource::Value(value) | EnvSource::Field(value) => value.clone(),
+            EnvSource::Key { source, key, .. } => format!("{key} of {}", source.name),
+            EnvSource::Capacity { resource, .. } => format!("the node's {resource}"),
+        };
+        // The record replaces the commit and the threads, if it has them.
+        match name {
+            DIRTY_VARIABLE => {}
+            COMMIT_VARIABLE => facts.add(Section::Code, "commit", value),
+            THREADS_VARIABLE => facts.add(Section::Environment, "threads", value),
+            _ => facts.add(Section::Variables, format!("{prefix}{name}"), value),
+        }
+    }
+}
+
+/// Hides the values of options such as `--hf-token`, also within the script of a shell.
+fn without_secrets<'c>(command: impl Iterator<Item = &'c String>) -> Vec<String> {
+    let mut is_value_of_secret = false;
+    let mut hide = |word: &str| {
+        let is_option = word.starts_with('-');
+        let follows = std::mem::replace(&mut is_value_of_secret, is_option && names_a_secret(word));
+        match word.split_once('=') {
+            _ if follows && !is_option => HIDDEN.to_owned(),
+            Some((name, value)) if names_a_secret(name) || may_be_secret("", value) => {
+                format!("{name}={HIDDEN}")
+            }
+            _ if may_be_secret("", word) => HIDDEN.to_owned(),
+            _ => word.to_owned(),
+        }
+    };
+    command.map(|text| text.split(' ').map(&mut hide).collect::<Vec<_>>().join(" ")).collect()
+}
+
+fn add_software(facts: &mut Facts, software: Option<&Software>) {
+    if let Some(threads) = software.and_then(|software| software.threads) {
+        facts.add(Section::Environment, "threads", threads);
+    }
+    let Some(python) = software.and_then(|software| software.python.as_ref()) else {
+        facts.unknown.push(Section::Packages);
+        return facts.notes.push(format!("the packages of {} were not recorded", facts.run.name));
+    };
+    facts.add(Section::Packages, "Python", &python.version);
+    for (name, version) in &python.packages {
+        facts.add(Section::Packages, name, version);
+    }
+}
+
+fn add_inputs(facts: &mut Facts, record: &RunRecord) {
+    if let Some(commit) = &record.commit {
+        facts.add(Section::Code, "commit", commit);
+    }
+    for (target, address) in &record.mounts {
+        match address {
+            Some(address) => facts.add(Section::Data, target, without_query(address)),
+            None => {
+                let name = &record.name;
+                facts.notes.push(format!("the job that {name} mounted at {target} was deleted"));
+            }
+        }
+    }
+
+    // The names of files and of secrets are no more public than the code.
+    if facts.code == Some(muster_model::run_record::Code::Forbidden) {
+        return;
+    }
+    facts.notes.extend(record.unrecorded.iter().map(|input| format!("not recorded: {input}")));
+    if let Some(paths) = record.left_out.describe(MAX_PATHS_SHOWN) {
+        facts.notes.push(format!("not recorded: {paths}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_in_a_command_are_hidden() {
+        let command = ["--hf-token", "a", "API_KEY=b fit --lr 1", "db://c:d@e"].map(String::from);
+        let expected = ["--hf-token", "(hidden)", "API_KEY=(hidden) fit --lr 1", "(hidden)"];
+        assert_eq!(without_secrets(command.iter()), expected);
+    }
+}

@@ -1,0 +1,164 @@
+//! Recording, comparing and repeating runs in place.
+
+use std::fs;
+use std::process::Command;
+
+use muster_tests::{Job, Members, Outcome, Role, ShellPipeline, has_programs, until};
+use serde_json::{Value, json};
+
+use super::Project;
+
+const FIT: &str = "--image busybox -- sh fit.sh";
+
+/// Runs a command in the project's folder. Its arguments are separated by spaces.
+fn muster(project: &Project, line: &str) -> Outcome {
+    let mut command = project.instance.command(&line.split(' ').collect::<Vec<_>>());
+    command.current_dir(&project.folder).env("HUB_TOKEN", "private");
+    Outcome::of(command.output().unwrap())
+}
+
+fn shell(project: &Project, script: &str) {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(&project.folder).output();
+    Outcome::of(output.unwrap()).ok();
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in parts {
+        assert!(words.contains(part), "{part} is not in:\n{text}");
+    }
+}
+
+#[test]
+fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
+    if !has_programs(&["git"]) {
+        return;
+    }
+    let project = Project::new("fit.sh", "committed");
+    shell(
+        &project,
+        "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a
+        mkdir data; echo rows > data/a.txt; echo data > .gitignore; touch .env secrets.py model.pt
+        echo 'password: private' > db.yaml; seq 99999 > big.json; echo 'a: 1' > config.yaml",
+    );
+    project
+        .write("fit.sh", "echo step 1 loss $2\necho has * $SEED ${HUB_TOKEN:-unset}; touch out\n");
+    let script = project.folder.join("fit.sh").display().to_string();
+    let options = "-e SEED=7 -e API_KEY=private --secret HUB_TOKEN --image busybox";
+    muster(&project, &format!("run {options} -- sh {script} --rate 3")).ok();
+    shell(&project, "rm out; echo 'echo step 1 loss $2' > fit.sh");
+    muster(&project, &format!("run {FIT} --rate 2")).ok();
+
+    let compared = muster(&project, "diff fit@1 fit -o wide").ok().stdout;
+    assert_has(&compared, &["rate 3 2", "SEED 7 -", "loss 3 2", "-dirty", "threads", "-echo has"]);
+    assert!(!compared.contains("private"), "{compared}");
+
+    let again = project.instance.muster(&["run", "--from", "fit@1"]).ok();
+    assert_has(&again.stdout, &["loss 3", "has config.yaml fit.sh 7 unset"]);
+    assert_has(&again.stderr, &["--secret", ".env, big.json, data, db.yaml, model.pt, secrets.py"]);
+    assert!(!project.folder.join("out").exists());
+
+    let changed = muster(&project, "run --from fit@1 --share data -e SEED=8 --secret HUB_TOKEN");
+    assert_has(&changed.ok().stdout, &["has config.yaml data fit.sh 8 private"]);
+    let refused = muster(&project, "run --from fit@1 -dN2 --workspace shared -- true");
+    assert_has(&refused.stderr, &["--nodes", "--workspace shared", "a program"]);
+}
+
+#[test]
+fn a_run_without_its_code_is_not_repeated() {
+    let project = Project::new("fit.sh", "true");
+    muster(&project, &format!("run --name expired {FIT}")).ok();
+    fs::remove_dir_all(project.instance.data().join("coordinator/folders/parts")).unwrap();
+    muster(&project, &format!("run --name flag --no-record {FIT}")).ok();
+    let mut command = project.instance.command(&["run", "--name", "variable"]);
+    command.args(FIT.split(' ')).current_dir(&project.folder).env("MUSTER_RECORD", "0");
+    Outcome::of(command.output().unwrap()).ok();
+
+    shell(&project, "for name in $(seq 60); do truncate -s 900000 $name.py; done");
+    let large = muster(&project, &format!("run --name large {FIT}")).ok();
+    assert_has(&large.stderr, &["warning: the code of this run is not recorded", "50 MB"]);
+
+    for name in ["expired", "flag", "variable", "large"] {
+        let reason = if name == "expired" { "has expired" } else { "was not recorded" };
+        let refused = muster(&project, &format!("run --from {name}"));
+        assert!(refused.code == 3 && refused.stderr.contains(reason), "{refused:#?}");
+        assert_has(&muster(&project, &format!("diff {name} flag")).ok().stderr, &[reason]);
+    }
+}
+
+#[test]
+fn jobs_of_manifests_are_repeated() {
+    let project = Project::new("fit.sh", "echo first $A");
+    let path = Job::new("pods", 1, &["sh", "fit.sh"]).write(&project.folder);
+    muster(&project, &format!("run {}", path.display())).ok();
+    let trainer = json!({"image": "busybox", "command": ["sh", "fit.sh"]});
+    let job = json!({
+        "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob",
+        "metadata": {"name": "trainer"},
+        "spec": {"runtimeRef": {"name": "torch-distributed"}, "trainer": trainer},
+    });
+    project.write("job.json", &job.to_string());
+    muster(&project, "apply -f job.json").ok();
+    muster(&project, "wait trainer").ok();
+
+    fs::remove_dir_all(&project.folder).unwrap();
+    for name in ["pods", "trainer"] {
+        let again = project.instance.muster(&["run", "--from", name, "-e", "A=again"]).ok();
+        assert_has(&again.stdout, &["first again"]);
+    }
+}
+
+#[test]
+#[ignore = "verify: installs packages"]
+fn the_packages_of_the_users_own_python_are_restored() {
+    let project = Project::new("fit.py", "import six; print('six', six.__version__)");
+    shell(&project, "python3 -m venv .venv");
+    for version in ["1.16.0", "1.17.0"] {
+        shell(&project, &format!(".venv/bin/pip install -q six=={version}"));
+        muster(&project, "run -- .venv/bin/python fit.py").ok();
+    }
+    assert_has(&muster(&project, "diff fit@1 fit@2").ok().stdout, &["six 1.16.0 1.17.0"]);
+    assert_has(&muster(&project, "run --from fit@2").ok().stderr, &["has not changed"]);
+    assert_has(&muster(&project, "run --from fit@1").ok().stdout, &["six 1.16.0"]);
+    let as_it_is = muster(&project, "run --from fit@1 --no-install").ok();
+    assert_has(&as_it_is.stderr, &["did not have the recorded versions of six"]);
+}
+
+#[test]
+fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
+    let project = Project::new("fit.sh", "");
+    let script = "touch $0; echo step 1 loss {{$.inputs.parameters['lr']}}1";
+    let text = ShellPipeline::new("fit").step("fit", &[], script).to_yaml();
+    let mut spec: Value = text.lines().next().unwrap().parse().unwrap();
+    spec["components"]["fit"]["inputDefinitions"]["parameters"]["lr"] =
+        json!({"parameterType": "NUMBER_DOUBLE"});
+    for (name, rate) in [("a", 0.1), ("b", 0.5)] {
+        spec["root"]["dag"]["tasks"]["fit"]["inputs"]["parameters"]["lr"] =
+            json!({"runtimeValue": {"constant": rate}});
+        project.write("pipeline.yaml", &spec.to_string());
+        muster(&project, &format!("pipeline run pipeline.yaml --name {name}")).ok();
+    }
+    for command in ["diff a b", "pipeline compare a b"] {
+        let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51"];
+        assert_has(&muster(&project, command).ok().stdout, &rows);
+    }
+}
+
+#[test]
+fn recorded_code_outlives_the_leader() {
+    let mut cluster = Members::start(3);
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("fit.sh"), "echo recorded").unwrap();
+    let line = format!("run --workdir {} {FIT}", folder.path().display());
+    cluster.muster(&line.split(' ').collect::<Vec<_>>()).ok();
+    drop(folder);
+    for member in &cluster.instances {
+        let complete = member.data().join("coordinator/folders/folders");
+        until("the member has the code", || fs::read_dir(&complete).unwrap().next().map(drop));
+    }
+
+    let leader = cluster.leader();
+    cluster.instances[leader].kill(Role::Coordinator);
+    assert_has(&cluster.muster(&["run", "--from", "fit"]).ok().stdout, &["recorded"]);
+}

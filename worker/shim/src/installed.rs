@@ -1,0 +1,166 @@
+//! Lists the packages of a Python from its files. Starting it would delay every job.
+
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use muster_model::run_record::{PackageOrigin, Python};
+use muster_privileges::untrusted;
+
+const MAX_FILE_BYTES: u64 = 64 << 10;
+const MAX_FOLDERS: usize = 100;
+/// A longer list would not be stored.
+const MAX_PACKAGES: usize = 2000;
+
+/// The variables of a process that decide which packages its Python finds.
+#[derive(Debug, Default)]
+pub struct SearchPath {
+    /// The folders of `PYTHONPATH`.
+    pub first: Vec<PathBuf>,
+    /// The prefix of `pip install --user`.
+    pub user_base: Option<PathBuf>,
+    /// The prefix to which the job itself installs.
+    pub layer: Option<PathBuf>,
+}
+
+/// Describes the installation of an interpreter. Returns `None` if it cannot be read completely, or
+/// if the program is only a wrapper.
+pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
+    let real = fs::canonicalize(interpreter).ok()?;
+    let prefix = interpreter.parent()?.parent()?;
+    let settings = read(&prefix.join("pyvenv.cfg"));
+    let setting = |name: &str| {
+        let mut pairs = settings.as_deref()?.lines().filter_map(|line| line.split_once('='));
+        Some(pairs.find(|(key, _)| key.trim() == name)?.1.trim())
+    };
+    let base = setting("home").map(Path::new).or(real.parent())?.parent()?;
+
+    let named = real.file_name()?.to_str()?.strip_prefix("python").filter(|it| it.contains('.'));
+    let stated = setting("version").or(setting("version_info")).or(named)?;
+    let minor = named.map_or_else(|| first_numbers(stated, 2), str::to_owned);
+    let version = exact_version(base, &minor).unwrap_or_else(|| first_numbers(stated, 3));
+
+    let mut prefixes = Vec::new();
+    prefixes.extend(settings.is_some().then(|| prefix.to_owned()));
+    if settings.is_none() || setting("include-system-site-packages") == Some("true") {
+        prefixes.extend(search.user_base.clone());
+        prefixes.extend([base.join("local"), base.to_owned()]);
+    }
+
+    let mut folders = search.first.clone();
+    for prefix in prefixes {
+        for site in [
+            format!("lib/python{minor}/site-packages"),
+            format!("lib64/python{minor}/site-packages"),
+            format!("lib/python{minor}/dist-packages"),
+            "lib/python3/dist-packages".to_owned(),
+        ] {
+            add_site(prefix.join(site), &mut folders).ok()?;
+        }
+    }
+
+    let mut python = Python { version, ..Python::default() };
+    for folder in folders.iter().filter(|folder| folder.is_dir()) {
+        add_packages(folder, search, &mut python).ok()?;
+    }
+    (python.packages.len() <= MAX_PACKAGES).then_some(python)
+}
+
+fn first_numbers(version: &str, count: usize) -> String {
+    version.split('.').take(count).collect::<Vec<_>>().join(".")
+}
+
+/// A virtual environment only states the version with which it was created.
+fn exact_version(base: &Path, minor: &str) -> Option<String> {
+    let header = read(&base.join(format!("include/python{minor}/patchlevel.h")))?;
+    let line = header.lines().find(|line| line.starts_with("#define PY_VERSION "))?;
+    line.split('"').nth(1).map(str::to_owned)
+}
+
+fn read(file: &Path) -> Option<String> {
+    String::from_utf8(untrusted::read(file, MAX_FILE_BYTES).ok()?).ok()
+}
+
+fn sorted_entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths: Vec<_> = muster_disk::entries(folder)?.iter().map(fs::DirEntry::path).collect();
+    paths.sort_by(|left, right| left.as_os_str().cmp(right.as_os_str()));
+    Ok(paths)
+}
+
+/// Adds a folder of packages, and those that its `.pth` files name.
+fn add_site(site: PathBuf, folders: &mut Vec<PathBuf>) -> io::Result<()> {
+    if !site.is_dir() || folders.contains(&site) || folders.len() >= MAX_FOLDERS {
+        return Ok(());
+    }
+    folders.push(site.clone());
+    let files = sorted_entries(&site)?.into_iter();
+    for file in files.filter(|file| file.extension().is_some_and(|it| it == "pth")) {
+        for line in read(&file).iter().flat_map(|text| text.lines()) {
+            let argument = line.split_once("addsitedir(").map(|(_, rest)| rest);
+            let path = argument.and_then(|it| it.split(['"', '\'']).nth(1)).unwrap_or(line);
+            add_site(site.join(path.trim()), folders)?;
+        }
+    }
+    Ok(())
+}
+
+fn add_packages(folder: &Path, search: &SearchPath, python: &mut Python) -> io::Result<()> {
+    for path in sorted_entries(folder)? {
+        let Some(file) = path.file_name().and_then(|name| name.to_str()) else { continue };
+        let stem = file.strip_suffix(".dist-info").or(file.strip_suffix(".egg-info"));
+        let mut parts = stem.into_iter().flat_map(|stem| stem.split('-'));
+        let Some((name, version)) = parts.next().zip(parts.next()) else { continue };
+        // pip marks the remains of an interrupted removal with `~`.
+        if name.starts_with('~') {
+            continue;
+        }
+
+        // Python imports the first of several installations.
+        let name = name.to_lowercase().replace(['_', '.'], "-");
+        let Entry::Vacant(entry) = python.packages.entry(name.clone()) else { continue };
+        entry.insert(version.to_owned());
+        if search.layer.as_ref().is_some_and(|layer| folder.starts_with(layer)) {
+            python.origins.insert(name, PackageOrigin::Job);
+        } else if is_direct(&path) || search.first.iter().any(|first| first == folder) {
+            python.origins.insert(name, PackageOrigin::Direct);
+        }
+    }
+    Ok(())
+}
+
+/// Conda's packages name the folder in which they were built, although an index has them.
+fn is_direct(metadata: &Path) -> bool {
+    metadata.starts_with("/usr/lib")
+        || metadata.join("direct_url.json").exists()
+            && read(&metadata.join("INSTALLER")).is_none_or(|name| name.trim() != "conda")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_hides_the_packages_below_it() {
+        let root = tempfile::tempdir().unwrap();
+        let below = format!("import site; site.addsitedir({:?})", root.path().join("below"));
+        for (path, text) in [
+            ("layer/bin/python", ""),
+            ("layer/pyvenv.cfg", "home = /absent/bin\nversion_info = 3.12.4.final.0"),
+            ("layer/lib/python3.12/site-packages/below.pth", &below),
+            ("layer/lib/python3.12/site-packages/six-1.17.0.dist-info/METADATA", ""),
+            ("below/six-1.16.0.dist-info/METADATA", ""),
+            ("below/My_Tool-0.1.dist-info/direct_url.json", ""),
+        ] {
+            let file = root.path().join(path);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+
+        let search = SearchPath { layer: Some(root.path().join("layer")), ..SearchPath::default() };
+        let python = python_at(&root.path().join("layer/bin/python"), &search).unwrap();
+        assert_eq!(python.version, "3.12.4");
+        assert_eq!(python.packages["six"], "1.17.0");
+        assert_eq!(python.origins["six"], PackageOrigin::Job);
+        assert_eq!(python.origins["my-tool"], PackageOrigin::Direct);
+    }
+}
