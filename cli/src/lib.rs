@@ -21,6 +21,7 @@ mod help;
 #[cfg(test)]
 mod help_snapshot;
 mod inference;
+mod installer;
 mod interrupts;
 mod jobs;
 mod json;
@@ -66,6 +67,7 @@ pub fn main() -> ExitCode {
             (Some(target), None) => copy_self(target.as_ref()),
             _ => Err(Failure::usage("usage: muster copy-self FILE")),
         },
+        Some(installer::COMMAND) => Ok(installer::run()),
         Some("rsh") => commands::rsh(words()),
         _ => Cli::read().map_or(Ok(ExitCode::SUCCESS), commands::run),
     };

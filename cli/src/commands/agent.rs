@@ -61,6 +61,9 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
+    if args.background {
+        crate::daemon::leave_session();
+    }
     let _telemetry = start_logging(global);
     let mut data = data_dir(global)?;
     let Some(coordinator) = global.server.clone() else {
@@ -104,6 +107,9 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
         let agent = Agent::open(config, supervisor.tasks().clone())
             .await
             .map_err(|error| start_failure_with_hint(&error, args.join_token_file.as_deref()))?;
+        if args.join_only {
+            return Ok(ExitCode::SUCCESS);
+        }
         supervisor
             .tasks()
             .spawn(AGENT_TASK, async move { agent.run().await.map(|never| match never {}) });

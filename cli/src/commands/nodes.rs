@@ -1,5 +1,6 @@
 //! `muster nodes`
 
+mod add;
 pub(crate) mod args;
 mod change;
 mod check;
@@ -27,6 +28,7 @@ pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failu
     }
     let client = connect(global)?;
     match &args.command {
+        Some(NodesCommand::Add(args)) => Box::pin(add::run(&client, args)).await,
         Some(NodesCommand::Cordon(nodes)) => change::cordon(&client, nodes, true).await,
         Some(NodesCommand::Uncordon(args)) if args.clear_faults => {
             change::clear_faults(&client, &args.nodes).await

@@ -23,6 +23,12 @@ pub(crate) struct Agent {
     /// A file with a join token for the role agent. Only needed until the agent has a certificate.
     #[arg(long, value_name = "FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
+    /// Check this machine, join the cluster, and exit. `muster nodes add` uses this.
+    #[arg(long, hide = true)]
+    pub(crate) join_only: bool,
+    /// Leave the session of the process that starts the agent.
+    #[arg(long, hide = true)]
+    pub(crate) background: bool,
     #[command(flatten)]
     pub(crate) node: Node,
 }

@@ -24,6 +24,9 @@ pub(crate) struct Nodes {
 pub(crate) enum NodesCommand {
     /// List the nodes. This is the default.
     List(Output),
+    /// Install the agent on machines over SSH, and join them to the cluster. Repeating it upgrades
+    /// their agents to this program, while their jobs run.
+    Add(Add),
     /// Mark nodes as unschedulable. Running gangs are not affected.
     Cordon(NodeNames),
     /// Mark nodes as schedulable.
@@ -45,6 +48,22 @@ pub(crate) enum NodesCommand {
     Taint(NodeChanges),
     /// Permanently remove an unreachable node. Make sure that nothing runs on it any more.
     Remove(Remove),
+}
+
+/// `muster nodes add`
+#[derive(Debug, Args)]
+pub(crate) struct Add {
+    /// The machines, as your `ssh` takes them: HOST, USER@HOST or a name from ~/.ssh/config.
+    #[arg(value_name = "HOST", required = true)]
+    pub(crate) hosts: Vec<String>,
+    /// Install the agent in the user's home, even where sudo is available.
+    #[arg(long)]
+    pub(crate) no_sudo: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+    /// Options of `muster agent`. [default: those that a node already has]
+    #[arg(last = true, value_name = "AGENT OPTION")]
+    pub(crate) agent_options: Vec<String>,
 }
 
 /// `muster nodes remove`

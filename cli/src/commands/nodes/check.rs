@@ -17,11 +17,8 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
         timeout_ms: args.timeout.map(|span| Millis::from(span).0),
         min_bandwidth: args.min_bandwidth.unwrap_or_default(),
     };
-    let mut replies = client.check_nodes(request).await?;
-    let reply = Spinner::show_during("running an all-reduce", replies.next()).await?;
-    let api::CheckNodesReply { nodes, bandwidth, bad, findings } = reply.ok_or_else(|| {
-        Failure::unreachable(ErrorCode::NO_COORDINATOR, "the coordinator has stopped")
-    })?;
+    let api::CheckNodesReply { nodes, bandwidth, bad, findings } =
+        all_reduce(client, request).await?;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
             let report = json!({
@@ -47,4 +44,15 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
         }
     }
     Ok(if bandwidth.is_some() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_JOB_FAILED) })
+}
+
+pub(super) async fn all_reduce(
+    client: &Client,
+    request: api::CheckNodesRequest,
+) -> Result<api::CheckNodesReply, Failure> {
+    let mut replies = client.check_nodes(request).await?;
+    let reply = Spinner::show_during("running an all-reduce", replies.next()).await?;
+    reply.ok_or_else(|| {
+        Failure::unreachable(ErrorCode::NO_COORDINATOR, "the coordinator has stopped")
+    })
 }

@@ -30,7 +30,8 @@ const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a renewal or a refusal: a thousandth of a certificate's lifetime.
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-const IDENTITY_FILE: &str = "trust/identity.pem";
+/// The agent's key and certificate, in its data directory.
+pub const IDENTITY_FILE: &str = "trust/identity.pem";
 
 /// Why an agent has no certificate.
 #[derive(Debug, Error)]
