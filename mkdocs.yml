@@ -68,6 +68,7 @@ nav:
       - guides/training.md
       - guides/checkpoints.md
       - guides/monitoring.md
+      - guides/compare-runs.md
       - guides/scheduling.md
       - guides/fine-tuning.md
       - guides/experiments.md
@@ -103,6 +104,7 @@ nav:
       - Training:
           - reference/training/running.md
           - reference/runs.md
+          - reference/run-records.md
           - reference/training/environments.md
           - reference/training/checkpoints.md
           - reference/training/checkpoint-storage.md
@@ -150,6 +152,7 @@ nav:
           - reference/cluster/storage.md
           - reference/cluster/limits.md
           - reference/cluster/user-namespaces.md
+          - reference/cluster/machines.md
           - reference/cluster/retention.md
           - reference/cluster/backups.md
           - reference/cluster/clocks.md

@@ -21,6 +21,7 @@ mod following;
 mod full_disk;
 mod gateway;
 mod gpus;
+mod guest;
 mod helm_chart;
 mod images;
 mod isolation;

@@ -1,6 +1,7 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
 mod adapters;
+mod adding_nodes;
 mod admission;
 mod amd_gpus;
 mod applied_folders;
@@ -10,6 +11,7 @@ mod clocks;
 mod closed_network;
 mod curves;
 mod data_sets;
+mod downloads;
 mod earlier_runs;
 mod examples;
 mod fine_tuning;
@@ -37,6 +39,7 @@ mod preemption;
 mod private_tmp;
 mod ray;
 mod readme;
+mod reboots;
 mod recovery;
 mod repeated_runs;
 mod restarts;

@@ -10,6 +10,7 @@ mod cache;
 mod conda;
 mod daemon;
 mod gpus;
+mod guest;
 mod kube_apiserver;
 mod kubernetes;
 mod login;
@@ -38,6 +39,7 @@ pub use cache::{cache, download_cache, environments};
 pub use conda::conda_programs;
 pub use daemon::{Daemon, Instance, Role, own_account_flags};
 pub use gpus::Gpus;
+pub use guest::Guest;
 pub use kube_apiserver::KubeApiserver;
 pub use kubernetes::{
     Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, Response, chart,

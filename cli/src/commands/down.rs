@@ -1,9 +1,13 @@
 //! `muster down`
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use muster_shim::record::{EXIT_FILE, SHIM_FILE};
+use clap::Args;
+use muster_shim::machine::processes::{signal_if_started_at, wait_for_exit};
+use muster_shim::record::{self, EXIT_FILE, SHIM_FILE, ShimProcess};
+use rustix::process::Signal;
 
 use crate::args::Global;
 use crate::connect::data_dir;
@@ -11,23 +15,61 @@ use crate::daemon;
 use crate::exit::Failure;
 use crate::output::{Spinner, print_message};
 
-/// Counts the replicas that were started and have not exited.
-fn running_replicas(data: &Path) -> usize {
-    let replicas = std::fs::read_dir(data.join("agent/replicas")).into_iter().flatten().flatten();
-    replicas
-        .filter(|entry| {
-            entry.path().join(SHIM_FILE).exists() && !entry.path().join(EXIT_FILE).exists()
-        })
-        .count()
+/// `muster down`
+#[derive(Debug, Args)]
+pub(crate) struct Down {
+    /// Also stop the ranks on this machine, and wait while they save. Their jobs restart.
+    #[arg(long)]
+    pub(crate) stop_ranks: bool,
 }
 
-pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
+/// Returns the directories of the replicas that were started and have not exited.
+fn running_replicas(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let replicas = muster_disk::entries(&data.join("agent/replicas"))?;
+    let mut paths: Vec<PathBuf> = replicas.iter().map(std::fs::DirEntry::path).collect();
+    paths.retain(|path| path.join(SHIM_FILE).exists() && !path.join(EXIT_FILE).exists());
+    Ok(paths)
+}
+
+/// Each shim gives its ranks their grace period, and then kills them.
+fn stop_ranks(data: &Path) -> Result<ExitCode, Failure> {
+    daemon::stop(data)?;
+    if daemon::has_agent(data) {
+        return Err(Failure::usage(format!(
+            "the agent that runs on {} would start the ranks again; stop it first",
+            data.display()
+        )));
+    }
+
+    let spinner = Spinner::start("waiting for the ranks to stop");
+    let mut shims = Vec::new();
+    for replica in running_replicas(data)? {
+        match record::read::<ShimProcess>(&replica, SHIM_FILE) {
+            Ok(Some(shim)) => {
+                shims.extend(signal_if_started_at(shim.pid, shim.started, Signal::TERM))
+            }
+            Ok(None) => {}
+            Err(error) => print_message(format!("warning: {}: {error}", replica.display())),
+        }
+    }
+    for shim in &shims {
+        wait_for_exit(shim)?;
+    }
+    spinner.finish("stopped, with all ranks");
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn run(global: &Global, args: &Down) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
+    if args.stop_ranks {
+        return stop_ranks(&data);
+    }
+
     let spinner = Spinner::start("stopping");
     match daemon::stop(&data)? {
         Some(pid) => {
             spinner.finish(&format!("stopped (pid {pid})"));
-            if let running @ 1.. = running_replicas(&data) {
+            if let running @ 1.. = running_replicas(&data)?.len() {
                 let subject = if running == 1 { "replica keeps" } else { "replicas keep" };
                 print_message(format!(
                     "{running} {subject} running; `muster up` or `muster run` takes over again"

@@ -194,7 +194,7 @@ impl Command {
             Self::Explain(args) => explain::page(&args.what).is_none(),
             Self::Kubeconfig(args) => !args.credential,
             Self::Up(_)
-            | Self::Down
+            | Self::Down(_)
             | Self::Coordinator(_)
             | Self::Agent(_)
             | Self::Env(_)
@@ -265,7 +265,7 @@ pub(crate) enum Command {
     /// Stop the coordinator and agent on this machine.
     ///
     /// Running jobs continue when they are started again.
-    Down,
+    Down(down::Down),
     /// Create or change jobs and other objects from manifests.
     Apply(Apply),
     /// List jobs, pods, nodes, events and other objects.
@@ -405,7 +405,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let global = cli.global;
     match cli.command {
         Command::Up(args) => up::run(&global, &args),
-        Command::Down => down::run(&global),
+        Command::Down(args) => down::run(&global, &args),
         Command::Coordinator(args) => coordinator::run(&global, &args),
         Command::Agent(args) => agent::run(&global, args),
         Command::Env(args) => env::run(&global, args.command),

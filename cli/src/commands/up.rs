@@ -1,12 +1,14 @@
 //! `muster up`: a coordinator and an agent in one process.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use muster_agent::agent::{Access, Agent, take_over_node};
-use muster_coordinator::Coordinator;
+use muster_coordinator::{Coordinator, HTTP_PORT};
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
 use tracing::warn;
@@ -34,6 +36,9 @@ pub(crate) struct Up {
     /// Set when another muster process starts this one and waits for a message on standard output.
     #[arg(long, hide = true)]
     pub(crate) background: bool,
+    /// Take free ports if those of the APIs are in use, as by another user's Muster.
+    #[arg(long)]
+    pub(crate) or_free_ports: bool,
     #[command(flatten)]
     pub(crate) listeners: Listeners,
     #[command(flatten)]
@@ -65,7 +70,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         let signals = Signals::listen()?;
         let supervisor = Supervisor::new();
         let readiness = Readiness::default();
-        let coordinator = Coordinator::bind(config(data.clone(), &args.listeners))
+        let coordinator = Coordinator::bind(config(data.clone(), &listeners(args)))
             .await
             .map_err(|e| start_failure(&e))?;
         let addresses = coordinator.addresses()?;
@@ -127,6 +132,21 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         };
         supervise_until(supervisor, signals, idle, withdraw).await
     })
+}
+
+fn listeners(args: &Up) -> Listeners {
+    let mut listeners = args.listeners.clone();
+    let is_taken = |address| {
+        TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    if args.or_free_ports && is_taken(listeners.listen) {
+        listeners.listen.set_port(0);
+    }
+    let http = listeners.http_listen.unwrap_or(([127, 0, 0, 1], HTTP_PORT).into());
+    if args.or_free_ports && is_taken(http) {
+        listeners.http_listen = Some((http.ip(), 0).into());
+    }
+    listeners
 }
 
 fn announce(endpoint: &Endpoint, data: &std::path::Path, stop: &str) {

@@ -17,13 +17,13 @@ pub(super) fn after_failure(draft: &mut Draft<'_>, job: JobId, failure: &Failure
     let id = ReplicaId { job, rank: failure.rank };
     let Some(replica) = draft.replica(id) else { return };
     let uses_gpus = draft.expect_job(job).gang.role(replica.role).uses_gpus();
-    if !uses_gpus || !draft.supports(Feature::NodeFaults) {
+    let has_not_started = matches!(failure.status, ExitStatus::StartFailed { .. });
+    if !(uses_gpus || has_not_started) || !draft.supports(Feature::NodeFaults) {
         return;
     }
 
     let node = replica.node;
     let is_repeated = !stable && draft.expect_gang(job).health.blamed_node == Some(node);
-    let has_not_started = matches!(failure.status, ExitStatus::StartFailed { .. });
     let blamed_node = (has_not_started || failure.status.cause() == Cause::Program).then_some(node);
     edit_health(draft, job, |health| health.blamed_node = blamed_node);
     if is_repeated && blamed_node.is_some() {

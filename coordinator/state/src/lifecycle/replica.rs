@@ -83,9 +83,9 @@ pub(super) fn write(draft: &mut Draft<'_>, id: ReplicaId, new: Replica) {
     draft.set_replica(id, Some(new));
 }
 
-/// Turns a stop that the coordinator did not order into a failure, even if the program exited with
-/// 0. This happens when a shim gets SIGTERM, as at a node's shutdown, or when an agent has lost
-/// track of the replica.
+/// Turns a stop that the coordinator did not order into a loss, whatever the program's exit code.
+/// This happens when a shim gets SIGTERM, as at a node's shutdown, or when an agent has lost track
+/// of the replica.
 fn classify_unordered_stop(draft: &Draft<'_>, id: ReplicaId, phase: ReplicaPhase) -> ReplicaPhase {
     let is_ordered = matches!(
         draft.expect_gang(id.job).phase,
@@ -93,9 +93,8 @@ fn classify_unordered_stop(draft: &Draft<'_>, id: ReplicaId, phase: ReplicaPhase
     ) || draft.replica(id).is_some_and(Replica::is_stopping_index);
     match phase {
         ReplicaPhase::Exited { exit, at } if exit.after_stop && !is_ordered => {
-            let status = if exit.status.is_success() { ExitStatus::Lost } else { exit.status };
             ReplicaPhase::Exited {
-                exit: Exit { status, after_stop: false, message: exit.message },
+                exit: Exit { status: ExitStatus::Lost, after_stop: false, message: exit.message },
                 at,
             }
         }

@@ -207,14 +207,19 @@ fn storage(data: &Path) -> Result<u64, Error> {
 /// `MIN_FREE_BYTES`.
 const MIN_FREE_DIVISOR: u64 = 20;
 const MIN_FREE_BYTES: u64 = 1 << 30;
+const MIN_FREE_INODES: u64 = 10_000;
 
-/// Whether the file system of the data directory is almost full. `was_full` is the previous result.
-/// Returns `None` if the file system cannot be queried.
+/// Whether the file system of the data directory is almost out of bytes or inodes, or has become
+/// read-only. `was_full` is the previous result. Returns `None` if it cannot be queried.
 pub fn is_disk_full(data: &Path, was_full: bool) -> Option<bool> {
     let stat = rustix::fs::statvfs(data).ok()?;
     let total = stat.f_blocks.saturating_mul(stat.f_frsize);
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Some(is_full(total, free, was_full))
+    // File systems that allocate inodes on demand report a total of zero.
+    let min_inodes = (stat.f_files / MIN_FREE_DIVISOR).min(MIN_FREE_INODES);
+    let lacks_inodes = stat.f_favail < if was_full { min_inodes * 2 } else { min_inodes };
+    let is_read_only = stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
+    Some(is_read_only || lacks_inodes || is_full(total, free, was_full))
 }
 
 fn is_full(total: u64, free: u64, was_full: bool) -> bool {

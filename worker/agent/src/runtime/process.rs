@@ -19,6 +19,7 @@ mod isolation;
 mod kept_tmp;
 mod merge;
 mod models;
+mod mount_points;
 mod orphans;
 mod prepare;
 mod replica;

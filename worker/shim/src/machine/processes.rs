@@ -279,13 +279,30 @@ pub fn is_own_user(marker: &str, user: u32) -> bool {
 
 /// Kills the process `pid` if its start time is still `started`.
 pub fn kill_if_started_at(pid: i32, started: u64) {
-    let Some(pidfd) = Pid::from_raw(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
-    else {
-        return;
-    };
-    if start_ticks(pid) == Some(started) {
-        let _ = pidfd_send_signal(&pidfd, Signal::KILL);
+    signal_if_started_at(pid, started, Signal::KILL);
+}
+
+/// Signals a process unless its pid has been reused. Returns a handle for [`wait_for_exit`].
+pub fn signal_if_started_at(
+    pid: i32,
+    started: u64,
+    signal: Signal,
+) -> Option<std::os::fd::OwnedFd> {
+    let pidfd = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
+    if start_ticks(pid) != Some(started) {
+        return None;
     }
+    pidfd_send_signal(&pidfd, signal).ok().map(|()| pidfd)
+}
+
+/// Blocks until a process has exited.
+///
+/// # Errors
+/// If the handle is not that of a process.
+pub fn wait_for_exit(process: &std::os::fd::OwnedFd) -> std::io::Result<()> {
+    use rustix::event::{PollFd, PollFlags, poll};
+    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(process, PollFlags::IN)], None))?;
+    Ok(())
 }
 
 fn has_environment_entry(pid: i32, wanted: &[u8]) -> bool {

@@ -14,6 +14,7 @@
 //!                                 what a replica left in its `/tmp`; stays as long as its logs
 //! bases/<digest>-<uid>-<suffix>/  an unpacked folder that the copies of several jobs share
 //! base-users/<job uid>/           which base a job's copy uses, and how
+//! mount-points.json               where jobs have found other file systems
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models
 //! module/                         the Python module, to whose files replicas have hard links

@@ -204,6 +204,7 @@ impl Replica {
 
         let only_downloads = spec.downloads.mode == DownloadMode::Released;
         let prepared = async {
+            super::mount_points::wait(&self.shared, self.key, &spec).await?;
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
             let spec = Box::pin(self.prepare_folder(spec, chosen.as_ref())).await?;
