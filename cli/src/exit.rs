@@ -57,6 +57,11 @@ impl Failure {
         Self { exit: EXIT_UNREACHABLE, code: Some(code), message: message.into() }
     }
 
+    /// Rewrites the message.
+    pub(crate) fn map(self, rewrite: impl FnOnce(String) -> String) -> Self {
+        Self { message: rewrite(self.message), ..self }
+    }
+
     /// Replaces the exit code.
     pub(crate) fn with_exit(mut self, exit: u8) -> Self {
         self.exit = exit;

@@ -32,7 +32,11 @@ impl Payload {
     pub fn of(kind: &Kind) -> Self {
         match kind {
             Kind::Log(_) | Kind::Exec(_) => Self::Native,
-            Kind::Files(_) | Kind::Port(_) | Kind::Points(_) => Self::Bytes,
+            Kind::Files(_)
+            | Kind::Port(_)
+            | Kind::Points(_)
+            | Kind::DataSet(_)
+            | Kind::DataSetUpload(_) => Self::Bytes,
         }
     }
 }
@@ -65,7 +69,9 @@ pub fn encode_call(stream: u64, kind: Kind) -> coordinator_message::Body {
             })
         }
         // These agents keep no points, and fail a request for a log without a name.
-        Kind::Points(_) => Body::LogOpen(LogOpen { stream, ..LogOpen::default() }),
+        Kind::Points(_) | Kind::DataSet(_) | Kind::DataSetUpload(_) => {
+            Body::LogOpen(LogOpen { stream, ..LogOpen::default() })
+        }
         Kind::Exec(ExecCall { replica }) => {
             Body::ExecConnect(ExecConnect { stream, replica, port: 0 })
         }

@@ -43,6 +43,39 @@ pub enum EntryKind {
     Link(OsString),
 }
 
+impl Entry {
+    pub(crate) fn from_wire(entry: wire::FolderEntry) -> Result<Self, Error> {
+        let kind = match entry.what {
+            Some(Wire::File(file)) => {
+                let digests: Option<Vec<_>> =
+                    file.digests.chunks(32).map(Digest::from_sha256).collect();
+                let content = digests.and_then(|digests| Content::new(digests, file.size));
+                let content =
+                    content.ok_or_else(|| Error::List("a file without its digests".into()))?;
+                EntryKind::File { content, mode: file.mode & 0o777 }
+            }
+            Some(Wire::Link(to)) => EntryKind::Link(OsString::from_vec(to)),
+            Some(Wire::Directory(_)) => EntryKind::Directory,
+            None => return Err(Error::List("an entry of an unknown kind".into())),
+        };
+        Ok(Self { path: OsString::from_vec(entry.path).into(), kind })
+    }
+
+    pub(crate) fn to_wire(&self) -> wire::FolderEntry {
+        let bytes = |text: &OsStr| text.as_bytes().to_vec();
+        let kind = match &self.kind {
+            EntryKind::Directory => Wire::Directory(true),
+            EntryKind::Link(to) => Wire::Link(bytes(to)),
+            EntryKind::File { content, mode } => Wire::File(wire::FolderFile {
+                digests: content.digests().iter().flat_map(|part| part.to_bytes()).collect(),
+                size: content.size(),
+                mode: *mode,
+            }),
+        };
+        wire::FolderEntry { path: bytes(self.path.as_os_str()), what: Some(kind) }
+    }
+}
+
 impl List {
     /// Sorts and validates entries.
     ///
@@ -81,41 +114,12 @@ impl List {
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         let list =
             wire::FolderList::decode(bytes).map_err(|error| Error::List(error.to_string()))?;
-        let entry = |entry: wire::FolderEntry| {
-            let kind = match entry.what {
-                Some(Wire::File(file)) => {
-                    let digests: Option<Vec<_>> =
-                        file.digests.chunks(32).map(Digest::from_sha256).collect();
-                    let content = digests.and_then(|digests| Content::new(digests, file.size));
-                    let content =
-                        content.ok_or_else(|| Error::List("a file without its digests".into()))?;
-                    EntryKind::File { content, mode: file.mode & 0o777 }
-                }
-                Some(Wire::Link(to)) => EntryKind::Link(OsString::from_vec(to)),
-                Some(Wire::Directory(_)) => EntryKind::Directory,
-                None => return Err(Error::List("an entry of an unknown kind".into())),
-            };
-            Ok(Entry { path: OsString::from_vec(entry.path).into(), kind })
-        };
-        Self::new(list.entries.into_iter().map(entry).collect::<Result<_, _>>()?)
+        Self::new(list.entries.into_iter().map(Entry::from_wire).collect::<Result<_, _>>()?)
     }
 
     /// Encodes the list. The digest of the result identifies the folder.
     pub fn encode(&self) -> Vec<u8> {
-        let bytes = |text: &OsStr| text.as_bytes().to_vec();
-        let entry = |entry: &Entry| {
-            let kind = match &entry.kind {
-                EntryKind::Directory => Wire::Directory(true),
-                EntryKind::Link(to) => Wire::Link(bytes(to)),
-                EntryKind::File { content, mode } => Wire::File(wire::FolderFile {
-                    digests: content.digests().iter().flat_map(|part| part.to_bytes()).collect(),
-                    size: content.size(),
-                    mode: *mode,
-                }),
-            };
-            wire::FolderEntry { path: bytes(entry.path.as_os_str()), what: Some(kind) }
-        };
-        wire::FolderList { entries: self.0.iter().map(entry).collect() }.encode_to_vec()
+        wire::FolderList { entries: self.0.iter().map(Entry::to_wire).collect() }.encode_to_vec()
     }
 
     /// Returns the entries, sorted by path.

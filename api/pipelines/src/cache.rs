@@ -2,11 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::annotations::MOUNTS;
+use muster_model::{AddressMount, MOUNTED_DIGESTS, StorageUri};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::artifact::{Artifact, Inputs};
 use crate::spec::{Component, Container, Task};
+
+/// Whether a step reads files that can change without a change of its key.
+pub(crate) fn mounts_remote_files(annotations: &Value) -> bool {
+    let texts = annotations[MOUNTS].as_str().unwrap_or_default().split(',');
+    let mut mounts = texts.filter_map(|text| AddressMount::parse(text.trim()).ok());
+    mounts.any(|mount| StorageUri::parse(mount.address).is_ok_and(StorageUri::is_remote))
+}
 
 /// Returns the cache key of a step.
 ///
@@ -65,6 +74,10 @@ pub(crate) fn fingerprint(
     } else {
         add(&task.component_ref.name);
         add(&options.cache_key);
+        // A key of the user's own stands for the code and the inputs, not for the mounted data.
+        if let Some(digests) = inputs.settings.metadata["annotations"][MOUNTED_DIGESTS].as_str() {
+            add(digests);
+        }
     }
 
     digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()

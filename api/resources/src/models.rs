@@ -1,9 +1,10 @@
-//! Model (`muster.dev/v1`): the numbered versions of a model, and its aliases.
+//! Model and DataSet (`muster.dev/v1`): numbered versions, and their aliases.
 //!
 //! Clients only read these objects. They change them with the `ChangeModel` call, so that nobody
 //! can rewrite a version, choose a number, or remove what a service uses.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use serde::{Deserialize, Serialize};
@@ -16,11 +17,65 @@ use crate::status::ResourceStatus;
 
 /// The name under which models are stored.
 pub const MODELS: &str = "models.muster.dev";
-/// What to do instead of writing such an object.
-pub const READ_ONLY_ADVICE: &str = "use `muster model add`, `muster model alias` and `muster model \
-    rm`; the API only shows models";
+/// The name under which data sets are stored.
+pub const DATA_SETS: &str = "datasets.muster.dev";
+/// How many nodes keep each version of a data set.
+pub const KEPT_COPIES: usize = 2;
 
-/// The `spec` of a model.
+/// What has versions. It is serialized as the kind of its objects, and displayed as a noun.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Catalog {
+    #[serde(rename = "Model")]
+    Models,
+    #[serde(rename = "DataSet")]
+    DataSets,
+}
+
+impl Catalog {
+    pub fn of_resource(resource: &str) -> Option<Self> {
+        [Self::Models, Self::DataSets].into_iter().find(|it| it.resource() == resource)
+    }
+
+    pub fn resource(self) -> &'static str {
+        match self {
+            Self::Models => MODELS,
+            Self::DataSets => DATA_SETS,
+        }
+    }
+
+    /// The subcommand of `muster`, which is also the scheme of the addresses.
+    pub fn command(self) -> &'static str {
+        match self {
+            Self::Models => "model",
+            Self::DataSets => "data",
+        }
+    }
+
+    /// What to do instead of writing such an object.
+    pub fn read_only_advice(self) -> &'static str {
+        match self {
+            Self::Models => {
+                "use `muster model add`, `muster model alias` and `muster model rm`; the API only \
+                 shows models"
+            }
+            Self::DataSets => {
+                "use `muster data add`, `muster data alias` and `muster data rm`; the API only \
+                 shows data sets"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Catalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Models => "model",
+            Self::DataSets => "data set",
+        })
+    }
+}
+
+/// The `spec` of a model or a data set.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ModelSpec {
@@ -106,6 +161,18 @@ pub struct ModelCopies {
 
 impl ResourceStatus for ModelCopies {}
 
+/// The `status` of a data set.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DataSetStatus {
+    /// The highest number of a version that the nodes have been asked about.
+    pub last_number: u32,
+    /// The copies that are never evicted, by the digests of the versions.
+    pub nodes: BTreeMap<String, Vec<NodeCopy>>,
+}
+
+impl ResourceStatus for DataSetStatus {}
+
 /// The copy of a version that a node keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCopy {
@@ -177,6 +244,22 @@ impl Definition for Model {
 
     fn spec(&self) -> Option<&'static Object> {
         Some(&SPEC)
+    }
+}
+
+pub(crate) struct DataSet;
+
+impl Definition for DataSet {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo { kind: "DataSet", plural: "datasets", singular: "dataset", ..Model.info() }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        Model.columns()
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Model.spec()
     }
 }
 

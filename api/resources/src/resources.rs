@@ -38,6 +38,7 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &serving::ServingRuntime::Namespaced,
     &serving::ServingRuntime::Cluster,
     &crate::models::Model,
+    &crate::models::DataSet,
     &crate::notebooks::Notebook { version: "v1" },
     &crate::notebooks::Notebook { version: "v1beta1" },
     &crate::notebooks::Notebook { version: "v1alpha1" },

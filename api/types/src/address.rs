@@ -22,7 +22,8 @@ impl<'a> Address<'a> {
         if has_scheme(text) {
             return StorageUri::parse(text).map(Self::Uri);
         }
-        if text.split_once('@').is_some_and(|(name, _)| !name.contains(['/', ':'])) {
+        // `train@1:out` is a path in an earlier run.
+        if text.split('/').next().is_some_and(|first| first.contains('@') && !first.contains(':')) {
             return StorageUri::of_scheme("model", text).map(Self::Uri);
         }
         Ok(ReplicaPath::parse(text, is_kind).map_or(Self::Path(text), Self::InReplica))
@@ -87,6 +88,8 @@ pub enum StorageUri<'a> {
     Artifact { run: &'a str, task: &'a str, output: &'a str },
     /// `model://NAME@VERSION[/PATH]`: a stored version of a model, by its number or an alias.
     Version { model: &'a str, version: &'a str, path: &'a str },
+    /// `data://NAME@VERSION[/PATH]`: a version of a data set, by its number or an alias.
+    Data { name: &'a str, version: &'a str, path: &'a str },
 }
 
 /// How an address selects a version of a model in MLflow's registry.
@@ -105,11 +108,9 @@ pub enum MlflowVersion<'a> {
 pub enum StorageUriError {
     #[error(
         "{0}:// is not supported; use pvc://, file://, http(s)://, s3://, gs://, hf://, \
-         checkpoint://, job://, run:// or model://"
+         checkpoint://, job://, run://, model:// or data://"
     )]
     Scheme(String),
-    #[error("data:// is reserved for data sets, which this version does not store")]
-    Reserved,
     /// The address does not have the form that this holds.
     #[error("must have the form {0}")]
     Form(&'static str),
@@ -161,6 +162,7 @@ impl<'a> StorageUri<'a> {
                 | Self::JobFile { .. }
                 | Self::Artifact { .. }
                 | Self::Version { .. }
+                | Self::Data { .. }
         )
     }
 
@@ -203,7 +205,10 @@ impl<'a> StorageUri<'a> {
                 let (model, version) = first.split_once('@').unwrap_or((first, ""));
                 (Self::Version { model, version, path }, "model://NAME@VERSION[/PATH]")
             }
-            "data" => return Err(StorageUriError::Reserved),
+            "data" => {
+                let (name, version) = first.split_once('@').unwrap_or((first, ""));
+                (Self::Data { name, version, path }, "data://NAME@VERSION[/PATH]")
+            }
             _ => return Err(StorageUriError::Scheme(scheme.to_owned())),
         };
 
@@ -212,12 +217,16 @@ impl<'a> StorageUri<'a> {
             Self::Http { host } => !host.is_empty() && !path.is_empty(),
             Self::HuggingFace { repository, revision } => {
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-                repository.split('/').map(str::is_empty).eq([false, false])
+                let has_owner = |name: &str| name.split('/').map(str::is_empty).eq([false, false]);
+                (has_owner(repository)
+                    || repository.strip_prefix("datasets/").is_some_and(has_owner))
                     && repository.chars().all(is_name)
                     && !revision.is_empty()
             }
             Self::Checkpoint { job, pin, .. } => !job.is_empty() && pin != Some(""),
-            Self::Version { model, version, .. } => !model.is_empty() && !version.is_empty(),
+            Self::Version { model: name, version, .. } | Self::Data { name, version, .. } => {
+                !name.is_empty() && !version.is_empty()
+            }
             Self::Artifact { run, task, .. } => !run.is_empty() && !task.is_empty(),
             Self::S3 | Self::Gcs | Self::Claim { .. } | Self::JobFile { .. } => !first.is_empty(),
         };
@@ -306,6 +315,7 @@ mod tests {
                 StorageUri::Checkpoint { job: "t", pin: Some("best"), path: "m" },
             ),
             ("model://m@3/a", StorageUri::Version { model: "m", version: "3", path: "a" }),
+            ("data://d@3/a", StorageUri::Data { name: "d", version: "3", path: "a" }),
             ("job://t", StorageUri::JobFile { job: "t", path: "" }),
             ("run://r/loop/t/m", StorageUri::Artifact { run: "r", task: "loop/t", output: "m" }),
         ] {
@@ -331,7 +341,6 @@ mod tests {
         ] {
             assert_eq!(Address::parse(text, |word| word == "job"), Ok(expected), "{text}");
         }
-        assert_eq!(Address::parse("data://mnist@1", |_| false), Err(StorageUriError::Reserved));
     }
 
     #[test]

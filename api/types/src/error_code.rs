@@ -83,7 +83,7 @@ error_codes! {
     CHECKPOINT_REFUSED = 2014,
     /// Data on a node cannot be moved or deleted.
     DATA_REFUSED = 2015,
-    /// A version of a model cannot be added or removed.
+    /// A version of a model or a data set cannot be added or removed.
     MODEL_REFUSED = 2016,
     /// An encryption key is missing.
     ENCRYPTION_KEY_MISSING = 2017,

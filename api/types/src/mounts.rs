@@ -6,9 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::{StorageUri, StorageUriError, has_scheme};
 use crate::ids::{Generation, Uid};
+use crate::{GangSpec, VolumeSource};
 
 /// The annotation that carries the [`OutputsSource`]s from the coordinator to an agent.
 const SOURCES: &str = "mounts.muster.dev/sources";
+
+/// The annotation of a pipeline's step with the digests of its data sets, for its cache key.
+pub const MOUNTED_DIGESTS: &str = "mounts.muster.dev/digests";
 
 /// `ADDRESS:TARGET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +51,22 @@ impl<'a> AddressMount<'a> {
             return Err(MountError::Target);
         }
         Ok(Self { address, target })
+    }
+}
+
+impl GangSpec {
+    /// Returns the addresses that the roles mount, by their targets. Versions have their numbers.
+    pub fn mounted_addresses(&self) -> BTreeMap<String, String> {
+        let mut addresses = BTreeMap::new();
+        for pod in self.gangs().flat_map(|gang| &gang.roles).map(|role| &role.pod) {
+            for mount in pod.containers.iter().flat_map(|container| &container.mounts) {
+                let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
+                if let Some(VolumeSource::Model(source)) = volume.map(|volume| &volume.source) {
+                    addresses.insert(mount.path.clone(), source.uri.clone());
+                }
+            }
+        }
+        addresses
     }
 }
 

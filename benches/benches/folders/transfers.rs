@@ -15,13 +15,13 @@ use crate::rsync::Rsync;
 const JOB_COUNT: usize = 20;
 
 /// Divides a size by `MUSTER_BENCH_DIVISOR`, which is 1 in a measurement and 50 in a test run.
-fn scaled(size: u64) -> u64 {
+pub(crate) fn scaled(size: u64) -> u64 {
     let default = if is_measurement() { 1 } else { 50 };
     let divisor = std::env::var("MUSTER_BENCH_DIVISOR");
     size / divisor.map_or(default, |text| text.parse().expect("the divisor is a number"))
 }
 
-fn write_random(path: &Path, bytes: u64) {
+pub(crate) fn write_random(path: &Path, bytes: u64) {
     fs::create_dir_all(path.with_file_name("")).expect("room");
     let mut random = File::open("/dev/urandom").expect("a source of bytes").take(bytes);
     io::copy(&mut random, &mut File::create(path).expect("room")).expect("room");
@@ -40,7 +40,7 @@ fn run(cluster: &Cluster, folder: &Path, name: &str, program: &[&str]) -> Durati
 }
 
 /// Returns the highest memory use of a process so far, or `None` if it has ended.
-fn peak_megabytes(pid: u32) -> Option<u64> {
+pub(crate) fn peak_megabytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kibibytes: u64 = peak.split_whitespace().next()?.parse().expect("a number");
@@ -48,13 +48,13 @@ fn peak_megabytes(pid: u32) -> Option<u64> {
 }
 
 /// Runs the commands of a client that reaches the coordinator through a port.
-struct Client {
-    port: u16,
-    peak_megabytes: Option<u64>,
+pub(crate) struct Client {
+    pub(crate) port: u16,
+    pub(crate) peak_megabytes: Option<u64>,
 }
 
 impl Client {
-    fn time(&mut self, command: &mut Command) -> Duration {
+    pub(crate) fn time(&mut self, command: &mut Command) -> Duration {
         command.env("MUSTER_SERVER", format!("http://127.0.0.1:{}", self.port));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         flush_disks();
@@ -71,7 +71,7 @@ impl Client {
 }
 
 /// Keeps the writes of one step from slowing the next.
-fn flush_disks() {
+pub(crate) fn flush_disks() {
     timed(&mut Command::new("sync"));
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use muster_model::annotations::MOUNTS;
-use muster_model::{AddressMount, StorageUri, has_scheme, is_dns1123_subdomain};
+use muster_model::{AddressMount, StorageUri, has_scheme, is_dns1035_label, is_dns1123_subdomain};
 use serde_json::{Value, json};
 
 use crate::options::Program;
@@ -82,6 +82,12 @@ impl Attachments {
         })
     }
 
+    /// Whether no mount of a claim can write to it.
+    pub fn only_reads(&self, claim: &str) -> bool {
+        let source = Source::Claim(claim.to_owned());
+        self.volumes.iter().all(|volume| volume.source != source || volume.is_read_only)
+    }
+
     /// Whether any files of a job are mounted.
     pub fn mounts_job(&self, name: &str) -> bool {
         self.volumes.iter().any(|volume| {
@@ -139,6 +145,15 @@ impl Attachments {
 impl Volume {
     /// Parses `SOURCE[:TARGET][:ro|rw]`.
     fn parse(text: &str) -> Result<Self, String> {
+        // `NAME@VERSION/PATH` can also be a relative path, which wins if it exists.
+        let source = text.split(':').next().unwrap_or(text);
+        let is_version = source.split_once('@').is_some_and(|(name, _)| is_dns1035_label(name));
+        if is_version && !(source.contains('/') && Path::new(source).exists()) {
+            if source == text {
+                return Err(format!("name the folder to mount it at, as in {text}:/data"));
+            }
+            return Self::parse_address(&format!("data://{text}"));
+        }
         if is_address(text) {
             return Self::parse_address(text);
         }
@@ -181,6 +196,23 @@ impl Volume {
     }
 }
 
+/// Returns a `--volume` as an item of the annotation for mounts.
+///
+/// # Errors
+/// If it is malformed, or names neither a data set nor files on another server.
+pub fn step_mount(text: &str) -> Result<String, String> {
+    let Volume { source, target, .. } = Volume::parse(text)?;
+    match source {
+        Source::Address(address)
+            if StorageUri::parse(&address)
+                .is_ok_and(|uri| uri.is_remote() || matches!(uri, StorageUri::Data { .. })) =>
+        {
+            Ok(format!("{address}:{target}"))
+        }
+        _ => Err("steps mount a data set (NAME@VERSION), or an address such as s3://".into()),
+    }
+}
+
 /// Tells an address from `sets://data`, which is a claim and a target with a doubled slash.
 fn is_address(text: &str) -> bool {
     let without_mode = text.strip_suffix(":ro").or(text.strip_suffix(":rw")).unwrap_or(text);
@@ -204,6 +236,7 @@ mod tests {
         let outputs = || Source::Address("job://prep/out".into());
         assert_eq!(Volume::parse("job://prep/out:/in"), volume(outputs(), "/in", true));
         assert_eq!(Volume::parse("job://prep/out:/in:ro"), volume(outputs(), "/in", true));
+        assert_eq!(step_mount("sets@3/a:/d:ro").unwrap(), "data://sets@3/a:/d");
         assert!(Volume::parse("job://prep").is_err() && Volume::parse("job://a:/in:rw").is_err());
         for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {
             assert!(Volume::parse(text).is_err(), "{text}");

@@ -70,6 +70,7 @@ pub struct Program {
     /// Mount a path of the nodes, or a claim, which is created if it is missing:
     /// /mnt/sets:/data:ro, results:/out. An address is mounted read-only, such as the outputs of
     /// an earlier job: job://prep:/in.
+    /// So is a version of a data set: digits@3:/data.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub volume: Vec<String>,
     /// The job's name. [default: that of the script]

@@ -17,15 +17,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhases as _, api};
 use muster_folders::outputs::{StagingDirectory, with_path};
 use muster_kinds::Resource;
 use muster_model::{ReplicaPath, StorageUri, has_scheme};
 use serde_json::json;
 
 use self::addresses::Source;
+pub(super) use self::addresses::with_scheme;
 pub(super) use self::archives::Archives;
-use self::progress::Counter;
+pub(super) use self::progress::Counter;
 use self::remote::Remote;
 pub(super) use self::written::{Coverage, check_destination, directory, download_listing, fetch};
 use crate::args::{Format, Global, Output};
@@ -43,8 +44,8 @@ pub(crate) struct Copy {
     /// A file or directory of this machine, or NAME:PATH for one of a notebook or a job, or
     /// JOB/RANK:PATH. PATH is relative to the notebook's home or the job's working directory, or is
     /// the checkpoint folder of a trial of pbt. It may also be job://JOB for all outputs of a job,
-    /// MODEL@VERSION, or an address with checkpoint://, run://, pvc://, s3://, gs://, hf:// or
-    /// https://.
+    /// NAME@VERSION for a model, a data set or an earlier run, or an address with checkpoint://,
+    /// run://, pvc://, s3://, gs://, hf:// or https://.
     #[arg(value_name = "FROM")]
     pub(crate) from: OsString,
     /// An existing directory, or the name of the copy. It is NAME:PATH if FROM is on this machine.
@@ -130,7 +131,10 @@ struct Resolved {
 pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failure> {
     let remote_destination = args.to.to_str().and_then(Location::parse);
     let mut destination = args.to.display().to_string();
-    let from = args.from.to_string_lossy();
+    let mut from = args.from.to_string_lossy();
+    if remote_destination.is_none() {
+        from = with_scheme(global, &from).await?.into();
+    }
     let source = Source::parse(&from, remote_destination.is_some())?;
     if remote_destination.is_some() && !matches!(source, Source::Local) {
         print_message(format!("warning: {destination} is taken as a path of this machine"));
@@ -257,13 +261,35 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     })
 }
 
+/// Copies a path of a job, or all its outputs if that is empty. Warns if the job may still write.
+pub(super) async fn download_from_job(
+    client: &Client,
+    global: &Global,
+    name: &str,
+    path: &str,
+    to: &Path,
+) -> Result<(), Failure> {
+    let source = Location::from(ReplicaPath { kind: "", name, replica: "", path });
+    let (job, _) = job_of(source.resolve(client, global, Intent::Use).await?.target);
+    let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await?;
+    if object.summary.is_some_and(|summary| !summary.is_finished()) {
+        print_message(format!("warning: {name} has not ended, so it may be writing these files"));
+    }
+
+    if path.is_empty() {
+        download_outputs(global, name, to).await.map(drop)
+    } else {
+        download(global, &source, Path::new(path), to).await.map(drop)
+    }
+}
+
 fn job_of(target: api::ExecTarget) -> (api::Ref, String) {
     let api::ExecTarget { kind, namespace, name, replica, .. } = target;
     (api::Ref { kind, namespace, name, ..api::Ref::default() }, replica)
 }
 
 /// Ends a copy at Ctrl-C, so that it deletes what it has staged.
-async fn until_interrupted<T>(
+pub(super) async fn until_interrupted<T>(
     copy: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let interrupts = Interrupts::listen()?;

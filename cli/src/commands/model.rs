@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use muster_client::api::change_model_request::Change;
 use muster_client::{Client, api};
+use muster_kinds::models::Catalog;
 use muster_model::ErrorCode;
 use serde_json::json;
 
@@ -21,20 +22,21 @@ pub(super) async fn run(global: &Global, command: ModelCommand) -> Result<ExitCo
     match command {
         ModelCommand::Add(args) => add::run(global, &args).await?,
         ModelCommand::List { name, output } => {
-            show::list(global, name.as_deref(), output.output).await?;
+            show::list(global, Catalog::Models, name.as_deref(), output.output).await?;
         }
         ModelCommand::Show { version, output } => {
-            show::show(global, &version, output.output).await?
+            show::show(global, Catalog::Models, &version, output.output).await?
         }
-        ModelCommand::Alias(args) => alias(global, &args).await?,
-        ModelCommand::Rm(args) => remove(global, &args).await?,
+        ModelCommand::Alias(args) => alias(global, Catalog::Models, &args).await?,
+        ModelCommand::Rm(args) => remove(global, Catalog::Models, &args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn change(
+pub(super) async fn change(
     client: &Client,
     global: &Global,
+    catalog: Catalog,
     name: &str,
     change: Change,
 ) -> Result<api::ChangeModelReply, Failure> {
@@ -44,6 +46,9 @@ async fn change(
         change: Some(change),
         ..api::ChangeModelRequest::default()
     };
+    if catalog == Catalog::DataSets {
+        return Ok(client.change_data_set(request).await?);
+    }
     match client.change_model(request).await {
         Err(error) if error.is_unimplemented() => {
             let message = "versions of models need a coordinator of version 0.4; upgrade it";
@@ -53,18 +58,25 @@ async fn change(
     }
 }
 
-async fn alias(global: &Global, args: &SetAlias) -> Result<(), Failure> {
+pub(super) async fn alias(
+    global: &Global,
+    catalog: Catalog,
+    args: &SetAlias,
+) -> Result<(), Failure> {
     let SetAlias { name, alias, .. } = args;
     let version = args.version.clone().unwrap_or_default();
     let request = Change::Alias(api::SetModelAlias { alias: alias.clone(), version });
     let client = connect(global)?;
-    change(&client, global, name, request).await?;
+    change(&client, global, catalog, name, request).await?;
 
-    let model = show::fetch(&client, global, name).await?;
+    let model = show::fetch(&client, global, catalog, name).await?;
     let number = model.spec.aliases.get(alias);
     match (args.output.output, number) {
         (format @ (Format::Json | Format::Yaml), _) => {
-            print_value(&json!({"model": name, "alias": alias, "number": number}), format)?;
+            print_value(
+                &json!({catalog.command(): name, "alias": alias, "number": number}),
+                format,
+            )?;
         }
         (Format::Name, _) => line(format!("{name}@{alias}")),
         (_, Some(number)) => line(format!("{name}@{alias} is {name}@{number}")),
@@ -74,11 +86,13 @@ async fn alias(global: &Global, args: &SetAlias) -> Result<(), Failure> {
 }
 
 /// Returns the model and the numbers that the arguments of `muster model rm` name.
-fn parse_removal(args: &RemoveVersions) -> Result<(&str, Vec<u32>), Failure> {
+fn parse_removal(catalog: Catalog, args: &RemoveVersions) -> Result<(&str, Vec<u32>), Failure> {
     if args.all {
         return match &args.versions[..] {
             [name] if !name.contains('@') => Ok((name, Vec::new())),
-            _ => Err(Failure::usage("--all takes the name of one model, without a version")),
+            _ => Err(Failure::usage(format!(
+                "--all takes the name of one {catalog}, without a version"
+            ))),
         };
     }
 
@@ -88,25 +102,30 @@ fn parse_removal(args: &RemoveVersions) -> Result<(&str, Vec<u32>), Failure> {
         let (name, version) = word.split_once('@').unwrap_or((word, ""));
         let Ok(number) = version.parse() else {
             return Err(Failure::usage(format!(
-                "{word}: write {name}@NUMBER, or `{name} --all`; `muster model alias --remove` \
-                 removes an alias"
+                "{word}: write {name}@NUMBER, or `{name} --all`; `muster {} alias --remove` \
+                 removes an alias",
+                catalog.command()
             )));
         };
         if *model.get_or_insert(name) != name {
-            return Err(Failure::usage("remove the versions of one model at a time"));
+            return Err(Failure::usage(format!("remove the versions of one {catalog} at a time")));
         }
         numbers.push(number);
     }
     Ok((model.unwrap_or_default(), numbers))
 }
 
-async fn remove(global: &Global, args: &RemoveVersions) -> Result<(), Failure> {
-    let (name, numbers) = parse_removal(args)?;
+pub(super) async fn remove(
+    global: &Global,
+    catalog: Catalog,
+    args: &RemoveVersions,
+) -> Result<(), Failure> {
+    let (name, numbers) = parse_removal(catalog, args)?;
     let request = Change::Remove(api::RemoveModelVersions { numbers, forget: args.forget });
-    let removed = change(&connect(global)?, global, name, request).await?.numbers;
+    let removed = change(&connect(global)?, global, catalog, name, request).await?.numbers;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
-            print_value(&json!({"model": name, "removed": removed}), format)?;
+            print_value(&json!({catalog.command(): name, "removed": removed}), format)?;
         }
         _ if removed.is_empty() => print_message(format!("{name} has no versions left to remove")),
         format => {

@@ -15,6 +15,7 @@ mod schedule;
 pub(crate) mod start;
 pub(crate) mod summary;
 mod upload;
+mod volumes;
 
 use std::process::ExitCode;
 

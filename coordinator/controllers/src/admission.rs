@@ -85,7 +85,10 @@ pub(crate) fn admit_job(view: &View<'_>, manifest: &Value) -> Result<Admitted, A
     let has_default_queue = has_default_queue(view.state, &view.key.namespace);
     Resource::of_manifest(&manifest)?.leave_start_to_queue(&mut manifest, None, has_default_queue);
     match admit(view, &manifest)? {
-        Admission::Job(job) => Ok(*job),
+        Admission::Job(mut job) => {
+            crate::data_sets::locate_all(view.state, &view.key.namespace, &mut job.gang)?;
+            Ok(*job)
+        }
         Admission::Object(_) => Err(AdmissionError::NotAJob {
             kind: manifest["kind"].as_str().unwrap_or_default().into(),
         }),

@@ -1,6 +1,7 @@
 //! Resolves the address of a model to the place of its files and the Secret that opens it.
 
 mod credentials;
+pub mod data_sets;
 mod mounts;
 mod origin;
 mod outputs;
@@ -164,12 +165,18 @@ pub fn resolve_model(
                 StorageUri::Artifact { run, task, output } => {
                     outputs::artifact(scope, run, task, output)?
                 }
+                StorageUri::Data { name, version, path } => Place::from(ModelLocation::DataSet {
+                    name: name.to_owned(),
+                    digest: data_sets::digest_of(state, namespace.as_str(), name, version)?,
+                    path: path.to_owned(),
+                }),
                 StorageUri::Version { model, version, path } => {
                     Place::from(versions::locate(scope, model, version, path)?)
                 }
             };
 
-            let is_output = parsed.is_in_cluster() && !matches!(parsed, StorageUri::Version { .. });
+            let is_output = parsed.is_in_cluster()
+                && !matches!(parsed, StorageUri::Version { .. } | StorageUri::Data { .. });
             (uri.to_owned(), place, is_output)
         }
     };

@@ -177,6 +177,8 @@ enum RunError {
     Invalid(#[from] Problems),
     #[error(transparent)]
     Unreadable(#[from] UnreadableManifest),
+    #[error(transparent)]
+    Mount(#[from] crate::MountRefusal),
 }
 
 /// Builds the run for a scheduled time.
@@ -231,6 +233,7 @@ fn build_run(
     });
 
     muster_kinds::inherit_scheduling(&view.object.manifest(view.key)?, &mut manifest);
+    crate::data_sets::pin(view.state, RUNS, &key.namespace, &mut manifest)?;
 
     let object = PutObject {
         based_on: view.state.tables().objects.version(&key),

@@ -12,6 +12,7 @@ mod config;
 mod controllers;
 mod coordinator;
 mod data;
+mod data_sets;
 mod discovery;
 mod encryption;
 mod folders;

@@ -34,6 +34,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
 use crate::backup::{check_epoch, skip_used_accounts};
+use crate::data_sets::relay;
 use crate::grpc::{Chunks, exec_in_peer, parent_folder};
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};
@@ -244,6 +245,7 @@ impl wire::agents_server::Agents for AgentService {
     type ServeCallStream = BoxStream<'static, Result<wire::CallInput, Status>>;
     type ExecStream = BoxStream<'static, Result<wire::ExecInput, Status>>;
     type GetParentFolderStream = Chunks;
+    type RelayDataSetStream = relay::Pieces;
     type ExecInPeerStream = ExecOutputs;
     type LighthouseStream = lighthouses::Replies;
 
@@ -334,6 +336,24 @@ impl wire::agents_server::Agents for AgentService {
     ) -> Result<Response<wire::LocateInputsReply>, Status> {
         let SessionContext { driver, calls, .. } = &self.context;
         crate::artifacts::locate_inputs(driver, calls, request).await.map(Response::new)
+    }
+
+    async fn locate_data_set(
+        &self,
+        request: Request<wire::DataSetId>,
+    ) -> Result<Response<wire::DataSetPeers>, Status> {
+        let SessionContext { driver, calls, .. } = &self.context;
+        let state = driver.snapshot().await.map_err(|error| status_of(&error))?;
+        relay::locate(calls, &state, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn relay_data_set(
+        &self,
+        request: Request<wire::DataSetRead>,
+    ) -> Result<Response<relay::Pieces>, Status> {
+        let SessionContext { driver, calls, .. } = &self.context;
+        let state = driver.snapshot().await.map_err(|error| status_of(&error))?;
+        relay::read(calls, &state, request.into_inner()).await.map(Response::new)
     }
 
     async fn lighthouse(

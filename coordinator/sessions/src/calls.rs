@@ -62,6 +62,10 @@ pub enum Call {
     Files(wire::FilesCall),
     /// Yields the points of curves as [`CallOutput::Data`].
     Points(wire::PointsCall),
+    /// Yields the index or parts of a data set as [`CallOutput::Data`].
+    DataSet(wire::DataSetRead),
+    /// Stores a data set, and yields each encoded reply as [`CallOutput::Data`].
+    DataSetUpload { upload: wire::DataSetUpload, inputs: CallInputs },
     /// Runs a program, and yields [`CallOutput::Exec`]. The call ends when `inputs` ends.
     Exec { replica: ReplicaLocation, inputs: CallInputs },
     /// Connects to a TCP port, and yields [`CallOutput::Data`]. The call ends when `inputs` ends.
@@ -153,8 +157,10 @@ impl AgentCalls {
     ) -> Result<CallOutputs, CallError> {
         // The id is random, so that no other agent can respond.
         let (id, _) = Uuid::new_v4().as_u64_pair();
-        let is_download = matches!(call, Call::Log(_) | Call::Files(_) | Call::Points(_));
-        let is_interactive = matches!(call, Call::Exec { .. } | Call::Port { .. });
+        let is_download =
+            matches!(call, Call::Log(_) | Call::Files(_) | Call::Points(_) | Call::DataSet(_));
+        let is_interactive =
+            matches!(call, Call::Exec { .. } | Call::Port { .. } | Call::DataSetUpload { .. });
         let (order, inputs) = call.into_order(id);
         let payload = match &order {
             CallOrder::Open { kind, .. } => Payload::of(kind),
@@ -255,6 +261,8 @@ impl Call {
             Self::Log(log) => (Kind::Log(log), None),
             Self::Files(files) => (Kind::Files(files), None),
             Self::Points(points) => (Kind::Points(points), None),
+            Self::DataSet(read) => (Kind::DataSet(read), None),
+            Self::DataSetUpload { upload, inputs } => (Kind::DataSetUpload(upload), Some(inputs)),
             Self::Exec { replica, inputs } => (
                 Kind::Exec(wire::ExecCall {
                     replica: Some(convert::reference(replica.id, replica.fence)),

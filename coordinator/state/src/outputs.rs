@@ -44,6 +44,12 @@ impl Node {
     pub fn lists_outputs(&self) -> bool {
         Level::of_version(&self.version).supports(Feature::OutputHolders)
     }
+
+    /// Whether its agent knows data sets, and may answer.
+    pub fn stores_data_sets(&self) -> bool {
+        Level::of_version(&self.version).supports(Feature::DataSets)
+            && !matches!(self.phase, crate::NodePhase::Unreachable { .. })
+    }
 }
 
 impl Job {

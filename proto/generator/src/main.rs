@@ -38,6 +38,7 @@ const SHARED_BYTES: &[&str] = &[
     ".muster.v1.ExecOutput.stderr",
     ".muster.v1.FilesPiece.data",
     ".muster.v1.BlobChunk.data",
+    ".muster.v1.DataSetPiece.data",
     ".muster.v1.FolderPart.data",
     ".muster.v1.GatewayBytes.data",
     ".muster.v1.ImagePart.data",

@@ -4,7 +4,7 @@ use std::fmt;
 
 use futures_util::stream::BoxStream;
 use muster_proto::v1::get_blobs_request::Collection as WireCollection;
-use muster_proto::v1::{BlobChunk, GetBlobsRequest};
+use muster_proto::v1::{BlobChunk, DataSetRead, GetBlobsRequest};
 use tonic::Status;
 
 use crate::digest::Digest;
@@ -42,6 +42,8 @@ pub enum Collection {
     Model(Digest),
     /// A directory of a node, which is one blob with a name.
     Tree,
+    /// The index or some parts of a data set, as one blob that needs no selection.
+    DataSet(DataSetRead),
 }
 
 /// The blobs that are requested from a collection.
@@ -84,6 +86,7 @@ impl From<BlobRequest> for GetBlobsRequest {
             Collection::ImagePull(pull) => WireCollection::ImagePull(pull),
             Collection::Model(key) => WireCollection::Model(key.to_bytes()),
             Collection::Tree => WireCollection::Tree(true),
+            Collection::DataSet(read) => WireCollection::DataSet(read),
         };
         let (digests, name) = match request.selection {
             Selection::Digests(digests) => (digests, String::new()),
@@ -108,6 +111,7 @@ impl TryFrom<GetBlobsRequest> for BlobRequest {
             Some(WireCollection::ImagePull(pull)) => Collection::ImagePull(pull),
             Some(WireCollection::Model(key)) => Collection::Model(digest(&key)?),
             Some(WireCollection::Tree(_)) => Collection::Tree,
+            Some(WireCollection::DataSet(read)) => Collection::DataSet(read),
             None => {
                 return Err(Status::invalid_argument(
                     "the request names no collection that this version knows",

@@ -14,6 +14,7 @@ use crate::request::{BlobRequest, Chunks, Collection, Source};
 /// calling: the server that registers it must do that.
 #[derive(Debug, Clone, Default)]
 pub struct BlobService {
+    pub data_sets: Option<Arc<dyn Source>>,
     pub folders: Option<Arc<dyn Source>>,
     pub images: Option<Arc<dyn Source>>,
     pub models: Option<Arc<dyn Source>>,
@@ -27,6 +28,7 @@ impl BlobService {
             Collection::ImagePull(_) => &self.images,
             Collection::Model(_) => &self.models,
             Collection::Tree => &self.trees,
+            Collection::DataSet(_) => &self.data_sets,
         };
         match source {
             Some(source) => source.get(request).await,

@@ -1,6 +1,7 @@
 //! All objects of a location with their versions, for readers that keep a copy.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -41,6 +42,20 @@ impl Location {
     /// # Errors
     /// Fails if the request fails.
     pub async fn objects(&self, limit: usize) -> Result<Vec<Object>, Error> {
+        Ok(self.list_objects(limit).await?.0)
+    }
+
+    /// Like [`Location::objects`], but returns `None` if there are more than `limit`.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn all_objects(&self, limit: usize) -> Result<Option<Vec<Object>>, Error> {
+        let (objects, listed) = self.list_objects(limit + 1).await?;
+        Ok((listed <= limit).then_some(objects))
+    }
+
+    /// Also returns how many keys were listed, including those of folders.
+    async fn list_objects(&self, limit: usize) -> Result<(Vec<Object>, usize), Error> {
         let listed = self.store.list(Some(&self.key)).take(limit);
         let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await;
         let below = listed.iter().flatten().filter(|found| found.location != self.key);
@@ -54,14 +69,13 @@ impl Location {
         if objects.is_empty() && !self.key.as_ref().is_empty() {
             // One object may be readable in a bucket that may not be listed.
             match self.store.head(&self.key).await {
-                Ok(found) => return Ok(vec![self.describe(&found)]),
+                Ok(found) => return Ok((vec![self.describe(&found)], 1)),
                 Err(object_store::Error::NotFound { .. }) => {}
                 // The refusal of a listing has a text, that of a HEAD has none.
                 Err(error) => return Err(listed.err().unwrap_or(error).into()),
             }
         }
-        listed?;
-        Ok(objects)
+        Ok((objects, listed?.len()))
     }
 
     fn describe(&self, found: &ObjectMeta) -> Object {
@@ -74,6 +88,26 @@ impl Location {
             size: found.size,
             tag: found.e_tag.clone(),
             key: key.clone(),
+        }
+    }
+
+    /// Reads a range of a listed object. Returns `None` if it has been replaced or deleted since.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn read_range(
+        &self,
+        object: &Object,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, Error> {
+        use object_store::Error::{NotFound, Precondition};
+
+        let range = Some(GetRange::Bounded(range));
+        let options = GetOptions { if_match: object.tag.clone(), range, ..GetOptions::default() };
+        match self.store.get_opts(&Key::parse(&object.key)?, options).await {
+            Ok(found) if found.meta.size == object.size => Ok(Some(found.bytes().await?)),
+            Ok(_) | Err(NotFound { .. } | Precondition { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod child;
 mod content;
+pub mod data_sets;
 mod fetcher;
 mod format;
 mod inspect;

@@ -60,7 +60,8 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
         ("ray.io", "RayCronJob") => {
             "submit its jobTemplate as a RayJob (docs/compatibility/ray.md)"
         }
-        ("muster.dev", "Model") => crate::models::READ_ONLY_ADVICE,
+        ("muster.dev", "Model") => crate::models::Catalog::Models.read_only_advice(),
+        ("muster.dev", "DataSet") => crate::models::Catalog::DataSets.read_only_advice(),
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
         ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
             "use an InferenceService with the format huggingface, which runs vLLM on a GPU \

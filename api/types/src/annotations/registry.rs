@@ -316,8 +316,8 @@ keys! {
         value_type: ValueType::List("mounts of the form ADDRESS:TARGET"),
         default: "",
         description: "What the containers of a job see read-only at each target, such as the \
-            outputs of an earlier job (`job://prep:/in`) or a model (`model://churn@3:/model`). \
-            See [addresses](addresses.md).",
+            outputs of an earlier job (`job://prep:/in`), a model (`model://churn@3:/model`) or a \
+            data set (`data://digits@2:/data`). See [addresses](addresses.md).",
     }
     SUBMIT_DIR = "muster.dev/submit-dir" {
         scopes: SUBMITTED,

@@ -6,15 +6,21 @@ use std::path::Path;
 
 use muster_client::api;
 use muster_folders::outputs::StagingDirectory;
-use muster_model::{Address, ErrorCode, ReplicaPath, StorageUri, StorageUriError, without_query};
+use muster_kinds::models::Catalog;
+use muster_model::{
+    Address, ErrorCode, ReplicaPath, StorageUri, StorageUriError, has_scheme, without_query,
+};
 
 use super::progress::Counter;
 use super::{Copied, Location, archives, is_kind};
 use crate::args::Global;
+use crate::commands::data;
+use crate::commands::model::show::find;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::outputs::data_of;
 use crate::output::Spinner;
+use crate::target::get_request;
 
 /// What `muster cp` copies from.
 pub(super) enum Source<'a> {
@@ -54,6 +60,10 @@ impl<'a> Source<'a> {
             (Err(_), Some(path)) if !path.path.starts_with("//") => {
                 return Ok(Self::InReplica(path.into()));
             }
+            // `train@1/0:out` is a path of a rank.
+            (Ok(Address::Uri(_)), Some(path)) if !has_scheme(text) => {
+                return Ok(Self::InReplica(path.into()));
+            }
             (Ok(Address::Uri(uri)), _) => uri,
             (Err(error), _) => {
                 return Err(Failure::usage(format!("{}: {error}", without_query(text))));
@@ -74,11 +84,46 @@ impl<'a> Source<'a> {
     }
 }
 
+/// Gives `NAME@VERSION[/PATH]` the scheme of the first that exists: a model of that name, a data
+/// set, or the run. Any other text stays as it is.
+pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, Failure> {
+    let source = Source::parse(text, false);
+    let (name, version) =
+        match source {
+            Ok(Source::Stored(Stored {
+                uri: StorageUri::Version { model, version, .. }, ..
+            })) if !has_scheme(text) => (model, version),
+            _ => return Ok(text.to_owned()),
+        };
+    let client = connect(global)?;
+    let namespace = &global.namespace;
+    for (catalog, scheme) in [(Catalog::Models, "model"), (Catalog::DataSets, "data")] {
+        if find(&client, catalog, namespace, name).await?.is_some() {
+            return Ok(format!("{scheme}://{text}"));
+        }
+    }
+    let run = format!("{name}@{version}");
+    if version.parse::<u32>().is_ok() {
+        match client.get(get_request("", namespace, &run)).await {
+            Ok(_) => return Ok(format!("job://{text}")),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let message = format!(
+        "namespace {namespace} has no model, data set or run {run}; see `muster model list`, \
+         `muster data list` and `muster get runs`"
+    );
+    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+}
+
 impl Stored<'_> {
     /// The path whose last part names the copy. It is empty if [`Self::title`] does.
     pub(super) fn path(&self) -> &str {
         match self.uri {
-            StorageUri::Checkpoint { path, .. } | StorageUri::Version { path, .. } => path,
+            StorageUri::Checkpoint { path, .. }
+            | StorageUri::Version { path, .. }
+            | StorageUri::Data { path, .. } => path,
             StorageUri::HuggingFace { repository, .. } => repository,
             StorageUri::Mlflow { .. } => "",
             _ => without_query(self.text),
@@ -89,12 +134,18 @@ impl Stored<'_> {
         match self.uri {
             StorageUri::Checkpoint { job: name, .. }
             | StorageUri::Version { model: name, .. }
+            | StorageUri::Data { name, .. }
             | StorageUri::Mlflow { name, .. } => name,
             _ => "files",
         }
     }
 
     pub(super) async fn download(&self, global: &Global, to: &Path) -> Result<Copied, Failure> {
+        if let StorageUri::Data { name, version, path } = self.uri {
+            let (files, bytes) = data::download(global, name, version, path, to).await?;
+            return Ok(Copied { files: files as usize, bytes });
+        }
+
         let staging = StagingDirectory::new(to)?;
         let message = format!("copying to {}", to.display());
         let copied = if self.uri.is_remote() {
@@ -114,8 +165,7 @@ impl Stored<'_> {
         staging: &Path,
         counter: &Counter,
     ) -> Result<Copied, Failure> {
-        let scheme = if muster_model::has_scheme(self.text) { "" } else { "model://" };
-        let address = format!("{scheme}{}", self.text);
+        let address = self.text.to_owned();
         let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
         let pieces = match connect(global)?.read_address(request).await {
             Err(error) if error.is_unimplemented() => {

@@ -15,26 +15,26 @@ const PLAIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The bytes that have been transferred. Clones share the count.
 #[derive(Clone, Default)]
-pub(super) struct Counter(Arc<AtomicU64>);
+pub(crate) struct Counter(Arc<AtomicU64>);
 
 /// A reader or writer that adds its bytes to a [`Counter`].
-pub(super) struct Counted<T> {
+pub(crate) struct Counted<T> {
     inner: T,
     counter: Counter,
 }
 
 impl Counter {
-    pub(super) fn wrap<T>(&self, inner: T) -> Counted<T> {
+    pub(crate) fn wrap<T>(&self, inner: T) -> Counted<T> {
         Counted { inner, counter: self.clone() }
     }
 
-    pub(super) fn add(&self, bytes: usize) -> usize {
+    pub(crate) fn add(&self, bytes: usize) -> usize {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
         bytes
     }
 
     /// Waits for a copy, and shows the count if that takes long.
-    pub(super) async fn show_during<T>(&self, message: &str, copy: impl Future<Output = T>) -> T {
+    pub(crate) async fn show_during<T>(&self, message: &str, copy: impl Future<Output = T>) -> T {
         let mut copy = Box::pin(copy);
         if let Ok(result) = tokio::time::timeout(SPINNER_DELAY, &mut copy).await {
             return result;

@@ -9,13 +9,14 @@ use muster_client::api::change_model_request::Change;
 use muster_client::{Client, api};
 use muster_controllers::model_versions::check_name;
 use muster_disk::human_size;
-use muster_kinds::models::CopyState;
+use muster_kinds::models::{Catalog, CopyState};
 use muster_model::ErrorCode;
 
 use super::args::AddVersion;
 use super::show::{StoredModel, fetch};
 use crate::args::{Format, Global};
 use crate::cluster::folder;
+use crate::commands::cp::with_scheme;
 use crate::commands::serve::model::{Model as Source, with_companions};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -30,7 +31,10 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
     for word in args.aliases.iter().chain([name]) {
         check_name(word).map_err(|error| Failure::usage(error.to_string()))?;
     }
-    let source = Source::parse(&args.source)?;
+    let source = match Source::parse(&args.source)? {
+        Source::Address(_) => Source::parse(&with_scheme(global, &args.source).await?)?,
+        local @ Source::Local(_) => local,
+    };
     let client = connect(global)?;
 
     let mut request = api::AddModelVersion {
@@ -51,7 +55,7 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
     }
 
     let message = format!("storing {}", args.source);
-    let adding = super::change(&client, global, name, Change::Add(request));
+    let adding = super::change(&client, global, Catalog::Models, name, Change::Add(request));
     let reply = Spinner::show_during(&message, adding).await?;
     for warning in &reply.warnings {
         print_message(format!("warning: {warning}"));
@@ -65,7 +69,7 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
         let message = format!("{name}@{number} is stored; waiting for its copy on a node");
         Spinner::show_during(&message, wait_for_copy(&client, global, name, &number)).await?
     } else {
-        fetch(&client, global, name).await?
+        fetch(&client, global, Catalog::Models, name).await?
     };
     let version = model.version(&number)?;
     match args.output.output {
@@ -107,7 +111,7 @@ async fn wait_for_copy(
 ) -> Result<StoredModel, Failure> {
     let deadline = Instant::now() + COPY_TIMEOUT;
     loop {
-        let model = fetch(client, global, name).await?;
+        let model = fetch(client, global, Catalog::Models, name).await?;
         let state = model.copy(model.version(number)?).map(|copy| copy.state);
         if state == Some(CopyState::Complete) {
             return Ok(model);

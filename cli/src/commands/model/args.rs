@@ -54,7 +54,7 @@ pub(crate) struct AddVersion {
 /// `muster model alias`
 #[derive(Debug, Args)]
 pub(crate) struct SetAlias {
-    /// The model.
+    /// The model or data set.
     pub(crate) name: String,
     /// The alias, such as production.
     pub(crate) alias: String,
@@ -71,13 +71,13 @@ pub(crate) struct SetAlias {
 /// `muster model rm`
 #[derive(Debug, Args)]
 pub(crate) struct RemoveVersions {
-    /// Versions of one model, or with --all its name.
+    /// Versions of one model or data set, or with --all its name.
     #[arg(value_name = "NAME@NUMBER", required = true)]
     pub(crate) versions: Vec<String>,
-    /// Remove all versions and aliases of the model. Its numbers stay used.
+    /// Remove all versions and aliases. Their numbers stay used.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Also remove the model's record, so that its numbers start at 1 again.
+    /// Also remove the record of the name, so that its numbers start at 1 again.
     #[arg(long, requires = "all")]
     pub(crate) forget: bool,
     #[command(flatten)]

@@ -1,9 +1,10 @@
-//! `muster model list` and `muster model show`
+//! `list` and `show` of `muster model` and `muster data`.
 
 use muster_client::{Client, api};
 use muster_disk::human_size;
 use muster_kinds::models::{
-    CopyState, MODELS, ModelCopies, ModelSpec, ModelVersion, NodeCopy, VersionMetric, VersionOrigin,
+    Catalog, CopyState, DataSetStatus, ModelCopies, ModelSpec, ModelVersion, NodeCopy,
+    VersionMetric, VersionOrigin,
 };
 use muster_model::ErrorCode;
 use serde::Deserialize;
@@ -20,13 +21,22 @@ use crate::target::get_request;
 /// How many metrics a row of the table has, unless it is wide.
 const MAX_METRICS_SHOWN: usize = 3;
 
-/// A model as the API shows it.
+/// A model or a data set as the API shows it.
 #[derive(Deserialize)]
 pub(crate) struct StoredModel {
+    kind: Catalog,
     metadata: Metadata,
     pub(crate) spec: ModelSpec,
     #[serde(default)]
-    status: ModelCopies,
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+struct Status {
+    #[serde(flatten)]
+    model: ModelCopies,
+    #[serde(flatten)]
+    data_set: DataSetStatus,
 }
 
 #[derive(Deserialize)]
@@ -39,18 +49,32 @@ impl StoredModel {
         let name = &self.metadata.name;
         self.spec.find(wanted).ok_or_else(|| {
             let message = format!(
-                "{name}@{wanted} does not exist; `muster model list {name}` shows what does"
+                "{name}@{wanted} does not exist; `muster {} list {name}` shows what does",
+                self.kind.command()
             );
             Failure::refused(ErrorCode::NOT_FOUND, message)
         })
     }
 
     pub(super) fn copy(&self, version: &ModelVersion) -> Option<&NodeCopy> {
-        self.status.copies.get(&version.digest)
+        self.status.model.copies.get(&version.digest)
+    }
+
+    /// Returns the kept copies of a data set's version, unless it is too new for the status.
+    pub(crate) fn copies(&self, version: &ModelVersion) -> Option<&[NodeCopy]> {
+        let status = &self.status.data_set;
+        let copies = status.nodes.get(&version.digest)?;
+        (version.number <= status.last_number).then_some(copies)
     }
 
     /// Says which machines have the files of a version.
-    pub(super) fn places(&self, version: &ModelVersion) -> String {
+    pub(crate) fn places(&self, version: &ModelVersion) -> String {
+        if self.kind == Catalog::DataSets {
+            return self
+                .copies(version)
+                .map_or("nodes that are being chosen".into(), describe_copies);
+        }
+
         let Some(NodeCopy { node, state, message }) = self.copy(version) else {
             return "the coordinator only".to_owned();
         };
@@ -61,13 +85,16 @@ impl StoredModel {
         }
     }
 
-    pub(super) fn to_json(&self, version: &ModelVersion) -> Value {
+    pub(crate) fn to_json(&self, version: &ModelVersion) -> Value {
         let name = &self.metadata.name;
         let mut item = json!(ModelVersion { request: String::new(), ..version.clone() });
-        item["model"] = json!(name);
-        item["uri"] = json!(format!("model://{name}@{}", version.number));
+        item[self.kind.command()] = json!(name);
+        item["uri"] = json!(format!("{}://{name}@{}", self.kind.command(), version.number));
         item["aliases"] = json!(self.spec.aliases_of(version.number));
-        item["copy"] = json!(self.copy(version));
+        match self.kind {
+            Catalog::Models => item["copy"] = json!(self.copy(version)),
+            Catalog::DataSets => item["copies"] = json!(self.copies(version)),
+        }
         item
     }
 
@@ -83,25 +110,42 @@ impl StoredModel {
             human_size(version.bytes),
             version.added.clone(),
             origin.source.clone(),
-            format!("{label}{}", metrics.join(" ")),
+            match self.kind {
+                Catalog::Models => format!("{label}{}", metrics.join(" ")),
+                Catalog::DataSets => version.files.to_string(),
+            },
         ];
         if is_wide {
-            let copy = self.copy(version).filter(|copy| copy.state == CopyState::Complete);
+            let copies = self.copies(version).into_iter().flatten().chain(self.copy(version));
+            let complete = copies.filter(|copy| copy.state == CopyState::Complete);
             row.push(origin.commit.clone().unwrap_or_default());
-            row.push(copy.map(|copy| copy.node.clone()).unwrap_or_default());
+            row.push(complete.map(|copy| copy.node.as_str()).collect::<Vec<_>>().join(","));
             row.push(version.digest.clone());
         }
         row
     }
 }
 
+fn describe_copies(copies: &[NodeCopy]) -> String {
+    if copies.is_empty() {
+        return "no node; add the same files again to restore it".to_owned();
+    }
+    let describe = |NodeCopy { node, state, message }: &NodeCopy| match state {
+        CopyState::Complete => node.clone(),
+        CopyState::Copying => format!("{node} (fetching)"),
+        CopyState::Failed => format!("not {node} ({message})"),
+    };
+    copies.iter().map(describe).collect::<Vec<_>>().join(" and ")
+}
+
 /// Returns a model, if it exists.
 pub(crate) async fn find(
     client: &Client,
+    catalog: Catalog,
     namespace: &str,
     name: &str,
 ) -> Result<Option<StoredModel>, Failure> {
-    match client.get(get_request(MODELS, namespace, name)).await {
+    match client.get(get_request(catalog.resource(), namespace, name)).await {
         Ok(object) => Ok(Some(decode(&object.json)?)),
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error.into()),
@@ -111,27 +155,30 @@ pub(crate) async fn find(
 pub(crate) async fn fetch(
     client: &Client,
     global: &Global,
+    catalog: Catalog,
     name: &str,
 ) -> Result<StoredModel, Failure> {
     let namespace = &global.namespace;
-    find(client, namespace, name).await?.ok_or_else(|| {
+    find(client, catalog, namespace, name).await?.ok_or_else(|| {
         let message = format!(
-            "namespace {namespace} has no model {name}; `muster model list` shows its models"
+            "namespace {namespace} has no {catalog} {name}; `muster {} list` shows its {catalog}s",
+            catalog.command()
         );
         Failure::refused(ErrorCode::NOT_FOUND, message)
     })
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     global: &Global,
+    catalog: Catalog,
     name: Option<&str>,
     format: Format,
 ) -> Result<(), Failure> {
     let client = connect(global)?;
     let models = match name {
-        Some(name) => vec![fetch(&client, global, name).await?],
+        Some(name) => vec![fetch(&client, global, catalog, name).await?],
         None => {
-            let objects = objects::list(&client, MODELS, &global.namespace).await?;
+            let objects = objects::list(&client, catalog.resource(), &global.namespace).await?;
             let parse = |object: &api::Object| decode(&object.json);
             objects.iter().map(parse).collect::<Result<_, _>>()?
         }
@@ -151,10 +198,13 @@ pub(super) async fn list(
                 line(format!("{}@{}", model.metadata.name, version.number));
             }
         }
-        _ if versions.is_empty() => print_message("no versions; `muster model add` stores one"),
+        _ if versions.is_empty() => {
+            print_message(format!("no versions; `muster {} add` stores one", catalog.command()))
+        }
         Format::Table | Format::Wide => {
             let is_wide = format == Format::Wide;
-            let mut header = vec!["version", "aliases", "size", "added", "source", "metrics"];
+            let last = if catalog == Catalog::Models { "metrics" } else { "files" };
+            let mut header = vec!["version", "aliases", "size", "added", "source", last];
             if is_wide {
                 header.extend(["commit", "copy", "digest"]);
             }
@@ -165,13 +215,19 @@ pub(super) async fn list(
     Ok(())
 }
 
-pub(super) async fn show(global: &Global, word: &str, format: Format) -> Result<(), Failure> {
+pub(crate) async fn show(
+    global: &Global,
+    catalog: Catalog,
+    word: &str,
+    format: Format,
+) -> Result<(), Failure> {
     let name = word.split_once('@').map_or(word, |(name, _)| name);
-    let model = fetch(&connect(global)?, global, name).await?;
+    let model = fetch(&connect(global)?, global, catalog, name).await?;
     let version = match word.split_once('@') {
         Some((_, wanted)) => model.version(wanted)?,
         None => model.spec.versions.last().ok_or_else(|| {
-            let message = format!("{name} has no versions; `muster model add` stores one");
+            let message =
+                format!("{name} has no versions; `muster {} add` stores one", catalog.command());
             Failure::refused(ErrorCode::NOT_FOUND, message)
         })?,
     };

@@ -117,7 +117,7 @@ pub(crate) struct CreateNotebook {
     #[arg(long, value_name = "VARIABLE|SECRET")]
     pub(crate) secret: Vec<String>,
     /// Mount a path of the nodes, or a claim, which is created if it is missing:
-    /// /mnt/sets:/data:ro, results:/out.
+    /// /mnt/sets:/data:ro, results:/out. A data set is mounted read-only: digits@3:/data.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub(crate) volume: Vec<String>,
     /// Use only nodes with this GPU, such as H100, or with one of several: A100,H100.

@@ -58,6 +58,9 @@ pub(crate) struct PipelineFile {
     /// that of the pipeline or the coordinator]
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<String>,
+    /// Mount a data set or remote files in every step, read-only: digits@3:/data, s3://sets/a:/in.
+    #[arg(long, value_name = "SOURCE:TARGET")]
+    pub(crate) volume: Vec<String>,
     /// Run all steps, instead of reusing the results of earlier runs. Later runs reuse the new
     /// results.
     #[arg(long)]

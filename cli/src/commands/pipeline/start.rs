@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::args::{PipelineFile, RunPipeline};
 use super::compile::compile;
-use super::{code, follow};
+use super::{code, follow, volumes};
 use crate::args::{Format, Global};
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
@@ -110,7 +110,9 @@ pub(crate) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepar
         max_cache_age_seconds: args.max_cache_age.map(|age| age.as_secs()),
         ..RunSpec::default()
     };
-    Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec: json!(spec) })
+    let mut spec = json!(spec);
+    volumes::attach(&args.volume, &mut spec)?;
+    Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec })
 }
 
 /// Applies the object that was made from a pipeline's file, and prints its warnings.

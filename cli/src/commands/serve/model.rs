@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use muster_client::Client;
 use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::models::Catalog;
 use muster_kinds::models::ModelVersion;
 use muster_kinds::serving::ObservedVersion;
 use muster_model::{Address, ErrorCode, StorageUri, has_scheme, is_dns1035_label, without_query};
@@ -131,7 +132,8 @@ impl Model {
             && client.get(get_request(EXPERIMENTS, &global.namespace, job)).await.is_err()
         {
             if error.is_not_found()
-                && let Ok(Some(model)) = show::find(client, &global.namespace, job).await
+                && let Ok(Some(model)) =
+                    show::find(client, Catalog::Models, &global.namespace, job).await
                 && let Some(ModelVersion { number, .. }) = model.spec.versions.last()
             {
                 let text = format!(
@@ -166,7 +168,9 @@ impl Model {
             return Ok(None);
         };
 
-        Ok(Some(show::fetch(client, global, model).await?.version(version)?.clone()))
+        Ok(Some(
+            show::fetch(client, global, Catalog::Models, model).await?.version(version)?.clone(),
+        ))
     }
 
     /// Sends a local model, so that the service keeps this version when the file changes.
@@ -197,7 +201,7 @@ pub(super) async fn are_current(
         if !is_dns1035_label(&observed.model) {
             continue;
         }
-        let model = show::find(client, namespace, &observed.model).await?;
+        let model = show::find(client, Catalog::Models, namespace, &observed.model).await?;
         let number = model.and_then(|model| Some(model.spec.find(&observed.version)?.number));
         if number != observed.number {
             return Ok(false);

@@ -180,10 +180,10 @@ async fn handle_resource(
 fn not_allowed(method: &Method, target: &Target) -> ApiStatus {
     let message = match (target.source(), &*target.subresource) {
         (_, "status") => "the status is read-only: only Muster updates it".into(),
-        _ if target.info().qualified() == muster_kinds::models::MODELS => {
-            muster_kinds::models::READ_ONLY_ADVICE.into()
-        }
-        _ => format!("{method} is not allowed on {}", target.info().qualified()),
+        _ => match muster_kinds::models::Catalog::of_resource(&target.info().qualified()) {
+            Some(catalog) => catalog.read_only_advice().into(),
+            None => format!("{method} is not allowed on {}", target.info().qualified()),
+        },
     };
     ApiStatus::new(StatusReason::MethodNotAllowed, message).about(target.info(), &target.name)
 }

@@ -105,6 +105,7 @@ impl Planner<'_> {
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
 
         let managed = managers.take(&mut new);
+        mounts::pin(self.state, resource, write.namespace_and_name().0, &mut new, None)?;
         let mut admission = resource.admit(&new, context)?;
         self.check_owners(admission.manifest())?;
         let mut warnings = self.warnings(admission.warnings())?;
@@ -187,6 +188,8 @@ impl Planner<'_> {
         }
 
         let managed = managers.take(&mut new);
+        let namespace = old.manifest["metadata"]["namespace"].as_str().unwrap_or_default();
+        mounts::pin(self.state, resource, namespace, &mut new, Some(&old.manifest))?;
         let (mut admission, outcome) =
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
                 Some(admission) => (admission, Outcome::Configured),

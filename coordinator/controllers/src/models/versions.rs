@@ -1,8 +1,8 @@
-//! The versions and aliases of models: how they are found and changed.
+//! The versions and aliases of models and data sets: how they are found and changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::models::{MODELS, ModelSpec, ModelVersion};
+use muster_kinds::models::{Catalog, ModelSpec, ModelVersion};
 use muster_kinds::serving::{Location, Template};
 use muster_model::{ModelLocation, ObjectKey, StorageUri, is_dns1035_label};
 use muster_state::{Object, State};
@@ -25,24 +25,33 @@ type VersionUsers = BTreeMap<u32, BTreeSet<String>>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
     #[error(
-        "namespace {namespace} has no model {model}; `muster model list` shows its models, and \
-         `muster model add {model} SOURCE` adds one"
+        "namespace {namespace} has no {catalog} {model}; `muster {command} list` shows its \
+         {catalog}s, and `muster {command} add {model} SOURCE` adds one",
+        command = .catalog.command()
     )]
-    NoModel { namespace: String, model: String },
-    #[error(
-        "model {model} has no version or alias {wanted}; it has {}",
-        if .found.is_empty() { "none: use `muster model add`".into() } else { .found.join(", ") }
-    )]
-    NoVersion { model: String, wanted: String, found: Vec<String> },
+    NoModel { catalog: Catalog, namespace: String, model: String },
+    #[error("{catalog} {model} has no version or alias {wanted}; it has {}", list(*.catalog, .found))]
+    NoVersion { catalog: Catalog, model: String, wanted: String, found: Vec<String> },
     #[error(
         "{0:?} cannot be a name or an alias: use at most 63 lower-case letters, digits and '-', \
          starting with a letter and not ending with '-'"
     )]
     InvalidName(String),
-    #[error("model {0} has as many versions as it can hold; remove some with `muster model rm`")]
-    TooManyVersions(String),
-    #[error("model {0} has {MAX_ALIASES} aliases; remove one with `muster model alias --remove`")]
-    TooManyAliases(String),
+    #[error(
+        "{0} {1} has as many versions as it can hold; remove some with `muster {command} rm`",
+        command = .0.command()
+    )]
+    TooManyVersions(Catalog, String),
+    #[error(
+        "{0} {1} has {MAX_ALIASES} aliases; remove one with `muster {command} alias --remove`",
+        command = .0.command()
+    )]
+    TooManyAliases(Catalog, String),
+    #[error(
+        "{name}@{version} is mounted by {}; wait until that has ended, or delete it",
+        .users.join(", ")
+    )]
+    Mounted { name: String, version: String, users: Vec<String> },
     #[error(
         "{model}@{number} is used by the service {}; serve another version there, or run `muster \
          delete isvc NAME`",
@@ -50,20 +59,28 @@ pub enum VersionError {
     )]
     VersionInUse { model: String, number: u32, services: Vec<String> },
     #[error(
-        "{model}@{number} has the alias {alias}; move it to another version, or run `muster model \
-         alias {model} {alias} --remove`"
+        "{model}@{number} has the alias {alias}; move it to another version, or run `muster {} \
+         alias {model} {alias} --remove`",
+        .catalog.command()
     )]
-    HasAlias { model: String, number: u32, alias: String },
+    HasAlias { catalog: Catalog, model: String, number: u32, alias: String },
     #[error(
         "{model}@{alias} is named by the service {}; serve a version or another alias there first",
         .services.join(", ")
     )]
     AliasInUse { model: String, alias: String, services: Vec<String> },
-    #[error("model {model} cannot be read: {cause}; upgrade to the version that has written it")]
+    #[error("{model} cannot be read: {cause}; upgrade to the version that has written it")]
     Unreadable { model: String, cause: String },
 }
 
-/// A model, as read from the state or about to be stored.
+fn list(catalog: Catalog, versions: &[String]) -> String {
+    match versions {
+        [] => format!("none: use `muster {} add`", catalog.command()),
+        _ => versions.join(", "),
+    }
+}
+
+/// A model or a data set, as read from the state or about to be stored.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Model {
     pub key: ObjectKey,
@@ -81,9 +98,21 @@ pub fn check_name(name: &str) -> Result<(), VersionError> {
 impl Model {
     /// Returns a model without versions.
     pub fn new(namespace: &str, name: &str) -> Self {
-        let key =
-            ObjectKey { resource: MODELS.into(), namespace: namespace.into(), name: name.into() };
+        Self::new_in(Catalog::Models, namespace, name)
+    }
+
+    /// Returns a model or a data set without versions.
+    pub fn new_in(catalog: Catalog, namespace: &str, name: &str) -> Self {
+        let key = ObjectKey {
+            resource: catalog.resource().into(),
+            namespace: namespace.into(),
+            name: name.into(),
+        };
         Self { key, spec: ModelSpec::default() }
+    }
+
+    fn catalog(&self) -> Catalog {
+        Catalog::of_resource(&self.key.resource).unwrap_or(Catalog::Models)
     }
 
     /// Reads a stored model.
@@ -91,8 +120,22 @@ impl Model {
     /// # Errors
     /// If it does not exist, or this version cannot read it.
     pub fn read(state: &State, namespace: &str, name: &str) -> Result<Self, VersionError> {
-        let key = Self::new(namespace, name).key;
-        let missing = || VersionError::NoModel { namespace: namespace.into(), model: name.into() };
+        Self::read_in(Catalog::Models, state, namespace, name)
+    }
+
+    /// Reads a stored model or data set.
+    ///
+    /// # Errors
+    /// If it does not exist, or this version cannot read it.
+    pub fn read_in(
+        catalog: Catalog,
+        state: &State,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Self, VersionError> {
+        let key = Self::new_in(catalog, namespace, name).key;
+        let missing =
+            || VersionError::NoModel { catalog, namespace: namespace.into(), model: name.into() };
         Self::parse(&key, state.tables().objects.get(&key).ok_or_else(missing)?)
     }
 
@@ -117,7 +160,7 @@ impl Model {
     pub fn to_json(&self) -> String {
         let manifest = serde_json::json!({
             "apiVersion": "muster.dev/v1",
-            "kind": "Model",
+            "kind": self.catalog(),
             "metadata": {"name": self.key.name, "namespace": self.key.namespace},
             "spec": self.spec,
         });
@@ -136,7 +179,12 @@ impl Model {
         let newest = self.spec.versions.iter().rev().take(MAX_VERSIONS_SHOWN);
         let numbers = newest.map(|version| version.number.to_string());
         let found = self.spec.aliases.keys().cloned().chain(numbers).collect();
-        VersionError::NoVersion { model: self.key.name.clone(), wanted: wanted.to_owned(), found }
+        VersionError::NoVersion {
+            catalog: self.catalog(),
+            model: self.key.name.clone(),
+            wanted: wanted.to_owned(),
+            found,
+        }
     }
 
     /// Adds a version under the next number, and returns that. `epoch` is the cluster's.
@@ -146,7 +194,7 @@ impl Model {
     pub fn add(&mut self, version: ModelVersion, epoch: u64) -> Result<u32, VersionError> {
         let spec = &mut self.spec;
         if spec.versions.len() >= MAX_VERSIONS {
-            return Err(VersionError::TooManyVersions(self.key.name.clone()));
+            return Err(VersionError::TooManyVersions(self.catalog(), self.key.name.clone()));
         }
         let mut number = spec.last_number + 1;
         if spec.last_number > 0 && spec.epoch != epoch {
@@ -166,7 +214,7 @@ impl Model {
         check_name(alias)?;
         let number = self.version(version)?.number;
         if self.spec.aliases.len() >= MAX_ALIASES && !self.spec.aliases.contains_key(alias) {
-            return Err(VersionError::TooManyAliases(self.key.name.clone()));
+            return Err(VersionError::TooManyAliases(self.catalog(), self.key.name.clone()));
         }
         self.spec.aliases.insert(alias.to_owned(), number);
         Ok(number)
@@ -182,7 +230,13 @@ impl Model {
         let services: Vec<String> = users.map(|it| it.service.clone()).collect();
         if !services.is_empty() && self.spec.aliases.contains_key(alias) {
             let model = self.key.name.clone();
-            return Err(VersionError::AliasInUse { model, alias: alias.to_owned(), services });
+            let alias = alias.to_owned();
+            return Err(match self.catalog() {
+                Catalog::Models => VersionError::AliasInUse { model, alias, services },
+                Catalog::DataSets => {
+                    VersionError::Mounted { name: model, version: alias, users: services }
+                }
+            });
         }
         self.spec.aliases.remove(alias).ok_or_else(|| self.no_version(alias))
     }
@@ -204,10 +258,22 @@ impl Model {
             let model = self.key.name.clone();
             if let Some(services) = users.get(&number) {
                 let services = services.iter().cloned().collect();
-                return Err(VersionError::VersionInUse { model, number, services });
+                return Err(match self.catalog() {
+                    Catalog::Models => VersionError::VersionInUse { model, number, services },
+                    Catalog::DataSets => VersionError::Mounted {
+                        name: model,
+                        version: number.to_string(),
+                        users: services,
+                    },
+                });
             }
             if !is_all && let Some(alias) = self.spec.aliases_of(number).first() {
-                return Err(VersionError::HasAlias { model, number, alias: (*alias).to_owned() });
+                return Err(VersionError::HasAlias {
+                    catalog: self.catalog(),
+                    model,
+                    number,
+                    alias: (*alias).to_owned(),
+                });
             }
         }
 
@@ -230,6 +296,7 @@ impl Model {
 /// A version or an alias that a service names in its manifest, or runs in a revision.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ModelUse {
+    /// For a data set, what mounts it, such as `job train`.
     pub service: String,
     pub model: String,
     pub version: String,
@@ -252,16 +319,27 @@ pub(super) fn locate(
 /// and an alias that moves creates another revision.
 pub(crate) fn resolve_aliases(state: &State, namespace: &str, mut template: Template) -> Template {
     for model in &mut template.replica.models {
-        if let Location::Uri(uri) = &mut model.location
-            && let Ok(StorageUri::Version { model, version, path }) = StorageUri::parse(uri)
-            && let Ok(found) = Model::read(state, namespace, model)
-            && let Some(ModelVersion { number, .. }) = found.spec.find(version)
-        {
-            let separator = if path.is_empty() { "" } else { "/" };
-            *uri = format!("model://{model}@{number}{separator}{path}");
+        if let Location::Uri(uri) = &mut model.location {
+            *uri = numbered(state, namespace, uri);
         }
     }
     template
+}
+
+/// Returns the address of a version with its number, and any other address as it is.
+pub(super) fn numbered(state: &State, namespace: &str, uri: &str) -> String {
+    let (catalog, name, version, path) = match StorageUri::parse(uri) {
+        Ok(StorageUri::Version { model, version, path }) => (Catalog::Models, model, version, path),
+        Ok(StorageUri::Data { name, version, path }) => (Catalog::DataSets, name, version, path),
+        _ => return uri.to_owned(),
+    };
+    let found = Model::read_in(catalog, state, namespace, name);
+    let Ok(number) = found.and_then(|found| Ok(found.version(version)?.number)) else {
+        return uri.to_owned();
+    };
+
+    let separator = if path.is_empty() { "" } else { "/" };
+    format!("{}://{name}@{number}{separator}{path}", catalog.command())
 }
 
 #[cfg(test)]
@@ -318,14 +396,14 @@ mod tests {
     fn invalid_aliases_and_those_above_the_limits_are_refused() {
         let mut model = model_with(MAX_VERSIONS as u32);
         let refused = model.add(ModelVersion::default(), 0);
-        assert!(matches!(refused, Err(VersionError::TooManyVersions(_))));
+        assert!(matches!(refused, Err(VersionError::TooManyVersions(..))));
         for alias in ["", "7", "Best", "a@b"] {
             assert!(matches!(model.set_alias(alias, "1"), Err(VersionError::InvalidName(_))));
         }
         for index in 0..MAX_ALIASES {
             model.set_alias(&format!("a{index}"), "1").unwrap();
         }
-        assert!(matches!(model.set_alias("b", "1"), Err(VersionError::TooManyAliases(_))));
+        assert!(matches!(model.set_alias("b", "1"), Err(VersionError::TooManyAliases(..))));
         assert_eq!(model.set_alias("a0", "2"), Ok(2));
     }
 }

@@ -3,7 +3,7 @@
 use muster_apiserver::{
     Caller, Deletion, Propagation, Refusal, WriteError, audit, job_ref, status_of, with_code,
 };
-use muster_kinds::models::{MODELS, READ_ONLY_ADVICE};
+use muster_kinds::models::Catalog;
 use muster_kinds::{Resource, Source};
 use muster_model::{ErrorCode, Millis, RequestId, Uid};
 use muster_proto::v1 as wire;
@@ -62,11 +62,11 @@ pub(super) async fn delete(
     }
 
     let info = resource.info();
-    if info.qualified() == MODELS {
+    if let Some(catalog) = Catalog::of_resource(&info.qualified()) {
         return Err(with_code(
             Code::FailedPrecondition,
             ErrorCode::MODEL_REFUSED,
-            READ_ONLY_ADVICE,
+            catalog.read_only_advice(),
         ));
     }
 

@@ -1,5 +1,6 @@
-//! The `Models` gRPC service: adds and removes the versions of models, and moves their aliases.
+//! The `Models` gRPC service: changes the versions and aliases of models and data sets.
 
+mod data_sets;
 mod read;
 
 use std::sync::Arc;
@@ -8,11 +9,11 @@ use muster_apimachinery::StatusReason;
 use muster_apiserver::{
     Caller, RestContext, audit, caller, require_own_account, status_of, with_code,
 };
-use muster_controllers::model_versions::{Model, VersionError, check_name};
+use muster_controllers::model_versions::{Model, ModelUse, VersionError, check_name};
 use muster_controllers::{ModelError, OutputFiles, find_output, model_uses};
 use muster_driver::{Clock, DriverError};
 use muster_folders::{Digest, Store};
-use muster_kinds::models::{MODELS, ModelVersion, VersionOrigin};
+use muster_kinds::models::{Catalog, ModelVersion, VersionOrigin};
 use muster_kinds::rfc3339;
 use muster_model::{AccessRole, ErrorCode, Namespace, Reason, RequestId, Uid};
 use muster_proto::v1 as wire;
@@ -20,10 +21,11 @@ use muster_proto::v1::change_model_request::Change;
 use muster_proto::v1::models_server::Models;
 use muster_state::{Body, DeleteObject, PutObject, State};
 use tokio::sync::Mutex;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::apply::{namespace, request_id};
 use super::folders::eviction_status;
+use crate::data_sets::relay;
 use crate::folders::Evictor;
 use crate::models::{ImportError, Imported, Importer, keepers};
 
@@ -48,6 +50,7 @@ pub(crate) struct ModelsApi {
 /// One request about one model.
 struct Call<'a> {
     api: &'a ModelsApi,
+    catalog: Catalog,
     caller: Caller,
     namespace: Namespace,
     name: String,
@@ -64,23 +67,21 @@ impl ModelsApi {
     pub(crate) fn new(context: RestContext, store: Store, evictor: Evictor) -> Self {
         Self { context, store, evictor, turn: Arc::default() }
     }
-}
 
-#[tonic::async_trait]
-impl Models for ModelsApi {
-    async fn change_model(
+    async fn change(
         &self,
+        catalog: Catalog,
         request: Request<wire::ChangeModelRequest>,
     ) -> Result<Response<wire::ChangeModelReply>, Status> {
         let caller = caller(&request)?;
         let request = request.into_inner();
         let namespace = namespace(&request.namespace)?;
-        audit::object(MODELS, namespace.as_str(), &request.name);
-        caller.require(AccessRole::Editor, Some(&namespace), "change models")?;
+        audit::object(catalog.resource(), namespace.as_str(), &request.name);
+        caller.require(AccessRole::Editor, Some(&namespace), &format!("change {catalog}s"))?;
         check_name(&request.name).map_err(version_status)?;
 
         let id = request_id(&request.request_id)?;
-        let call = Call { api: self, caller, namespace, name: request.name, id };
+        let call = Call { api: self, catalog, caller, namespace, name: request.name, id };
         let reply = match request.change {
             Some(Change::Add(add)) => call.add(add).await?,
             Some(Change::Alias(alias)) => call.alias(&alias).await?,
@@ -89,8 +90,43 @@ impl Models for ModelsApi {
         };
         Ok(Response::new(reply))
     }
+}
 
+#[tonic::async_trait]
+impl Models for ModelsApi {
     type ReadAddressStream = read::Pieces;
+    type ReadDataSetStream = relay::Pieces;
+    type SendDataSetStream = relay::Replies;
+
+    async fn change_model(
+        &self,
+        request: Request<wire::ChangeModelRequest>,
+    ) -> Result<Response<wire::ChangeModelReply>, Status> {
+        self.change(Catalog::Models, request).await
+    }
+
+    async fn change_data_set(
+        &self,
+        request: Request<wire::ChangeModelRequest>,
+    ) -> Result<Response<wire::ChangeModelReply>, Status> {
+        self.change(Catalog::DataSets, request).await
+    }
+
+    async fn read_data_set(
+        &self,
+        request: Request<wire::DataSetRead>,
+    ) -> Result<Response<relay::Pieces>, Status> {
+        let caller = caller(&request)?;
+        self.relay_read(caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn send_data_set(
+        &self,
+        request: Request<Streaming<wire::DataSetPiece>>,
+    ) -> Result<Response<relay::Replies>, Status> {
+        let caller = caller(&request)?;
+        self.relay_upload(caller, request.into_inner()).await.map(Response::new)
+    }
 
     async fn read_address(
         &self,
@@ -107,7 +143,16 @@ impl Call<'_> {
     }
 
     fn read(&self, state: &State) -> Result<Model, Status> {
-        Model::read(state, self.namespace.as_str(), &self.name).map_err(version_status)
+        Model::read_in(self.catalog, state, self.namespace.as_str(), &self.name)
+            .map_err(version_status)
+    }
+
+    fn uses(&self, state: &State) -> Result<Vec<ModelUse>, Status> {
+        let namespace = self.namespace.as_str();
+        match self.catalog {
+            Catalog::Models => model_uses(state, namespace).map_err(refused),
+            Catalog::DataSets => Ok(muster_controllers::data_sets::uses(state, namespace)),
+        }
     }
 
     /// Returns the model with one more version, and that version's number.
@@ -118,15 +163,17 @@ impl Call<'_> {
         aliases: &[String],
     ) -> Result<(Model, u32), Status> {
         let namespace = self.namespace.as_str();
-        let mut model = match Model::read(state, namespace, &self.name) {
+        let mut model = match Model::read_in(self.catalog, state, namespace, &self.name) {
             Err(VersionError::NoModel { .. }) => {
-                if state.objects_in(MODELS, namespace).count() >= MAX_MODELS {
+                if state.objects_in(self.catalog.resource(), namespace).count() >= MAX_MODELS {
                     return Err(refused(format!(
-                        "namespace {namespace} has {MAX_MODELS} models; remove one with `muster \
-                         model rm NAME --all --forget`"
+                        "namespace {namespace} has {MAX_MODELS} {}s; remove one with `muster {} \
+                         rm NAME --all --forget`",
+                        self.catalog,
+                        self.catalog.command()
                     )));
                 }
-                Model::new(namespace, &self.name)
+                Model::new_in(self.catalog, namespace, &self.name)
             }
             read => read.map_err(version_status)?,
         };
@@ -136,7 +183,10 @@ impl Call<'_> {
             model.set_alias(alias, &number.to_string()).map_err(version_status)?;
         }
         if model.to_json().len() > MAX_RECORD_BYTES {
-            return Err(version_status(VersionError::TooManyVersions(self.name.clone())));
+            return Err(version_status(VersionError::TooManyVersions(
+                self.catalog,
+                self.name.clone(),
+            )));
         }
         Ok((model, number))
     }
@@ -168,18 +218,27 @@ impl Call<'_> {
             self.api.evictor.shrink(None).await.map_err(eviction_status)?;
         }
 
-        let (imported, origin) = self.import(&state, &add, &mut reply.warnings).await?;
+        let (content, _imported) = match self.catalog {
+            Catalog::DataSets => (self.uploaded(&state, &add).await?, None),
+            Catalog::Models => {
+                let (imported, origin) = self.import(&state, &add, &mut reply.warnings).await?;
+                let content = ModelVersion {
+                    digest: imported.digest.to_string(),
+                    bytes: imported.bytes,
+                    files: imported.files,
+                    file: imported.file.clone(),
+                    origin,
+                    ..ModelVersion::default()
+                };
+                (content, Some(imported))
+            }
+        };
         let version = ModelVersion {
-            number: 0,
-            digest: imported.digest.to_string(),
-            bytes: imported.bytes,
-            files: imported.files,
-            file: imported.file.clone(),
             added: rfc3339(Clock.now()),
             added_by: self.caller.user_name().map(|user| user.to_string()),
             description: add.description,
             request: self.id.map(|id| id.to_string()).unwrap_or_default(),
-            origin,
+            ..content
         };
 
         // An eviction that began before the commit would take the files for unused.
@@ -243,7 +302,7 @@ impl Call<'_> {
         let numbers = self.commit(|state| {
             let mut model = self.read(state)?;
             let number = if change.version.is_empty() {
-                let uses = model_uses(state, self.namespace.as_str()).map_err(refused)?;
+                let uses = self.uses(state)?;
                 model.remove_alias(&change.alias, &uses)
             } else {
                 model.set_alias(&change.alias, &change.version)
@@ -259,7 +318,7 @@ impl Call<'_> {
     ) -> Result<wire::ChangeModelReply, Status> {
         let numbers = self.commit(|state| {
             let mut model = self.read(state)?;
-            let uses = model_uses(state, self.namespace.as_str()).map_err(refused)?;
+            let uses = self.uses(state)?;
             let numbers = model.remove(&change.numbers, &uses).map_err(version_status)?;
             if change.forget && model.spec.versions.is_empty() {
                 return Ok((Edited::Forget(model), numbers));

@@ -24,6 +24,9 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     if key.resource.ends_with(".serving.kserve.io") {
         draft.require(Feature::Services)?;
     }
+    if key.resource == "datasets.muster.dev" {
+        draft.require(Feature::DataSets)?;
+    }
     if key.resource == "models.muster.dev" {
         draft.require(Feature::ModelVersions)?;
     }

@@ -11,6 +11,7 @@ use muster_disk::{
 };
 use muster_environments::EnvironmentStore;
 use muster_folders::{FolderCache, WhenBusy};
+use muster_models::data_sets::DataSetStore;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -38,10 +39,12 @@ pub(super) enum CacheKind {
     Images,
     Folders,
     Models,
+    DataSets,
 }
 
 impl CacheKind {
-    const ALL: [Self; 4] = [Self::Environments, Self::Images, Self::Folders, Self::Models];
+    const ALL: [Self; 5] =
+        [Self::Environments, Self::Images, Self::Folders, Self::Models, Self::DataSets];
 
     fn name(self) -> &'static str {
         match self {
@@ -49,6 +52,7 @@ impl CacheKind {
             Self::Images => "images",
             Self::Folders => "folders",
             Self::Models => "models",
+            Self::DataSets => "data-sets",
         }
     }
 
@@ -59,6 +63,8 @@ impl CacheKind {
             Self::Environments | Self::Images => 25,
             Self::Folders => 5,
             Self::Models => 15,
+            // They take what the others leave, because other nodes can send them again.
+            Self::DataSets => 0,
         }
     }
 }
@@ -128,11 +134,18 @@ impl NodeCaches {
             path: self.path(*kind),
             size: self.open(*kind, None).map_or(0, |cache| cache.usage()),
         };
+        let data_sets = self.path(CacheKind::DataSets);
+        let is_shown = |kind: &&CacheKind| **kind != CacheKind::DataSets || data_sets.exists();
         let pools = self.pools().into_iter().map(|kinds| BudgetUsage {
             limit: Some(self.limit(&kinds)).filter(|limit| *limit < u64::MAX),
-            caches: kinds.iter().map(measure).collect(),
+            caches: kinds.iter().filter(is_shown).map(measure).collect(),
         });
         let mut budgets: Vec<BudgetUsage> = pools.collect();
+
+        if let size @ 1.. = DataSetStore::new(data_sets.clone()).kept_bytes() {
+            let kept = CacheUsage { name: "kept-data-sets", size, path: data_sets };
+            budgets.push(BudgetUsage { limit: None, caches: vec![kept] });
+        }
 
         let path = self.data.join(crate::runtime::ORPHANS_DIR);
         if path.exists() {
@@ -148,6 +161,7 @@ impl NodeCaches {
             CacheKind::Images => images_folder(&self.environments),
             CacheKind::Folders => self.data.join("parts"),
             CacheKind::Models => self.data.join(crate::runtime::MODELS_DIR),
+            CacheKind::DataSets => self.data.join("data-sets"),
         }
     }
 
@@ -194,6 +208,7 @@ impl NodeCaches {
             CacheKind::Environments => Box::new(EnvironmentStore::open(&path).ok()?),
             CacheKind::Images => Box::new(muster_images::Store::open(&path).ok()?),
             CacheKind::Models => Box::new(muster_models::Store::new(path)),
+            CacheKind::DataSets => Box::new(DataSetStore::new(path)),
             CacheKind::Folders => Box::new(FolderCache {
                 store: muster_folders::Store::open(&path).ok()?,
                 in_use: new_folder.into_iter().collect(),
@@ -223,7 +238,7 @@ mod tests {
 
         let explicit = NodeCaches { budget: Some(1_400), ..default };
         assert_eq!(limits(&explicit), [Some(1_400)]);
-        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100, 300]);
+        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100, 300, 0]);
         explicit.save();
         assert_eq!(NodeCaches::load(&data).unwrap(), Some(explicit));
     }

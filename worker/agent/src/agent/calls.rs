@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
+use super::data_sets::DataSets;
 use super::link::{Client, Link};
 use super::step_folders::StepFolders;
 use super::tunnels::Tunnels;
@@ -47,6 +48,7 @@ pub(super) enum Rpc {
 pub(super) struct Calls {
     runtime: Arc<dyn Runtime>,
     steps: StepFolders,
+    data_sets: DataSets,
     link: Link,
     tunnels: Tunnels,
     tasks: Tasks,
@@ -66,11 +68,12 @@ impl Calls {
     pub(super) fn new(
         runtime: Arc<dyn Runtime>,
         steps: StepFolders,
+        data_sets: DataSets,
         link: Link,
         tunnels: Tunnels,
         tasks: Tasks,
     ) -> Self {
-        Self { runtime, steps, link, tunnels, tasks, uploads: BTreeMap::new() }
+        Self { runtime, steps, data_sets, link, tunnels, tasks, uploads: BTreeMap::new() }
     }
 
     /// Starts to serve a call.
@@ -88,6 +91,13 @@ impl Calls {
             }
             Some(Kind::Points(wanted)) => {
                 self.upload(responder, |sender| points::send(wanted, runtime, sender));
+            }
+            Some(Kind::DataSet(read)) => {
+                let data_sets = self.data_sets.clone();
+                self.upload(responder, |sender| data_sets.send(read, sender));
+            }
+            Some(Kind::DataSetUpload(upload)) => {
+                self.spawn(self.data_sets.clone().accept(upload, responder));
             }
             Some(Kind::Exec(exec)) => {
                 self.spawn(exec::serve(exec::connect_to_shim(&*runtime, exec.replica), responder));

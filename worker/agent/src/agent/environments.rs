@@ -8,6 +8,8 @@ use muster_environments::{
 };
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
+use muster_models::{CacheLock, Node, TaskError};
+use muster_proto::v1::DataSetId;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::warn;
@@ -130,6 +132,11 @@ impl MappedImages {
 }
 
 impl Images for MappedImages {
+    fn data_set(&self, id: &DataSetId, node: &Node<'_>) -> Result<CacheLock, TaskError> {
+        let unable = || TaskError::Permanent("this agent cannot fetch data sets".into());
+        self.folders.as_ref().ok_or_else(unable)?.data_sets.provide(id, node)
+    }
+
     fn peer(&self, address: &str) -> Option<std::sync::Arc<dyn muster_blobs::Source>> {
         Some(self.folders.as_ref()?.agent(address))
     }

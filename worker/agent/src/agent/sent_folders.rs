@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::blobs::other_agent;
 use super::caches::{CacheKind, NodeCaches};
+use super::data_sets::DataSets;
 use super::folder_upkeep::{FolderUpkeep, UsedFolder};
 use super::link::{Link, explain};
 
@@ -64,12 +65,14 @@ pub(super) struct SentFolders {
     arrivals: Arrivals,
     link: Link,
     upkeep: FolderUpkeep,
+    pub(super) data_sets: DataSets,
 }
 
 impl SentFolders {
     pub(super) fn new(caches: NodeCaches, link: Link) -> Self {
         let upkeep = FolderUpkeep::start(caches.clone());
-        Self { caches, arrivals: Arrivals::default(), link, upkeep }
+        let data_sets = DataSets::new(caches.clone(), link.clone());
+        Self { caches, arrivals: Arrivals::default(), link, upkeep, data_sets }
     }
 
     /// The store as a source for other agents.

@@ -16,6 +16,7 @@ use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
 use super::data::NodeData;
+use super::data_sets::DataSets;
 use super::kept_folders::KeptFolders;
 use super::step_folders::StepFolders;
 use super::trees::TreeSource;
@@ -39,6 +40,7 @@ pub(super) struct NodeInspector {
     steps: StepFolders,
     data: Arc<NodeData>,
     kept: KeptFolders,
+    data_sets: DataSets,
 }
 
 impl NodeInspector {
@@ -48,9 +50,10 @@ impl NodeInspector {
         claims: PathBuf,
         trees: TreeSource,
         kept: KeptFolders,
+        data_sets: DataSets,
     ) -> Self {
         let TreeSource { steps, data, runtime } = trees;
-        Self { gpus, runtime, isolates_users, claims, steps, data, kept }
+        Self { gpus, runtime, isolates_users, claims, steps, data, kept, data_sets }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -103,6 +106,9 @@ impl NodeInspector {
                 }
                 question::About::CopyStep(_) => Some(answer::What::CopyError(copy_error)),
                 question::About::KeepFolders(_) => Some(answer::What::KeptFolders(kept)),
+                question::About::DataSets(orders) => {
+                    inspector.data_sets.obey(&orders, &spawner).map(answer::What::DataSets)
+                }
                 question::About::Inventory(wanted) => {
                     inspector.data.inventory(&wanted).map(answer::What::Inventory)
                 }

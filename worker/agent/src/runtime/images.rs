@@ -11,7 +11,9 @@ use muster_agent_core::launch::Toolbox;
 use muster_environments::{Cancel, Environment, Users};
 use muster_images::Image;
 use muster_model::{LaunchSpec, PullPolicy};
+use muster_models::{CacheLock, Node, TaskError};
 use muster_privileges::{Confinement, ownership};
+use muster_proto::v1::DataSetId;
 use muster_shim::record::{EnginePlan, ImagePlan};
 use thiserror::Error;
 use tokio::sync::Mutex;
@@ -86,6 +88,14 @@ pub trait Images: Send + Sync + 'static {
         _archive: &mut std::fs::File,
     ) -> Result<(), ImageError> {
         Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
+    }
+
+    /// Returns the node's copy of a data set for a replica. Blocks.
+    ///
+    /// # Errors
+    /// When the node has none, and cannot fetch it.
+    fn data_set(&self, _id: &DataSetId, _node: &Node<'_>) -> Result<CacheLock, TaskError> {
+        Err(TaskError::Permanent("this agent cannot fetch data sets".into()))
     }
 
     /// Returns the agent at a peer address, as a source of models.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_blobs::Digest;
 use muster_model::{LaunchSpec, ModelLocation, ModelSource, OutputsSource};
 use muster_privileges::{Confinement, access_files, ownership};
+use muster_proto::v1::DataSetId;
 use serde_json::json;
 
 use super::{Error, Located, Provider, digest};
@@ -63,6 +64,11 @@ impl Provider<'_> {
             ModelLocation::JobFolder { job, path } => {
                 let root = (self.node.copies_of)(job);
                 (Some(root.clone()), root.join(path))
+            }
+            ModelLocation::DataSet { name, digest, path } => {
+                let namespace = spec.job.namespace.to_string();
+                let id = DataSetId { namespace, name: name.clone(), digest: digest.clone() };
+                return self.locate_data_set(&model.uri, &id, path);
             }
             ModelLocation::Version { folder, path } => {
                 let unpacked = crate::versions::unpack(self.node, spec, folder);

@@ -30,6 +30,8 @@ pub(crate) struct Volumes {
     roots: BTreeMap<String, Root>,
     /// Volumes that are read-only in every mount.
     read_only: BTreeSet<String>,
+    /// Fetched volumes whose modes keep this account from changing them.
+    write_protected: BTreeSet<String>,
     /// The parent of the directories for changes, for each volume that is copied on write.
     copy_on_write: BTreeMap<String, PathBuf>,
     /// How many such directories have been handed out.
@@ -53,6 +55,11 @@ enum Root {
     Files(PathBuf),
     /// A path of the machine.
     Host(PathBuf),
+}
+
+fn is_write_protected(path: &Path) -> bool {
+    !rustix::process::geteuid().is_root()
+        && fs::metadata(path).is_ok_and(|it| it.permissions().readonly())
 }
 
 impl Volumes {
@@ -82,6 +89,9 @@ impl Volumes {
                 }
                 VolumeSource::HostPath { path, kind } => {
                     check_host(&volume.name, Path::new(path), *kind)?;
+                    if volume.is_added_model() && is_write_protected(Path::new(path)) {
+                        volumes.write_protected.insert(volume.name.clone());
+                    }
                     Root::Host(PathBuf::from(path))
                 }
                 VolumeSource::Projected { .. } => {
@@ -186,6 +196,7 @@ impl Volumes {
     /// Whether a mount must leave the files of the host unchanged.
     pub(super) fn protects_host(&self, mount: &VolumeMount) -> bool {
         !self.is_own(mount)
+            && !self.write_protected.contains(&mount.volume)
             && (self.is_read_only(mount) || self.copy_on_write.contains_key(&mount.volume))
     }
 

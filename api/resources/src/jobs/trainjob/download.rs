@@ -167,9 +167,9 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
 }
 
 fn unsupported_scheme(uri: &str) -> Option<StorageUriError> {
-    use StorageUriError::{KubeflowRegistry, Reserved, Scheme};
+    use StorageUriError::{KubeflowRegistry, Scheme};
     let error = StorageUri::parse(uri).err()?;
-    matches!(error, Scheme(_) | Reserved | KubeflowRegistry).then_some(error)
+    matches!(error, Scheme(_) | KubeflowRegistry).then_some(error)
 }
 
 /// Returns what a container downloads, if it runs one of upstream's initializers.

@@ -125,10 +125,18 @@ impl Agent {
 
         let tunnels = tunnels(&config, &link, &runtime, &tasks);
         let kept = KeptFolders::new(folders.clone());
-        let calls =
-            Calls::new(Arc::clone(&runtime), steps, link.clone(), tunnels.clone(), tasks.clone());
+        let sets = folders.data_sets;
+        let calls = Calls::new(
+            Arc::clone(&runtime),
+            steps,
+            sets.clone(),
+            link.clone(),
+            tunnels.clone(),
+            tasks.clone(),
+        );
         let monitor = Arc::clone(&gpus.monitor);
-        let inspector = NodeInspector::new(monitor, config.isolates_users, claims, trees, kept);
+        let inspector =
+            NodeInspector::new(monitor, config.isolates_users, claims, trees, kept, sets);
 
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
@@ -276,6 +284,7 @@ fn serve_peers(
     if let Some(trees) = trees {
         trees.steps.announce(address.clone());
         blobs.trees = Some(Arc::new(trees));
+        blobs.data_sets = Some(Arc::new(folders.data_sets.clone()));
     }
     listener.open(lease_tracker, blobs, tasks);
 
@@ -438,6 +447,7 @@ fn blob_service(
         images: Some(images),
         models: Some(Arc::new(models)),
         trees: None,
+        data_sets: None,
     })
 }
 

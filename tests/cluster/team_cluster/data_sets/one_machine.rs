@@ -1,0 +1,93 @@
+//! Data sets on a single machine: without root, and from a bucket.
+
+use std::fs;
+use std::process::Command;
+
+use muster_tests::{Instance, Outcome, Role, free_port, muster_binary, skip, write_executable};
+
+use super::start_paused;
+use crate::pipelines::Minio;
+
+#[test]
+#[ignore = "verify: needs root"]
+fn an_ordinary_user_reads_a_version_with_or_without_the_right_to_mount() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "it takes root to limit namespaces");
+    }
+
+    // The daemon's own user namespace is the first.
+    for namespaces in [100, 1] {
+        let folder = tempfile::tempdir().unwrap();
+        let wrapper = folder.path().join("muster");
+        let script = format!(
+            "#!/bin/sh\nexec unshare --user --map-root-user sh -ec '
+            echo {namespaces} >/proc/sys/user/max_user_namespaces
+            exec unshare --map-user=1000 --map-group=1000 \"$@\"' sh {} \"$@\"",
+            muster_binary().display()
+        );
+        write_executable(&wrapper, &script);
+        let mut instance = Instance::new();
+        instance.binary = Some(wrapper);
+        instance.start(Role::Up);
+        instance.binary = None;
+        instance.wait_until_ready();
+
+        let labels = folder.path().join("labels");
+        fs::write(&labels, "seven\n").unwrap();
+        instance.muster(&["data", "add", "digits", labels.to_str().unwrap()]).ok();
+
+        let script = "rm -f $0/labels || touch $0/new || (echo >$0/labels) || cat $0/labels";
+        let mut job =
+            instance.command(&["run", "--image", "busybox", "--volume", "digits@1:/digits"]);
+        job.args(["--", "sh", "-c", script, "/digits"]).current_dir(folder.path());
+        let outcome = Outcome::of(job.output().unwrap()).ok();
+        assert!(outcome.stdout.contains("seven"), "{outcome:?}");
+        assert_eq!(outcome.stderr.contains("instead of /digits"), namespaces == 1, "{outcome:?}");
+    }
+}
+
+#[test]
+#[ignore = "long: needs MinIO and curl"]
+fn a_version_outlives_changes_of_its_bucket_and_none_is_made_during_one() {
+    let objects = tempfile::tempdir().unwrap();
+    let server = format!("127.0.0.1:{}", free_port());
+    let Some(_minio) = Minio::start(objects.path(), &server) else { return };
+    let instance = Instance::up();
+
+    let put = |key: &str, text: &str| {
+        let file = instance.data().join("object");
+        fs::write(&file, text).unwrap();
+        let mut curl = Command::new("curl");
+        curl.args("-fsS --retry 20 --retry-delay 1 --aws-sigv4 aws:amz:us-east-1:s3".split(' '));
+        curl.args(["-u", "tester:open-sesame", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+        curl.arg("-T").arg(file).arg(format!("http://{server}/runs/set/{key}"));
+        Outcome::of(curl.output().unwrap()).ok();
+    };
+    let add = |name: &str| {
+        let mut command = instance.command(&["data", "add", name, "s3://runs/set", "-o", "json"]);
+        command.env("AWS_ENDPOINT_URL", format!("http://{server}"));
+        command.envs([("AWS_ACCESS_KEY_ID", "tester"), ("AWS_SECRET_ACCESS_KEY", "open-sesame")]);
+        command
+    };
+    put("a/b/images", &"pixel".repeat(1_000_000));
+    put("a.txt", "old\n");
+    put("empty.txt", "");
+
+    for (key, sent_bytes) in [("a.txt", 5_000_004), ("further", 4)] {
+        let version = Outcome::of(add("digits").output().unwrap()).ok().json();
+        assert_eq!([&version["files"], &version["sentBytes"]], [3, sent_bytes]);
+
+        let store = instance.data().join("agent/data-sets/default.torn");
+        let (client, locks) = start_paused(add("torn"), &[store], &version);
+        put(key, "new\n");
+        drop(locks);
+        let refused = Outcome::of(client.wait_with_output().unwrap());
+        assert!(refused.stderr.contains(&format!("has changed at set/{key}")), "{refused:?}");
+    }
+    assert_eq!(instance.muster(&["data", "list", "-o", "name"]).stdout, "digits@1\ndigits@2\n");
+
+    let job =
+        "run --image busybox --volume digits@1:/digits -- cat /digits/a.txt /digits/empty.txt";
+    let outcome = instance.muster(&job.split(' ').collect::<Vec<_>>()).ok();
+    assert!(outcome.stdout.contains("old\n"), "{outcome:?}");
+}
