@@ -160,6 +160,7 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_PIPELINE_FOLDER",
                 "In a step with the project's code: the subfolder of the pipeline's file",
             ),
+            ("MUSTER_MOUNTS", "The mounted addresses, as `ADDRESS:TARGET` with commas between"),
             ("MUSTER_FOLDER_COPY", "The path of the node's copy of the folder that was sent"),
             ("MUSTER_SIGNAL", "The signal that announces the time limit, such as `USR1`"),
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),

@@ -1,6 +1,8 @@
-"""Reads the addresses that initializers have downloaded."""
+"""Reads the addresses of mounts, and those that initializers have downloaded."""
 
 from __future__ import annotations
+
+from pathlib import Path
 
 _ARCHIVES = (".tar", ".tar.gz", ".tgz", ".zip")
 
@@ -12,3 +14,12 @@ def local_folder(address: str) -> str | None:
     path = address.removeprefix("file://")
     # Without `./`, a path that is missing would be taken for a repository of the hub.
     return path if path.startswith(("/", "./", "../")) else f"./{path}"
+
+
+def mounted_address(mounts: str, path: Path) -> str | None:
+    """Returns the address that a value of MUSTER_MOUNTS has at `path`."""
+    for mount in mounts.split(","):
+        address, _, target = mount.rpartition(":")
+        if address and Path(target) == path:
+            return address
+    return None

@@ -28,7 +28,7 @@ import transformers
 import trl
 
 from . import Error, checkpoint, init, step
-from ._addresses import local_folder
+from ._addresses import local_folder, mounted_address
 from ._dataset_files import (
     DataError,
     choose_columns,
@@ -44,8 +44,11 @@ from .transformers import MusterCallback
 __all__ = ["DataError", "InputError", "main", "read_rows"]
 
 _WORKSPACE = Path("/workspace")
-# An initializer writes the address of its download into the first line of this file.
+# An initializer writes the address of its download into the first line of this file, and its
+# MUSTER_MOUNTS into the second.
 _SOURCE_FILE = ".source"
+# A node checks the base model against this file before it serves the adapter.
+_BASE_FILE = "muster_base.json"
 _RESULT = "model"
 _DATA_DIGEST = "muster.data"
 _MODEL_DIGEST = "muster.model"
@@ -107,6 +110,15 @@ class _SameInputCallback(transformers.TrainerCallback):
                 )
 
 
+@dataclass
+class _Base:
+    """The base model as it was loaded. Only the first rank of a node has its digest."""
+
+    folder: Path
+    files: list[str]
+    sha256: str | None
+
+
 def _digest_inputs(trainer: Any, arguments: _Arguments, splits: Any) -> dict[str, str]:
     digests = {}
     if not arguments.data.dataset_streaming:
@@ -125,14 +137,20 @@ def _digest_rows(rows: Any) -> str:
     return digest.hexdigest()
 
 
-def _digest_weights(name: str, loading_options: dict[str, Any]) -> str:
-    """Hashes the files of a loaded model. Its tensors would depend on sharding and quantization."""
+def _weight_files(name: str, loading_options: dict[str, Any]) -> tuple[Path, list[Path]]:
+    """Returns the folder of a loaded model, and its weights."""
     location = {key: loading_options[key] for key in _LOCATION_OPTIONS if key in loading_options}
     config_file = transformers.utils.cached_file(
         name, "config.json", local_files_only=True, **location
     )
     folder = Path(str(config_file)).parent
     files = next(filter(None, (sorted(folder.glob(pattern)) for pattern in _WEIGHT_FILES)), [])
+    return folder, files
+
+
+def _digest_weights(name: str, loading_options: dict[str, Any]) -> str:
+    """Hashes the files of a loaded model. Its tensors would depend on sharding and quantization."""
+    folder, files = _weight_files(name, loading_options)
     if not files:
         # The model has loaded, so it can train. The empty checksum still differs from any other.
         print(f"warning: a change of {name} will go unnoticed: no weights are in {folder}")
@@ -350,7 +368,10 @@ def _train(arguments: _Arguments, splits: Any, scratch: Path) -> None:
     trainer = _create_trainer(arguments, splits)
     callback = MusterCallback(trainer, resume)
     trainer.add_callback(callback)
-    trainer.add_callback(_SameInputCallback(_digest_inputs(trainer, arguments, splits)))
+    digests = _digest_inputs(trainer, arguments, splits)
+    folder, files = _weight_files(arguments.model.model_name_or_path, config.model_init_kwargs)
+    base = _Base(folder, [file.name for file in files], digests.get(_MODEL_DIGEST))
+    trainer.add_callback(_SameInputCallback(digests))
     print(f"rank {config.process_index} (pid {os.getpid()}) starts", end=" ")
     print(f"at step {resume.step + 1 if resume else 1}", flush=True)
     trainer.train(callback.resume_path or config.resume_from_checkpoint)
@@ -359,7 +380,7 @@ def _train(arguments: _Arguments, splits: Any, scratch: Path) -> None:
     trainer.remove_callback(callback)
     if trainer.eval_dataset is not None:
         step(trainer.state.global_step, eval_loss=trainer.evaluate()["eval_loss"])
-    _save_result(trainer, arguments, scratch)
+    _save_result(trainer, arguments, base, scratch)
     if config.push_to_hub:
         trainer.push_to_hub()
     trainer.end()
@@ -420,14 +441,14 @@ def _is_shared(folder: Path) -> bool:
     return all(answers)
 
 
-def _save_result(trainer: Any, arguments: _Arguments, scratch: Path) -> None:
+def _save_result(trainer: Any, arguments: _Arguments, base: _Base, scratch: Path) -> None:
     """Adds the model to the last checkpoint, and leaves it in `output_dir`."""
     output = Path(trainer.args.output_dir)
     is_first = trainer.is_world_process_zero()
     staged = scratch / _RESULT
     trainer.save_model(str(staged))
     if is_first and arguments.model.use_peft:
-        _make_base_findable(staged, arguments.model)
+        _make_base_findable(staged, arguments.model, base)
 
     with checkpoint(trainer.state.global_step) as ckpt:
         if is_first:
@@ -446,12 +467,17 @@ def _save_result(trainer: Any, arguments: _Arguments, scratch: Path) -> None:
         raise Error("the checkpoint with the model was not committed")
 
 
-def _make_base_findable(adapter: Path, model: Any) -> None:
+def _make_base_findable(adapter: Path, model: Any, loaded: _Base) -> None:
     """Names the base model by an address that outlasts the job, or else copies it."""
     base = Path(model.model_name_or_path)
     source_file = base / _SOURCE_FILE
     source = source_file.read_text(errors="replace") if source_file.is_file() else ""
-    address = source.partition("\n")[0]
+    address, _, rest = source.partition("\n")
+    if address.startswith("hf://"):
+        mounts = rest.partition("\n")[0].removeprefix("mounted ")
+        address = mounted_address(mounts, Path("/mnt/models")) or address
+    mounted = mounted_address(os.environ.get("MUSTER_MOUNTS", ""), base)
+    address = mounted or address
     config_file = adapter / "adapter_config.json"
     config = json.loads(config_file.read_text())
 
@@ -459,14 +485,20 @@ def _make_base_findable(adapter: Path, model: Any) -> None:
         repository, _, revision = address.removeprefix("hf://").partition(":")
         config.update(base_model_name_or_path=repository.rstrip("/"), revision=revision or None)
     elif not base.is_dir():
-        config["revision"] = model.model_revision
-    elif not base.is_absolute() or base.is_relative_to(_WORKSPACE):
+        # The hub's cache names the folder after the commit.
+        is_snapshot = loaded.folder.parent.name == "snapshots"
+        config["revision"] = loaded.folder.name if is_snapshot else model.model_revision
+    elif mounted or not base.is_absolute() or base.is_relative_to(_WORKSPACE):
         for file in base.iterdir():
             if file.is_file() and file != source_file and not (adapter / file.name).exists():
                 shutil.copyfile(file, adapter / file.name)
         if folder := local_folder(address):
             config["base_model_name_or_path"] = folder
     config_file.write_text(json.dumps(config, indent=2))
+    # A server does not look into a `subfolder`.
+    if loaded.folder == base:
+        weights = {"files": loaded.files, "sha256": loaded.sha256}
+        (adapter / _BASE_FILE).write_text(json.dumps(weights, indent=2))
 
 
 if __name__ == "__main__":

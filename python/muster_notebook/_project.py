@@ -45,6 +45,7 @@ def copy(folder: Path, home: Path, name: str | None) -> None:
     if name and record.get("name") == name:
         return
 
+    _copy_repository(folder, home)
     previous: dict[str, str] = record.get("files", {})
     # The digests of the versions that were put beside the user's files, by their own paths.
     conflicts: dict[str, str] = record.get("conflicts", {})
@@ -78,6 +79,22 @@ def copy(folder: Path, home: Path, name: str | None) -> None:
     partial.replace(record_file)
 
 
+def _copy_repository(folder: Path, home: Path) -> None:
+    """A repository of the home stays as it is, because two cannot be merged file by file."""
+    if not (folder / ".git").is_dir() or os.path.lexists(home / ".git"):
+        return
+    partial = home / ".muster" / "git.partial"
+    shutil.rmtree(partial, ignore_errors=True)
+    shutil.copytree(folder / ".git", partial, copy_function=_copy_synced)
+    # Git needs this directory, which is not sent if it is empty.
+    (partial / "refs").mkdir(exist_ok=True)
+    partial.replace(home / ".git")
+
+
+def _copy_synced(source: str, target: str) -> None:
+    _replace(Path(source), Path(target))
+
+
 def _make_parents(home: Path, path: Path, previous: dict[str, str]) -> Path:
     """Returns the directory for `path`. It leads around the user's files and follows no link."""
     directory = home
@@ -95,7 +112,7 @@ def _make_parents(home: Path, path: Path, previous: dict[str, str]) -> Path:
 def _entries(folder: Path, is_top: bool = True) -> Iterator[Path]:
     """Yields the files, links and empty directories."""
     for entry in sorted(folder.iterdir()):
-        if is_top and entry.name in (SENT_PACKAGES, ".muster"):
+        if is_top and entry.name in (SENT_PACKAGES, ".muster", ".git"):
             continue
         if entry.is_dir() and not entry.is_symlink() and any(entry.iterdir()):
             yield from _entries(entry, is_top=False)

@@ -233,3 +233,13 @@ def test_a_file_or_link_in_place_of_a_directory_does_not_stop_the_copy(home, tmp
     brought = dict.fromkeys(["file.sent/a", "filled.sent", "grown/a", "link.sent/a"], "2")
     assert read(home) == {**own, **brought}
     assert read(volume) == {}
+
+
+def test_a_sent_repository_never_replaces_that_of_the_home(home, tmp_path):
+    (tmp_path / ".git").mkdir()
+    for version in ("first", "second"):
+        (tmp_path / ".git/HEAD").write_text(version)
+        _project.copy(tmp_path, home, version)
+
+    assert sorted(os.listdir(home / ".git")) == ["HEAD", "refs"]
+    assert (home / ".git/HEAD").read_text() == "first"

@@ -113,6 +113,9 @@ fn a_training_resumes_with_its_base_model_anywhere_but_not_with_other_weights() 
     fs::write(folder.path().join("chat.jsonl"), chat).expect("room");
     run(Command::new(&python).arg(script_path("tiny_language_model.py")).arg("base")).ok();
     train(&["--model_name_or_path=base", "--max_steps=2", "--checkpoint_dir=first"]).ok();
+    let recorded =
+        "grep $(sha256sum <base/model.safetensors | cut -c-64) first/*/model/muster_base.json";
+    run(Command::new("sh").args(["-c", recorded])).ok();
     let checkpoint = "--resume_from_checkpoint=first/step-00000002/trainer/checkpoint-2";
     let resume = || train(&["--model_name_or_path=moved", "--max_steps=3", checkpoint]);
 

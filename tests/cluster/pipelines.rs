@@ -221,6 +221,17 @@ impl Minio {
     /// Starts MinIO from conda-forge or from this machine. Records a skip and returns `None` if
     /// neither is available.
     pub(crate) fn start(folder: &Path, address: &str) -> Option<Self> {
+        let started = Self::spawn(folder, address, |command| command)?;
+        until("MinIO listens", || std::net::TcpStream::connect(address).ok());
+        Some(started)
+    }
+
+    /// Like [`Self::start`], without waiting. `wrap` can put the server into another network.
+    pub(crate) fn spawn(
+        folder: &Path,
+        address: &str,
+        wrap: impl Fn(Command) -> Command,
+    ) -> Option<Self> {
         let installed = conda_programs("minio", &["minio-server"]).map(|bin| bin.join("minio"));
         std::fs::create_dir(folder.join("runs")).expect("the file system is writable");
         let started = installed.into_iter().chain(["minio".into()]).find_map(|program| {
@@ -228,11 +239,10 @@ impl Minio {
             server.args(["server", "--address", address]).arg(folder).env("HOME", folder);
             server.envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);
             server.envs([("MINIO_ROOT_USER", "tester"), ("MINIO_ROOT_PASSWORD", "open-sesame")]);
-            server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok().map(Self)
+            wrap(server).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok().map(Self)
         });
-        match started {
-            Some(_) => drop(until("MinIO listens", || std::net::TcpStream::connect(address).ok())),
-            None => skip!(Package, "buckets: neither minio nor micromamba is installed"),
+        if started.is_none() {
+            skip!(Package, "buckets: neither minio nor micromamba is installed");
         }
         started
     }

@@ -3,22 +3,29 @@
 Usage: model_hub.py DIRECTORY PORT
 
 `team/gated` lists a file that nobody may download, and `team/huge` one that fits on no disk.
+Data sets are below `datasets/`. A repository has the commit COMMIT if its name ends in `-git`.
+Downloads stop halfway while the file `paused` exists.
 """
 
 import json
 import sys
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 ROOT = Path(sys.argv[1])
+COMMIT = "c0" * 20
 UNAVAILABLE = {"team/gated": 10, "team/huge": 10**15}
 
 
 class Hub(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        repository, _, name = self.path.removeprefix("/").partition("/resolve/main/")
-        listed = self.path.removeprefix("/api/models/").partition("/tree/main")[0]
-        if repository in UNAVAILABLE:
+        path = self.path.replace(COMMIT, "main")
+        repository, _, name = path.removeprefix("/").partition("/resolve/main/")
+        listed = path.removeprefix("/api/").removeprefix("models/").partition("/tree/main")[0]
+        if path.endswith("-git/revision/main"):
+            self.answer(200, json.dumps({"sha": COMMIT}).encode())
+        elif repository in UNAVAILABLE:
             self.answer(403, b"Access to this model is restricted.")
         elif name:
             self.answer(200, (ROOT / repository / name).read_bytes())
@@ -40,7 +47,10 @@ class Hub(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        self.wfile.write(body[: len(body) // 2])
+        while "/resolve/" in self.path and (ROOT / "paused").exists():
+            time.sleep(0.05)
+        self.wfile.write(body[len(body) // 2 :])
 
 
 server = ThreadingHTTPServer(("", int(sys.argv[2])), Hub)

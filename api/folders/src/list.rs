@@ -15,7 +15,7 @@ use crate::error::Error;
 
 /// The entries of a folder, sorted by path. Every entry's parent is a directory that precedes it,
 /// so no entry can lead out of the folder.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct List(Vec<Entry>);
 
 /// A file, directory or symbolic link in a folder.

@@ -3,6 +3,7 @@
 mod add;
 mod bucket;
 mod download;
+pub(super) mod only_copies;
 mod source;
 mod upload;
 

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod create;
 pub(super) mod open;
+mod repository;
 
 use std::process::ExitCode;
 use std::time::Duration;

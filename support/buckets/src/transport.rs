@@ -32,6 +32,8 @@ pub(crate) struct Bucket {
     pub(crate) skipped_keys: Mutex<Vec<String>>,
     /// See [`crate::Location::accept_gzip`].
     pub(crate) accepts_gzip: AtomicBool,
+    /// Whether the latest listing was denied, or named no bucket. The library hides its status.
+    pub(crate) is_listing_refused: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -70,6 +72,10 @@ impl HttpService for Transport {
         if !knew_region && let Some(region) = self.other_region(&response) {
             self.bucket.actual_region.get_or_init(|| region);
             response = self.send(request).await?;
+        }
+        if is_listing {
+            let is_refused = matches!(response.status().as_u16(), 401 | 403 | 404);
+            self.bucket.is_listing_refused.store(is_refused, Ordering::Relaxed);
         }
         if !is_listing || !response.status().is_success() {
             return Ok(response);

@@ -57,7 +57,10 @@ impl Location {
     /// Also returns how many keys were listed, including those of folders.
     async fn list_objects(&self, limit: usize) -> Result<(Vec<Object>, usize), Error> {
         let listed = self.store.list(Some(&self.key)).take(limit);
-        let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await;
+        let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await.map_err(|error| {
+            let is_refused = self.bucket.is_listing_refused.load(Ordering::Relaxed);
+            if is_refused { Error::ListingRefused(error) } else { Error::Storage(error) }
+        });
         let below = listed.iter().flatten().filter(|found| found.location != self.key);
         let mut objects: Vec<Object> = below.map(|found| self.describe(found)).collect();
         // Some tools store an empty object for each folder.
@@ -72,7 +75,7 @@ impl Location {
                 Ok(found) => return Ok((vec![self.describe(&found)], 1)),
                 Err(object_store::Error::NotFound { .. }) => {}
                 // The refusal of a listing has a text, that of a HEAD has none.
-                Err(error) => return Err(listed.err().unwrap_or(error).into()),
+                Err(error) => return Err(listed.err().unwrap_or(Error::Storage(error))),
             }
         }
         Ok((objects, listed?.len()))

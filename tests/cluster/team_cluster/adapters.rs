@@ -12,7 +12,7 @@ use crate::language_models::SERVER_IMAGE;
 const BASE_MODEL: &str = "/tmp/base-model";
 /// Saves a small model and an adapter, and prints the adapted model's embedding of "a b".
 const TRAINING: &str = r#"
-import json, sys, peft, sentence_transformers, torch, transformers
+import hashlib, json, sys, peft, sentence_transformers, torch, transformers
 torch.manual_seed(0)
 words = "[PAD] [UNK] [CLS] [SEP] [MASK] a b".split()
 config = transformers.BertConfig(
@@ -24,6 +24,9 @@ model.save("base", create_model_card=False)
 adapted = peft.get_peft_model(model.transformers_model, peft.LoraConfig(init_lora_weights=False))
 adapted.peft_config["default"].base_model_name_or_path = sys.argv[1]
 adapted.save_pretrained("adapter", save_embedding_layers=False)
+digest = hashlib.sha256(open("base/model.safetensors", "rb").read()).hexdigest()
+with open("adapter/muster_base.json", "w") as file:
+    json.dump({"files": ["model.safetensors"], "sha256": digest}, file)
 print(json.dumps(model.encode("a b").tolist()))
 "#;
 

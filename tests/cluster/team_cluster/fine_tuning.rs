@@ -11,14 +11,14 @@ use super::{apply, run};
 use crate::fine_tuning::{TRL_IMAGE, python_of};
 use crate::language_models::SERVER_IMAGE;
 
-const HUB_FOLDER: &str = "/tmp/hub";
+pub(super) const HUB_FOLDER: &str = "/tmp/hub";
 const HUB_PORT: u16 = 8099;
 const CHAT: &str = include_str!("../../../examples/fine-tuning/chat.jsonl");
 const HELD_OUT_ROWS: usize = 4;
 const STEPS: u64 = 60;
 const MAX_TOKENS: u32 = 12;
 
-fn hub_address() -> String {
+pub(super) fn hub_address() -> String {
     format!("http://{}:{HUB_PORT}", Net::address(TeamCluster::NODES[0]))
 }
 
@@ -29,7 +29,7 @@ fn hub_model(cluster: &TeamCluster, name: &str) -> PathBuf {
     folder
 }
 
-fn start_hub(cluster: &TeamCluster) {
+pub(super) fn start_hub(cluster: &TeamCluster) {
     cluster.shell_on(TeamCluster::NODES[0], &format!("chmod -R a+rX {HUB_FOLDER}")).ok();
     let script = include_str!("../../scripts/model_hub.py");
     let command = json!(["python", "-c", script, HUB_FOLDER, HUB_PORT.to_string()]);
@@ -52,7 +52,7 @@ fn start_hub_with_tiny_model(cluster: &TeamCluster, python: &Path) -> PathBuf {
 }
 
 /// A job of the runtime `trl` on both nodes. `dataset` is a path in the member's folder.
-fn tuning(name: &str, model: &str, dataset: &str) -> Value {
+pub(super) fn tuning(name: &str, model: &str, dataset: &str) -> Value {
     let endpoint = json!([{"name": "HF_ENDPOINT", "value": hub_address()}]);
     let spread = json!({"annotations": {"muster.dev/spread": "true"}});
     json!({

@@ -281,3 +281,24 @@ print(manager.provisioner.process.wait())";
     lab.run("busy.kill()");
     until("the notebook is stopped", || (status(&cluster)["phase"] == "Stopped").then_some(()));
 }
+
+#[test]
+#[ignore = "long: installs JupyterLab, and needs root and git"]
+fn a_notebook_can_commit_and_gets_no_credentials() {
+    let packages = format!("{SERVER_PACKAGES},{PACKAGES}");
+    let Some(cluster) = TeamCluster::up_with_packages(&packages, &[]) else { return };
+    cluster.write("train.py", "");
+    let create = format!(
+        "set -e; git init -q; git config user.name Ada; git config user.email ada@site.test
+        git remote add origin https://ada:hidden@git.site.test/a; git config http.extraHeader hidden
+        git add .; git commit -qm first; echo edit >train.py
+        muster notebook create lab --detach --image {IMAGE} --packages {PACKAGES}
+        muster wait notebook/lab --for=condition=Ready --timeout 120s"
+    );
+    shell(&cluster, &create).ok();
+
+    let commit = "cd; git status --short; git commit -qam second; git log --format='%an %s'
+        git config remote.origin.url; ! grep -r hidden .git";
+    let expected = " M train.py\nAda second\nAda first\nhttps://git.site.test/a\n";
+    assert_eq!(in_lab(&cluster, commit).ok().stdout, expected);
+}

@@ -58,6 +58,8 @@ enum Error {
     Changed(String),
     #[error("it changed during the download, at {0}; try again when nothing writes to it")]
     SourceChanged(String),
+    #[error("its key {0:?} cannot be the path of a file; rename or remove that object")]
+    NotAPath(String),
     #[error("the Secret's entry {entry} {problem}")]
     Credentials { entry: &'static str, problem: &'static str },
     #[error(
@@ -103,6 +105,8 @@ impl Error {
             Self::NoRepository(_)
             | Self::Credentials { .. }
             | Self::Empty
+            | Self::SourceChanged(_)
+            | Self::NotAPath(_)
             | Self::NoSpace(_)
             | Self::TooManyFiles => true,
             _ => false,

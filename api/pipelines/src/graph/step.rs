@@ -212,7 +212,8 @@ fn prepare_step(
         folder: contract.folder.clone(),
         files: contract.files(),
         fingerprint: cache::fingerprint(pipeline, task, component, container, &inputs, run_scope),
-        uses_cache: task.caching_options.enable_cache,
+        uses_cache: task.caching_options.enable_cache
+            && !cache::mounts_remote_files(&settings.metadata["annotations"]),
         parameters: contract.inputs.parameters.clone(),
         artifacts: inputs.artifacts,
         outputs: component.output_definitions.parameters.clone(),

@@ -1,5 +1,7 @@
 //! `muster notebook create`: a notebook with the folder, environment and options of `muster run`.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
@@ -9,12 +11,13 @@ use muster_launch::training::Cluster;
 use muster_model::ErrorCode;
 
 use super::args::CreateNotebook;
+use super::repository;
 use crate::args::Global;
 use crate::cluster::submit::ApplyOptions;
 use crate::cluster::{folder, objects};
 use crate::commands::run::{attachments, known_names};
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::output::{Spinner, print_message};
 
 /// Sends the folder, and creates the notebook with its claims and its Secret.
 pub(super) async fn create(
@@ -43,9 +46,14 @@ pub(super) async fn create(
         };
         let spec = NotebookSpec::build(request, cluster, &|message| print_message(message))?;
 
-        let packages = spec.local_packages.stage(scratch.path())?;
+        let mut packages = spec.local_packages.stage(scratch.path())?;
         let digest = match directory {
-            Some(directory) => Some(folder::send_with(client, global, directory, packages).await?),
+            Some(directory) => {
+                let clone = tempfile::tempdir()?;
+                packages
+                    .extend(repository_files(directory.to_owned(), clone.path().to_owned()).await?);
+                Some(folder::send_with(client, global, directory, packages).await?)
+            }
             None if packages.is_empty() => None,
             None => {
                 let origin = Path::new("the environment's own packages");
@@ -71,6 +79,18 @@ pub(super) async fn create(
         attachments::create_or_delete_job(&attachments, client, &notebook).await?;
     }
     Ok(())
+}
+
+async fn repository_files(
+    directory: PathBuf,
+    clone: PathBuf,
+) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+    let staging = tokio::task::spawn_blocking(move || repository::stage(&directory, &clone));
+    let staged = Spinner::show_during("cloning the git repository", staging).await?;
+    Ok(staged.unwrap_or_else(|error| {
+        print_message(format!("warning: the notebook does not get the git repository: {error}"));
+        BTreeMap::new()
+    }))
 }
 
 fn directory_to_send(args: &CreateNotebook, is_needed: bool) -> Result<Option<PathBuf>, Failure> {

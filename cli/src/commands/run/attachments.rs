@@ -67,6 +67,12 @@ pub(super) async fn create(
         });
         if create_if_missing(client, job, "--volume", &claim).await? {
             print_message(format!("created the claim {name}"));
+            if attachments.only_reads(name) {
+                print_message(format!(
+                    "warning: the read-only claim {name} did not exist; if the name is mistyped, \
+                     remove it with `muster delete pvc {name}`"
+                ));
+            }
         }
     }
 

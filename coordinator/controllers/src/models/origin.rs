@@ -19,6 +19,9 @@ const MAX_ENTRIES: usize = 32;
 const MAX_INPUT_CHARS: usize = 500;
 /// The pin that the callbacks for training frameworks put on the best model.
 const BEST_PIN: &str = "best";
+/// The volumes of a TrainJob's initializers, and their names among the inputs.
+const INITIALIZERS: [(&str, &str); 2] =
+    [("muster-dataset", "data"), ("muster-model", "base-model")];
 
 /// Something that a job or run has written.
 #[derive(Debug, Clone)]
@@ -116,7 +119,7 @@ fn checkpoint(
     let last = timeline.and_then(|timeline| last_unrepeated_step(&timeline.spans, found.id));
     let origin = VersionOrigin {
         checkpoint: Some(found.id.to_string()),
-        inputs: job_inputs(job),
+        inputs: job_inputs(scope.state, job),
         metrics: last.map(|last| reported_until(scope.state, job, Some(last))).unwrap_or_default(),
         ..made_by(job)
     };
@@ -146,7 +149,7 @@ fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, Mod
             metrics.insert(metric.name.clone(), VersionMetric { value, step: None });
         }
     }
-    let origin = VersionOrigin { inputs: job_inputs(job), metrics, ..made_by(job) };
+    let origin = VersionOrigin { inputs: job_inputs(scope.state, job), metrics, ..made_by(job) };
     let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
     Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location }, best })
 }
@@ -163,9 +166,11 @@ fn artifact(
     let job = job.and_then(|id| scope.state.job(id));
     let object = scope.state.tables().objects.get(&scope.key(muster_kinds::pipelines::RUNS, name));
 
+    let mut inputs = task_inputs(task);
+    inputs.extend(job.into_iter().flat_map(|job| addresses_read(scope.state, job)));
     let origin = VersionOrigin {
         run: object.map(|run| Maker { name: name.to_owned(), uid: run.uid.to_string() }),
-        inputs: task_inputs(task),
+        inputs,
         metrics: artifact_metrics(&run.progress.tasks, task, &artifact),
         ..job.map(made_by).unwrap_or_default()
     };
@@ -188,13 +193,37 @@ fn made_by(job: &Job) -> VersionOrigin {
     }
 }
 
-fn job_inputs(job: &Job) -> BTreeMap<String, String> {
+/// Returns the addresses that a job has mounted or downloaded, and the digests of the downloads.
+fn addresses_read(state: &State, job: &Job) -> BTreeMap<String, String> {
+    let mut inputs = BTreeMap::new();
+    for pod in job.gang.gangs().flat_map(|gang| &gang.roles).map(|role| &role.pod) {
+        let containers = pod.init_containers.iter().chain(&pod.containers);
+        for mount in containers.flat_map(|container| &container.mounts) {
+            let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
+            let Some(VolumeSource::Model(model)) = volume.map(|it| &it.source) else { continue };
+            let name = match INITIALIZERS.iter().find(|(volume, _)| *volume == mount.volume) {
+                Some((_, name)) => (*name).to_owned(),
+                None => format!("volume:{}", mount.path),
+            };
+            let pin = model.pin_key().and_then(|key| state.gang(job.id)?.downloads.pins.get(&key));
+            inputs.extend(pin.map(|pin| (format!("{name}:digest"), pin.digest.clone())));
+            inputs.insert(name, model.exact_address(pin));
+        }
+    }
+    inputs
+}
+
+fn job_inputs(state: &State, job: &Job) -> BTreeMap<String, String> {
     let pod = &job.gang.main_gang().roles[0].pod;
     let container = pod.main_container();
-    let mut inputs = BTreeMap::new();
+    let mut inputs = addresses_read(state, job);
     inputs
         .insert("command".into(), without_secrets(container.command.iter().chain(&container.args)));
     inputs.insert("image".into(), container.image.clone());
+    // The plain name passes to the next run.
+    if state.can_keep_run(job) {
+        inputs.insert("run".into(), job.key.name.with_run(job.run_number()).to_string());
+    }
     inputs.extend(pod.options().folder().map(|folder| ("code".into(), folder.to_owned())));
     inputs.extend(pod.options().packages().map(|list| ("packages".into(), list.to_owned())));
 

@@ -37,8 +37,7 @@ pub(super) async fn files(
     let wanted = replica.clone();
     let location = context.read(move |state| {
         let job = state.job(id)?;
-        let is_wanted = |rank: &Rank| wanted.is_empty() || job.gang.rank_name(*rank) == wanted;
-        let rank = job.gang.ranks().map(|(rank, ..)| rank).find(is_wanted)?;
+        let rank = super::programs::find_rank(job, &wanted)?;
         let source = FileSource::of(state, id, rank, files.unwrap_or_default())?;
         Some((require_own_account(&caller, job), source))
     });

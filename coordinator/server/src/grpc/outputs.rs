@@ -3,7 +3,7 @@
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
 use muster_folders::outputs::JobNodes;
-use muster_model::{AccessRole, ErrorCode, Namespace, Rank, SourceKind, Uid};
+use muster_model::{AccessRole, ErrorCode, Namespace, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::NoListing;
 use muster_state::State;
@@ -93,8 +93,7 @@ async fn look_up(
 
         let mut rank = None;
         if !replica.is_empty() {
-            let is_wanted = |rank: &Rank| job.gang.rank_name(*rank) == replica;
-            let wanted = job.gang.ranks().map(|(rank, ..)| rank).find(is_wanted);
+            let wanted = super::programs::find_rank(job, &replica);
             let unknown = || not_found(format!("job {name} has no replica {replica:?}"));
             rank = Some(wanted.ok_or_else(unknown)?);
         }

@@ -82,19 +82,23 @@ impl From<Error> for Status {
     }
 }
 
+/// Finds a replica by its name, its rank or, in an array, its index. An empty name is the first.
+pub(super) fn find_rank(job: &muster_state::Job, name: &str) -> Option<muster_model::Rank> {
+    let numbers = muster_apiserver::IndexNumbers::of_listed(job);
+    let index = name.strip_prefix("index-").unwrap_or(name).parse::<u32>().ok();
+    job.gang.ranks().map(|(rank, ..)| rank).find(|rank| {
+        let number = numbers.as_ref().map_or(Some(rank.0), |numbers| numbers.get(*rank));
+        name.is_empty()
+            || index.is_some() && index == number
+            || job.gang.rank_name(*rank) == name
+            || job.gang.replica_name(&job.key.name, *rank).as_deref() == Some(name)
+    })
+}
+
 /// Locates a replica of a job by name, or the first replica if the name is empty.
 fn locate_in_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error> {
     let job = state.job(id).ok_or(Error::JobGone)?;
-    let numbers = muster_apiserver::IndexNumbers::of_listed(job);
-    let index = name.strip_prefix("index-").unwrap_or(name).parse::<u32>().ok();
-    let mut ranks = job.gang.ranks();
-    let found = ranks.find(|(rank, ..)| {
-        name.is_empty()
-            || index.is_some() && index == numbers.as_ref().and_then(|numbers| numbers.get(*rank))
-            || job.gang.rank_name(*rank) == name
-            || job.gang.replica_name(&job.key.name, *rank).as_deref() == Some(name)
-    });
-    let Some((rank, ..)) = found else {
+    let Some(rank) = find_rank(job, name) else {
         let known: Vec<_> =
             job.gang.ranks().take(8).map(|(rank, ..)| job.gang.rank_name(rank)).collect();
         return Err(Error::UnknownReplica { name: name.to_owned(), known });

@@ -10,6 +10,7 @@ mod claims;
 mod contents;
 mod cut_off;
 mod dependencies;
+mod downloads;
 mod earlier_runs;
 mod elastic;
 mod encryption;

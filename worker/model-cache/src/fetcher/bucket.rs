@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::download::{Chunks, RemoteFile, Server, Source, Transfer};
 use super::{Error, MAX_FILES, google};
 use crate::settings::{GOOGLE_KEY, Settings};
+use crate::task::Remote;
 
 pub(super) struct Bucket {
     uri: String,
@@ -42,9 +43,15 @@ impl Client {
 }
 
 impl Bucket {
-    pub(super) async fn list(uri: &str, settings: &Settings) -> Result<Source, Error> {
+    pub(super) async fn list(uri: &str, remote: &Remote) -> Result<Source, Error> {
+        let settings = &remote.settings;
         let client = Client::new(uri, settings).await?;
         let objects = client.location.objects(MAX_FILES + 1).await?;
+        if remote.is_mount
+            && let Some(key) = client.location.take_skipped_keys().pop()
+        {
+            return Err(Error::NotAPath(key));
+        }
         if objects.len() > MAX_FILES {
             return Err(Error::TooManyFiles);
         }

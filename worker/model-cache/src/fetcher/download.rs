@@ -78,7 +78,7 @@ impl Source {
                 let files = vec![web.describe(&remote.uri).await?];
                 Self { server: Server::Web(web), files, resolved: None }
             }
-            _ => Bucket::list(&remote.uri, &remote.settings).await?,
+            _ => Bucket::list(&remote.uri, remote).await?,
         };
         if source.files.is_empty() { Err(Error::Empty) } else { Ok(source) }
     }

@@ -83,7 +83,7 @@ pub(super) async fn list(
 
     let location = registry.location(&name, &number).await?;
     let source = match location.split_once(':') {
-        Some(("s3" | "gs", _)) => Bucket::list(&location, &remote.settings).await?,
+        Some(("s3" | "gs", _)) => Bucket::list(&location, remote).await?,
         _ => registry.list_artifacts(&location).await?,
     };
     Ok(Source { resolved: Some(number), ..source })

@@ -8,10 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_blobs::{BlobChunk, Chunks, Digest, Hasher};
+use muster_folders::List;
 use muster_folders::outputs::{self, CopyRecords, Gap, JobNodes, Listing, Node, Workspace};
 use muster_folders::tree::chunks::write_stream;
 use muster_model::downloads::ClaimSource;
-use muster_model::{HostPathKind, LaunchSpec, ModelLocation, Namespace, VolumeSource};
+use muster_model::{
+    HostPathKind, JobOrigin, LaunchSpec, ModelLocation, Namespace, Rank, VolumeSource,
+};
 use muster_models::{CacheLock, Store};
 use muster_outputs::versions::{History, Kind};
 use muster_outputs::{Area, Location, Output};
@@ -35,6 +38,7 @@ pub(in crate::runtime::process) async fn provide(
     key: Key,
     spec: &mut LaunchSpec,
 ) -> Result<Vec<CacheLock>, Failure> {
+    warn_of_empty_claims(shared, key, spec).await;
     let mut leases = Vec::new();
     for (name, source) in std::mem::take(&mut spec.downloads.claims) {
         let mut volumes = spec.role.pod.volumes.clone();
@@ -45,6 +49,29 @@ pub(in crate::runtime::process) async fn provide(
         spec.role.pod.volumes = volumes;
     }
     Ok(leases)
+}
+
+/// A mistyped claim is created empty, so the job would otherwise just find no data.
+async fn warn_of_empty_claims(shared: &Shared, key: Key, spec: &LaunchSpec) {
+    for (name, copy) in &spec.claims {
+        let is_source = !copy.is_extra && copy.inputs.is_none();
+        if is_source
+            && spec.id.rank == Rank(0)
+            && spec.role.pod.options().origin() == JobOrigin::CommandLine
+            && !spec.role.pod.may_write_claim(name)
+            && matches!(has_own_files(shared, spec, name), Ok(false))
+        {
+            let text =
+                format!("the read-only claim {name} is empty; check its name with `muster disk`");
+            shared.emit(key, EventKind::Notice { text }).await;
+        }
+    }
+}
+
+fn has_own_files(shared: &Shared, spec: &LaunchSpec, claim: &str) -> io::Result<bool> {
+    let directory = shared.config.claims.join(spec.job.namespace.as_str()).join(claim);
+    let entries = muster_disk::optional(&directory, std::fs::read_dir(&directory))?;
+    Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
 }
 
 /// A claim of a replica whose main copy is on another node.
@@ -84,9 +111,7 @@ impl RemoteClaim<'_> {
     /// on that if their ranks have left shards there, or if only rank 0 reads the claim.
     async fn copy_or_warn(&self) -> Result<Option<CacheLock>, Error> {
         let Self { shared, name, source, .. } = self;
-        let own = shared.config.claims.join(self.spec.job.namespace.as_str()).join(name);
-        let entries = muster_disk::optional(&own, std::fs::read_dir(&own))?;
-        let reason = if entries.is_some_and(|mut entries| entries.next().is_some()) {
+        let reason = if has_own_files(shared, self.spec, name)? {
             format!("this node has files of its own there; mount pvc://{name} to get the others")
         } else {
             match self.copy("").await {
@@ -244,7 +269,9 @@ pub(in crate::runtime::process) fn answer(
 
     let folder = claims.join(&name);
     let history = History { node, ..History::default() };
-    let records = CopyRecords { name: name.into(), history, ..CopyRecords::default() };
+    // Without a list, the answer would lack the times by which other nodes notice a change.
+    let sent = Some(List::default());
+    let records = CopyRecords { name: name.into(), sent, history, ..CopyRecords::default() };
     let workspace = Workspace { folder, copy: Some(records), tmp: None };
     let path = PathBuf::from(OsStr::from_bytes(question.path.get_or_insert_default()));
     access_files(rights.as_ref(), || {

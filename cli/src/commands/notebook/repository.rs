@@ -1,0 +1,128 @@
+//! The git repository that a notebook gets with its folder.
+//!
+//! It is a new clone, because the user's own `.git` may hold tokens, hooks and stashes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use muster_disk::human_size;
+
+/// A larger history is cut to the last commit, and a larger commit is not sent.
+const MAX_BYTES: u64 = 200 << 20;
+/// The work tree is also a home, whose dot files hold settings and credentials.
+const EXCLUDED: &str = "/.*\n!/.gitignore\n!/.gitattributes\n!/.github\n.ipynb_checkpoints\n";
+
+/// Why a notebook gets no repository.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("its history has {0}, which .musterignore excludes")]
+    Withheld(String),
+    #[error("its last commit alone has more than {}", human_size(MAX_BYTES))]
+    TooLarge,
+    #[error("git has failed: {0}")]
+    Git(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Clones the current branch of `directory` into the empty directory `clone`. Returns the files to
+/// send, by their paths in the folder. Blocks.
+pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, Error> {
+    let ignored = muster_disk::read_text_optional(&directory.join(".musterignore"))?;
+    let is_ignored = ignored
+        .is_some_and(|text| text.lines().any(|line| line.trim().trim_matches('/') == ".git"));
+    let mut files = BTreeMap::new();
+    if is_ignored || !directory.join(".git").try_exists()? {
+        return Ok(files);
+    }
+    let withheld = git(directory, &["ls-files", "-ci", "--exclude-per-directory=.musterignore"])?;
+    if let Some(path) = withheld.lines().next() {
+        return Err(Error::Withheld(path.to_owned()));
+    }
+
+    let size = git(directory, &["rev-list", "--objects", "--disk-usage", "HEAD"]);
+    let source = directory.to_string_lossy();
+    let mut arguments = vec!["clone", "--no-local", "--no-checkout", "--single-branch"];
+    if !size.is_ok_and(|size| size.parse().is_ok_and(|size: u64| size <= MAX_BYTES)) {
+        arguments.push("--depth=1");
+    }
+    arguments.extend(["--template=", "--origin=origin", "--", &source, "."]);
+    git(clone, &arguments)?;
+    if muster_disk::usage(clone) > MAX_BYTES {
+        return Err(Error::TooLarge);
+    }
+
+    git(clone, &["reset", "--quiet"])?;
+    git(clone, &["remote", "remove", "origin"])?;
+    if let Ok(url) = git(directory, &["config", "remote.origin.url"]) {
+        git(clone, &["remote", "add", "--", "origin", &without_credentials(&url)])?;
+    }
+    for setting in ["user.name", "user.email"] {
+        if let Ok(value) = git(directory, &["config", setting]) {
+            git(clone, &["config", "--", setting, &value])?;
+        }
+    }
+    fs::create_dir_all(clone.join(".git/info"))?;
+    fs::write(clone.join(".git/info/exclude"), EXCLUDED)?;
+    collect(clone, Path::new(".git"), &mut files)?;
+    Ok(files)
+}
+
+fn collect(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, PathBuf>) -> io::Result<()> {
+    for entry in muster_disk::entries(&root.join(folder))? {
+        let path = folder.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            collect(root, &path, files)?;
+        } else {
+            files.insert(path, entry.path());
+        }
+    }
+    Ok(())
+}
+
+fn git(directory: &Path, arguments: &[&str]) -> Result<String, Error> {
+    let mut git = Command::new("git");
+    git.args(arguments).current_dir(directory);
+    // With these, the commands for the clone would change the user's repository.
+    for name in ["GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_CONFIG"] {
+        git.env_remove(name);
+    }
+    let output = git.output().map_err(|error| Error::Git(error.to_string()))?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(Error::Git(text(&output.stderr)))
+    }
+}
+
+/// Over HTTP, a token may also stand in the place of the user.
+fn without_credentials(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let place = rest.split('?').next().unwrap_or(rest);
+    match login.split(':').next() {
+        Some(user) if scheme == "ssh" && !user.is_empty() => format!("ssh://{user}@{place}"),
+        _ => format!("{scheme}://{place}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remote_loses_its_credentials() {
+        for (url, expected) in [
+            ("https://ada:secret@git.example/a.git", "https://git.example/a.git"),
+            ("https://secret@git.example/a?token=secret", "https://git.example/a"),
+            ("ssh://git:secret@git.example/a", "ssh://git@git.example/a"),
+            ("git@git.example:a.git", "git@git.example:a.git"),
+        ] {
+            assert_eq!(without_credentials(url), expected);
+        }
+    }
+}

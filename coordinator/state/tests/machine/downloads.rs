@@ -1,0 +1,108 @@
+//! Gangs that download what they mount, with the real scheduler.
+
+use std::collections::BTreeMap;
+
+use muster_model::{
+    Exit, ExitStatus, GangPhase, HUB_WEIGHTS, JobId, ModelMount, ModelPin, ModelSource, NodeId,
+    NodeName, Rank, ReplicaId, ResourceName, Resources, StartFailure,
+};
+use muster_state::{Accepted, Apply, Body, RegisterNode, Reported};
+
+use crate::world::{Shape, World};
+
+fn source() -> ModelSource {
+    ModelSource::of_address("s3://sets/a", HUB_WEIGHTS).unwrap()
+}
+
+/// Places a gang of two replicas with a mount on two of three nodes that have one GPU each.
+fn placed() -> (World, JobId) {
+    let mut world = World::with_scheduler(&[], "0.5.0");
+    for name in ["n0", "n1", "n2"] {
+        let reply = world.command(Body::RegisterNode(RegisterNode {
+            name: NodeName::new(name).unwrap(),
+            address: "10.0.0.1".into(),
+            capacity: Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", 1),
+            labels: BTreeMap::new(),
+            version: "0.5.0".into(),
+            agent: name.into(),
+            cut_off: None,
+            peer_address: String::new(),
+            watch_address: None,
+            members: Vec::new(),
+        }));
+        let Ok(Accepted::Registered(id)) = reply.into_result() else { panic!("not registered") };
+        world.agents.entry(id).or_default().connected = true;
+    }
+    let mut body = world.create("job", &Shape::ddp(1));
+    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
+    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+    for role in &mut create.gang.roles {
+        role.pod.containers[0].requests.set(ResourceName::nvidia_gpu(), 1);
+        role.pod.add_model(&ModelMount { source: source(), path: "/data".into(), node: None });
+    }
+    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    world.cordon(NodeId(0), true).unwrap();
+    world.plan();
+    world.cordon(NodeId(0), false).unwrap();
+    (world, ids[0])
+}
+
+fn report(world: &mut World, job: JobId, rank: u32, change: Reported) {
+    let id = ReplicaId { job, rank: Rank(rank) };
+    let replica = world.state.replica(id).unwrap().clone();
+    world.report(replica.node, id, replica.fence, change);
+}
+
+fn failed_start(cause: Option<StartFailure>) -> Reported {
+    let status = ExitStatus::StartFailed { reason: "slow".into(), permanent: false, cause };
+    Reported::Exited(Exit { status, after_stop: false, message: None })
+}
+
+fn downloading() -> (World, JobId) {
+    let (mut world, job) = placed();
+    for rank in 0..2 {
+        report(&mut world, job, rank, failed_start(Some(StartFailure::NeedsDownload)));
+    }
+    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
+    assert!(world.state.replicas_of(job).all(|(_, replica)| !replica.holds_resources));
+    (world, job)
+}
+
+#[test]
+fn a_gang_returns_to_the_nodes_that_have_downloaded_without_a_restart() {
+    let (mut world, job) = downloading();
+    world.settle();
+
+    assert_eq!(world.gang_phase(job), GangPhase::Running);
+    assert_eq!(world.state.status(job).unwrap().restarts, 0);
+    assert!(world.state.replicas_of(job).all(|(_, it)| it.holds_resources && it.node != NodeId(0)));
+}
+
+#[test]
+fn a_gang_whose_download_fails_is_placed_again() {
+    let (mut world, job) = downloading();
+    report(&mut world, job, 1, failed_start(None));
+    world.settle();
+
+    assert_eq!(world.gang_phase(job), GangPhase::Running);
+    assert!(world.state.replicas_of(job).all(|(_, replica)| replica.holds_resources));
+}
+
+#[test]
+fn a_gang_does_not_start_if_its_nodes_have_different_content() {
+    let (mut world, job) = placed();
+    let key = source().pin_key().unwrap();
+    for (rank, digest) in [(0, "old"), (1, "new")] {
+        let pins =
+            [(key.clone(), ModelPin { digest: digest.into(), ..ModelPin::default() })].into();
+        report(
+            &mut world,
+            job,
+            rank,
+            Reported::ReadyWithDownloads { store_port: None, free_port: None, pins },
+        );
+    }
+
+    assert!(matches!(world.gang_phase(job), GangPhase::Stopping { .. }));
+    assert_eq!(world.state.gang(job).unwrap().downloads.pins[&key].digest, "old");
+}
