@@ -6,7 +6,7 @@ pub(crate) mod entries;
 mod env;
 mod gpu_share;
 pub(crate) mod merge;
-mod mounts;
+pub(crate) mod mounts;
 pub(crate) mod nodes;
 pub(crate) mod persistent_volume_claim;
 pub mod pod_default;

@@ -64,10 +64,11 @@ fn all_ranks_read_a_version_and_the_next_one_stores_only_what_has_changed() {
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write(&format!("{SOURCE}/images"), &"pixel".repeat(1_000_000));
     let first = add_labels(&cluster, "one\n");
-    cluster.write("read.sh", "cat /data/train/labels; touch /data/new || echo refused; sleep $1");
+    cluster.write("read.sh", "cat /data/train/labels; touch /data/new || echo refused; sh $1");
+    cluster.write("wait.sh", "until [ -e /tmp/go ]; do sleep 0.1; done");
     let job = "--image busybox --volume digits@clean:/data -- sh read.sh";
-    run(&cluster, &format!("run -d --name gate {job} 3600"));
-    run(&cluster, &format!("run -d --name train --nodes 2 --after gate:any {job} 0"));
+    run(&cluster, &format!("run -d --name gate {job} wait.sh"));
+    run(&cluster, &format!("run -d --name train --nodes 2 --after any:gate {job} /dev/null"));
 
     let second = add_labels(&cluster, "two\n");
     assert_eq!([&first["sentBytes"], &second["sentBytes"]], [5_000_004, 4]);
@@ -81,7 +82,8 @@ fn all_ranks_read_a_version_and_the_next_one_stores_only_what_has_changed() {
 
     assert_refused(&cluster, "data rm digits@1", "mounted by job gate, job train");
     cluster.wait_for_logs("gate", "refused", 1);
-    run(&cluster, "cancel gate");
+    // The job may end before the program has reported its exit.
+    cluster.muster(&["exec", "gate", "--", "touch", "/tmp/go"]);
     let logs = cluster.wait_for_logs("train", "refused", 2);
     assert_eq!(logs.matches("one\n").count(), 2, "{logs}");
     cluster.wait_for_phase("train", "Succeeded");
@@ -213,4 +215,7 @@ fn data_that_exceeds_a_disk_is_refused_with_advice() {
     assert!(run(&cluster, "data add digits large").stderr.contains("no second copy"));
     let gang = "run --nodes 2 --image busybox --volume digits@1:/data -- true";
     assert_refused(&cluster, gang, "shared storage");
+
+    let removal = cluster.admin(&["nodes", "remove", "node-1"]);
+    assert!(removal.stderr.contains("keeps the data set vision/digits@1 (2.0 MB)"), "{removal:?}");
 }

@@ -7,7 +7,7 @@ use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Gives `pod` the mounts that its `annotations` request.
-pub(super) fn add(annotations: &JsonCursor<'_>, pod: &mut PodSpec, findings: &mut Findings) {
+pub(crate) fn add(annotations: &JsonCursor<'_>, pod: &mut PodSpec, findings: &mut Findings) {
     let field = annotations.field(MOUNTS);
     let texts = field.text().unwrap_or_default().split(',').map(str::trim);
     for text in texts.filter(|text| !text.is_empty()) {

@@ -41,7 +41,11 @@ pub(super) enum Files {
 impl Source {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         if Path::new(text).exists() {
-            return Ok(Self::Local(std::path::absolute(text)?));
+            // A link to a file keeps its own name.
+            let is_folder = Path::new(text).is_dir();
+            let path =
+                if is_folder { std::fs::canonicalize(text) } else { std::path::absolute(text) };
+            return Ok(Self::Local(path?));
         }
 
         let invalid = |reason: &str| Failure::usage(format!("{}: {reason}", without_query(text)));

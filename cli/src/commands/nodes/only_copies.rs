@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::args::Remove;
 use crate::args::Format;
 use crate::cluster::data;
+use crate::commands::data::only_copies::only_on;
 use crate::exit::Failure;
 use crate::output::{StatusBar, line, print_message, print_value};
 
@@ -97,6 +98,10 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
         print_message(format!("node/{name} is cordoned, and its data has been moved"));
     }
 
+    // A coordinator that cannot list data sets is too old to have any, or fails the removal too.
+    for version in only_on(client, name).await.unwrap_or_default() {
+        print_message(format!("warning: no other node keeps the data set {version}"));
+    }
     if let Err(error) = client.remove_node(name).await {
         copies.warn("only this node has the following data, which --move-data moves");
         return Err(error.into());

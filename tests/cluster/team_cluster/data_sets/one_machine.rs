@@ -36,10 +36,11 @@ fn an_ordinary_user_reads_a_version_with_or_without_the_right_to_mount() {
         fs::write(&labels, "seven\n").unwrap();
         instance.muster(&["data", "add", "digits", labels.to_str().unwrap()]).ok();
 
-        let script = "rm -f $0/labels || touch $0/new || (echo >$0/labels) || cat $0/labels";
+        let script = "rm -f $1/labels || touch $1/new || (echo >$1/labels) || cat $1/labels";
+        fs::write(folder.path().join("read.sh"), script).unwrap();
         let mut job =
             instance.command(&["run", "--image", "busybox", "--volume", "digits@1:/digits"]);
-        job.args(["--", "sh", "-c", script, "/digits"]).current_dir(folder.path());
+        job.args(["--", "sh", "read.sh", "/digits"]).current_dir(folder.path());
         let outcome = Outcome::of(job.output().unwrap()).ok();
         assert!(outcome.stdout.contains("seven"), "{outcome:?}");
         assert_eq!(outcome.stderr.contains("instead of /digits"), namespaces == 1, "{outcome:?}");

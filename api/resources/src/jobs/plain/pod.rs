@@ -108,6 +108,7 @@ impl Kind for BarePod {
         let mut pod = pods::read(&template, PodRules::PLAIN, findings);
         pod.labels = job.metadata.field("labels").text_map();
         pod.annotations = canonical(job.metadata.field("annotations").text_map());
+        pods::mounts::add(&job.metadata.field("annotations"), &mut pod, findings);
         let replica_spec =
             ReplicaSpec { role: "Pod", node: template, declared_count: Some(1), restart, pod };
         let plan = Plan {
