@@ -21,8 +21,14 @@ pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {
 
 /// Returns the commit, followed by `-dirty` if tracked files have been edited.
 pub fn commit(directory: &Path) -> Option<String> {
-    let [(_, commit), (_, is_dirty)] = &commit_variables(directory)[..] else { return None };
-    Some(if is_dirty == "true" { format!("{commit}-dirty") } else { commit.clone() })
+    commit_in(&commit_variables(directory))
+}
+
+/// Like [`commit`], from the variables of a program.
+pub fn commit_in(variables: &[(String, String)]) -> Option<String> {
+    let value = |name| variables.iter().find(|(it, _)| it == name).map(|(_, value)| &**value);
+    let suffix = if value(DIRTY_VARIABLE) == Some("true") { "-dirty" } else { "" };
+    Some(format!("{}{suffix}", value(COMMIT_VARIABLE)?))
 }
 
 /// Returns the files below a directory that git tracks, relative to it.

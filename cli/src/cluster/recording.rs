@@ -9,6 +9,7 @@ use muster_client::{Client, api};
 use muster_folders::{Digest, Scan};
 use muster_kinds::parse_documents;
 use muster_launch::git;
+use muster_launch::manifest::TrainingSpec;
 use muster_model::annotations::JobOptions;
 use muster_model::run_record::RunRecord;
 use muster_model::{ErrorCode, parse_switch};
@@ -42,19 +43,28 @@ struct Project {
 }
 
 impl Recording {
-    /// Reads the code of a program. `is_sent` is whether the job has a copy of its `directory`.
+    /// Reads the code of a program.
     pub(crate) async fn of_program(
         client: &Client,
         global: &Global,
         options: &WorkspaceOptions,
-        directory: &Path,
-        is_sent: bool,
+        training: &TrainingSpec,
     ) -> Self {
         let mut recording = Self::default();
-        if is_enabled(options) {
-            recording.add(&global.namespace, "", directory, is_sent);
+        let directory = training.directory.as_ref();
+        let request = recording.add(&global.namespace, "", directory, training.folder.is_some());
+        request.commit = git::commit_in(&training.env).unwrap_or_default();
+        let recording = recording.read(client, global, options).await;
+
+        let in_place = recording.0.iter().filter(|project| !project.is_sent);
+        for path in in_place.flat_map(|project| &project.request.left_out) {
+            if is_script(path) && training.command.contains(path) {
+                print_message(format!(
+                    "warning: {path} is not recorded: it is ignored, too large, or may hold a secret"
+                ));
+            }
         }
-        recording.read(client, global).await
+        recording
     }
 
     /// Reads the code of those jobs of manifests that use files beside them.
@@ -65,12 +75,10 @@ impl Recording {
         manifests: &[Manifest],
     ) -> Self {
         let mut recording = Self::default();
-        if is_enabled(options) {
-            for manifest in manifests {
-                recording.add_manifest(global, manifest);
-            }
+        for manifest in manifests {
+            recording.add_manifest(global, manifest);
         }
-        recording.read(client, global).await
+        recording.read(client, global, options).await
     }
 
     fn add_manifest(&mut self, global: &Global, manifest: &Manifest) {
@@ -121,7 +129,16 @@ impl Recording {
         &mut self.0[index].request
     }
 
-    async fn read(self, client: &Client, global: &Global) -> Self {
+    async fn read(self, client: &Client, global: &Global, options: &WorkspaceOptions) -> Self {
+        if options.no_record && self.0.iter().any(|project| project.is_sent) {
+            print_message(
+                "warning: despite --no-record, the cluster keeps the folder that is sent",
+            );
+        }
+        if !is_enabled(options) {
+            return Self::default();
+        }
+
         let mut projects = Vec::new();
         for mut project in self.0 {
             if !is_project(&project.directory) {
@@ -161,13 +178,14 @@ impl Recording {
 impl Project {
     async fn read(&mut self, client: &Client, global: &Global) -> Result<(), Failure> {
         let root = self.directory.clone();
-        let commit = spawn_blocking(move || git::commit(&root));
+        let known = Some(self.request.commit.clone()).filter(|commit| !commit.is_empty());
+        let commit = spawn_blocking(move || known.or_else(|| git::commit(&root)));
 
         let root = self.directory.clone();
         let mut left_out = if self.is_sent {
             // The job has its code in any case.
             let paths = in_background(move || Scan::doubtful_paths(&root)).await;
-            paths.unwrap_or_else(|_| vec!["whatever the project ignores".into()])
+            paths.unwrap_or_else(|_| vec!["ignored files".into()])
         } else {
             let name = Digest::of(root.as_os_str().as_encoded_bytes()).digits();
             let cache = data_dir(global)?.join("folders").join(format!("{name}.sources"));
@@ -178,9 +196,9 @@ impl Project {
             scan.left_out.clone()
         };
 
-        // The packages of an environment are recorded by themselves.
         self.request.more_left_out = left_out.len().saturating_sub(MAX_PATHS) as u64;
         left_out.truncate(MAX_PATHS);
+        // The node records the packages of an environment.
         left_out.retain(|path| !self.directory.join(path).join("pyvenv.cfg").exists());
         self.request.left_out = left_out;
         self.request.commit = commit.await.map_err(std::io::Error::other)?.unwrap_or_default();
@@ -194,6 +212,12 @@ async fn in_background<T: Send + 'static>(
     let scanned = Spinner::show_during("recording the code", spawn_blocking(scan)).await;
     let scanned = scanned.map_err(std::io::Error::other)?;
     scanned.map_err(|error| Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string()))
+}
+
+/// Whether a word of a command names a script of the project.
+pub(crate) fn is_script(word: &str) -> bool {
+    let path = Path::new(word);
+    path.is_relative() && path.extension().is_some_and(|it| it == "py" || it == "sh")
 }
 
 fn is_enabled(options: &WorkspaceOptions) -> bool {

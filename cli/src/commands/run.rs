@@ -110,10 +110,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return pty::run(&client, global, training, name).await;
     }
 
-    let directory = training.directory.as_ref();
-    let is_sent = training.folder.is_some();
-    let recording =
-        Recording::of_program(&client, global, &args.workspace, directory, is_sent).await;
+    let recording = Recording::of_program(&client, global, &args.workspace, &training).await;
     let submit = async {
         let attachments = training.attachments.clone();
         let Some(run) = &args.resume else {

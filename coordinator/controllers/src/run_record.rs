@@ -32,6 +32,9 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
     if manifest["metadata"]["annotations"][RESUME].is_string() {
         inputs.unrecorded.insert("the checkpoint and the files with which it was resumed".into());
     }
+    if code_of(state, job).is_some() && state.left_out(job.id).is_none() {
+        inputs.unrecorded.insert("the files that its project ignores, if any".into());
+    }
     if let Some(runtime) = manifest["spec"]["runtimeRef"]["name"].as_str() {
         inputs.unrecorded.insert(format!("the definition of the runtime {runtime}"));
     }

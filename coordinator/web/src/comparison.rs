@@ -6,7 +6,7 @@ pub(super) mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_apimachinery::{ApiStatus, Query};
+use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext};
 use muster_folders::Store;
@@ -185,22 +185,24 @@ pub(super) async fn of_jobs(
     let uids = query.get("with").unwrap_or_default().split(',').take(MAX_COMPARED_RUNS);
     let uids: Vec<Uid> = uids.map(|uid| Uid(uid.to_owned())).collect();
     let rendered = context.driver.render(move |state| {
-        let find = |uid: &Uid| {
-            let key = state.job_key(state.job_by_uid(uid)?)?;
-            let subject = Subject::new(&key.kind.0, key.namespace.as_str(), key.name.as_str());
-            // A refusal would reveal the job's name.
-            let subject = subject.ok().filter(|subject| subject.require(&caller, "get").is_ok())?;
-            Some(Facts::new(&subject).run)
-        };
-        let runs: Option<Vec<RunName>> = uids.iter().map(find).collect();
-        let runs = runs.ok_or_else(|| not_found("A run was deleted, or you may not see it."))?;
+        let mut runs = Vec::new();
+        for uid in &uids {
+            let key = state.job_by_uid(uid).and_then(|id| state.job_key(id));
+            let key = key.ok_or_else(|| not_found(format!("The run {uid} was deleted.")))?;
+            let subject = Subject::new(&key.kind.0, key.namespace.as_str(), key.name.as_str())?;
+            // The usual refusal would reveal the job's name.
+            subject.require(&caller, "get").map_err(|_| {
+                ApiStatus::new(StatusReason::Forbidden, format!("You may not see the run {uid}."))
+            })?;
+            runs.push(Facts::new(&subject).run);
+        }
         Ok(json!(compare(state, &caller, &runs, Some(&store))?))
     });
     rendered.await.map_err(|error| driver_status(&error))?
 }
 
 fn internal(error: impl ToString) -> ApiStatus {
-    ApiStatus::new(muster_apimachinery::StatusReason::InternalError, error.to_string())
+    ApiStatus::new(StatusReason::InternalError, error.to_string())
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ export function diff() {
   const names = compared.runs.map((/** @type {{name: string}} */ run) => run.name);
   return [
     heading(names.join(' and '), null, actions),
-    differences(compared, { hasSections: true }),
+    html`<div class="compared">${differences(compared, { hasSections: true })}</div>`,
     compared.code.map(code),
   ];
 }

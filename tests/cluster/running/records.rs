@@ -39,6 +39,7 @@ fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
     shell(
         &project,
         "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a
+        mkdir checkpoints; echo {} > checkpoints/state.json
         mkdir data; echo rows > data/a.txt; echo data > .gitignore; touch .env secrets.py model.pt
         echo 'password: private' > db.yaml; seq 99999 > big.json; echo 'a: 1' > config.yaml",
     );
@@ -56,7 +57,10 @@ fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
 
     let again = project.instance.muster(&["run", "--from", "fit@1"]).ok();
     assert_has(&again.stdout, &["loss 3", "has config.yaml fit.sh 7 unset"]);
-    assert_has(&again.stderr, &["--secret", ".env, big.json, data, db.yaml, model.pt, secrets.py"]);
+    assert_has(
+        &again.stderr,
+        &["--secret", ".env, big.json, checkpoints", "data, db.yaml, model.pt, secrets.py"],
+    );
     assert!(!project.folder.join("out").exists());
 
     let changed = muster(&project, "run --from fit@1 --share data -e SEED=8 --secret HUB_TOKEN");
@@ -85,6 +89,21 @@ fn a_run_without_its_code_is_not_repeated() {
         assert!(refused.code == 3 && refused.stderr.contains(reason), "{refused:#?}");
         assert_has(&muster(&project, &format!("diff {name} flag")).ok().stderr, &[reason]);
     }
+}
+
+#[test]
+fn a_repetition_mounts_the_outputs_that_its_run_had() {
+    let project = Project::new("fit.sh", "echo $1 > made");
+    let prepare = |text| muster(&project, &format!("run --workspace private {FIT} {text}")).ok();
+    prepare("one");
+    muster(&project, "run -d --image busybox --volume job://fit:/in -- cat /in/made").ok();
+    prepare("two");
+    assert_has(&muster(&project, "run --from cat --dry-run").ok().stdout, &["job://fit@1:/in"]);
+
+    muster(&project, "delete fit@1").ok();
+    assert_has(&muster(&project, "run --from cat").stderr, &["had at /in was deleted"]);
+    let other = muster(&project, "run --from cat --dry-run --volume job://fit:/in").ok();
+    assert_has(&other.stdout, &["job://fit:/in"]);
 }
 
 #[test]

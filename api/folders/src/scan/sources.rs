@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use ignore::DirEntry;
 use muster_blobs::Digest;
+use muster_model::matches_any_pattern;
 
 use super::secrets::{has_secret_content, has_secret_name};
 use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
@@ -27,8 +28,8 @@ const TEXT_EXTENSIONS: [&str; 4] = ["json", "txt", "md", "in"];
 const SOURCE_NAMES: [&str; 5] =
     ["Makefile", "Dockerfile", ".gitignore", IGNORE_FILE, ".python-version"];
 /// Tools fill these with small files that are no sources.
-const GENERATED_FOLDERS: [&str; 5] =
-    ["wandb", "mlruns", "lightning_logs", "node_modules", "site-packages"];
+const GENERATED_FOLDERS: &str =
+    "checkpoints checkpoint-* step-0* wandb mlruns lightning_logs node_modules site-packages";
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
 const MAX_TEXT_BYTES: u64 = 100_000;
@@ -148,7 +149,7 @@ fn may_have_sources(entry: &DirEntry) -> bool {
 
     let Ok(entries) = fs::read_dir(entry.path()) else { return false };
     let others = entries.flatten().take_while(|it| !is_code(it.file_name().as_ref()));
-    !GENERATED_FOLDERS.contains(&&*name)
+    !matches_any_pattern(GENERATED_FOLDERS, &name)
         && others.take(DATA_FOLDER_ENTRIES).count() < DATA_FOLDER_ENTRIES
         || entry.path().join("__init__.py").exists()
 }

@@ -9,7 +9,7 @@ use muster_client::{Client, api};
 use muster_folders::{List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
-use muster_model::run_record::{Code, Python, RunRecord};
+use muster_model::run_record::{Code, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, RunNumber};
 use muster_shim::installed::{SearchPath, python_at};
 use serde_json::Value;
@@ -18,8 +18,8 @@ use super::args::Run;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
 use crate::args::{Format, Global};
-use crate::cluster::recording::Recording;
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::recording::{Recording, is_script};
+use crate::cluster::submit::{refused, show_warnings};
 use crate::cluster::workspace::manifests::{annotate, names_any};
 use crate::cluster::{folder, nodes};
 use crate::commands::diff::explain_old_coordinator;
@@ -109,11 +109,8 @@ fn check_record(record: &RunRecord) -> Result<(), Failure> {
     }
 
     // A manifest may have its whole program in its command or its image.
-    let is_script = |word: &str| !word.starts_with('/') && word.ends_with(".py");
-    let is_in_image = record
-        .software
-        .as_ref()
-        .is_some_and(|software| software.source == muster_model::run_record::SoftwareSource::Image);
+    let is_in_image =
+        record.software.as_ref().is_some_and(|software| software.source == SoftwareSource::Image);
     let needs_code = JobOptions::of(manifest).run.is_some()
         || !is_in_image && names_any(manifest, &|text| text.split(' ').any(is_script));
     let Err(reason) = code.digest(name) else { return Ok(()) };
@@ -215,11 +212,17 @@ async fn create(
         let manifest = Manifest {
             name: format!("the job {name}"),
             bytes: document.to_string().into_bytes(),
-            directory: std::env::current_dir().unwrap_or_else(|_| "/".into()),
+            directory: PathBuf::new(),
             folder: None,
         };
-        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-        let reply = submit(client, &manifest, &global.namespace, options).await?;
+        // Unlike in other submissions, the virtual environment of this shell must not count.
+        let request = api::ApplyRequest {
+            manifest: manifest.bytes.clone(),
+            namespace: global.namespace.clone(),
+            create_only: true,
+            ..api::ApplyRequest::default()
+        };
+        let reply = client.apply(request).await?;
         let Some(refusal) = reply.refused.first() else {
             reply.applied.iter().for_each(show_warnings);
             return Ok(jobs_of(reply.applied));
