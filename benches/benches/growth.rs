@@ -1,7 +1,7 @@
 //! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start,
 //! its memory and `muster get` with 100,000 finished jobs. It also measures how long the web page
-//! takes to sort 10,000 jobs. The jobs in the page are earlier runs. An argument of `trials`, `jobs`
-//! or `sorting` runs only that part.
+//! takes to sort 10,000 earlier runs. An argument of `trials`, `jobs` or `sorting` runs only that
+//! part.
 
 use std::fs;
 use std::sync::{Arc, Mutex};

@@ -9,8 +9,7 @@ echo "$$ starts from $(cat $1/state)" >>$1/starts; sync $1/starts
 sleep 100000 & wait"#;
 
 const FUNCTIONS: &str = r#"
-admin() { muster --data-dir /var/lib/muster "$@"; }
-await() { for _ in $(seq 100); do eval "$1" && return; sleep 2; done; echo "never: $1"; false; }
+await() { for _ in $(seq 30); do eval "$1" && return; sleep 3; done; echo "never: $1"; false; }
 train="run -d --cpus 0.1 --image busybox""#;
 
 #[track_caller]
@@ -27,26 +26,29 @@ fn jobs_survive_a_logout_an_upgrade_a_reboot_and_a_loss_of_power() {
     let setup = "mount /dev/vdb /mnt; dpkg -i /mnt/muster.deb
         echo MUSTER_LISTEN=10.0.2.15:7450 >/etc/muster/coordinator.env
         echo MUSTER_OPTIONS=--gateway-listen 10.0.2.15:443 >>/etc/muster/coordinator.env
-        systemctl enable --now muster-coordinator; await 'admin members'";
+        systemctl enable --now muster-coordinator; umask 077
+        owner='setpriv --reuid muster muster --data-dir /var/lib/muster'
+        await '$owner token create --user boss --grant admin >token'
+        muster login https://10.0.2.15:7450 --token-file token";
     step(&guest, "root", setup);
 
     outlive_a_logout(&guest);
     add_a_node_without_sudo(&guest);
 
-    let job = "admin nodes add 10.0.2.15 | grep Joined
+    let job = "muster nodes add 10.0.2.15 | grep Joined
         echo '10.0.2.15:/ /nfs nfs4 x-systemd.requires=nfs-server.service' >>/etc/fstab
         systemctl daemon-reload; systemctl start nfs.mount
-        cd /srv; admin $train --name train --volume /nfs:/nfs -- sh train.sh /nfs
+        cd /srv; muster $train --name train --volume /nfs:/nfs -- sh train.sh /nfs
         await 'test -s /nfs/starts'";
     step(&guest, "root", job);
-    let upgrade = "dpkg -i /mnt/muster.deb; await 'admin exec train -- true'
-        admin nodes add 10.0.2.15 | grep -q Unchanged; wc -l </nfs/starts";
+    let upgrade = "dpkg -i /mnt/muster.deb; await 'muster exec train -- true'
+        muster nodes add 10.0.2.15 | grep -q Unchanged; wc -l </nfs/starts";
     assert!(step(&guest, "root", upgrade).ends_with("\n1\n"));
 
     // systemd reads this at the next boot, after which the file system comes late.
     step(&guest, "root", "sed -i 's/nfs4 /nfs4 noauto,/' /etc/fstab");
     guest.reboot();
-    let late = "await 'admin explain train | grep \"waiting until /nfs is mounted\"'
+    let late = "await 'muster explain train | grep \"waiting until /nfs is mounted\"'
         test ! -e /nfs/starts; sed -i s/noauto,// /etc/fstab; sync /etc /etc/fstab
         systemctl start nfs.mount; await 'grep saved /nfs/starts'
         await 'grep saved /home/ada/work/starts'";
@@ -70,14 +72,14 @@ fn outlive_a_logout(guest: &Guest) {
 }
 
 fn add_a_node_without_sudo(guest: &Guest) {
-    let add = "admin nodes add ada@10.0.2.15 -o json -- --node-name own";
+    let add = "muster nodes add ada@10.0.2.15 -o json -- --node-name own";
     assert!(step(guest, "root", add).contains("userUnit"));
 
-    let update = "cd /srv; admin $train --name own -- sleep 100000
-        await 'admin exec own -- true'
-        admin nodes add ada@10.0.2.15 -- --node-name own --log-limit 1GB | grep Updated
-        await 'admin exec own -- true'; admin explain own -o json | grep 'restarts.: 0'
-        admin delete own; admin nodes cordon own";
+    let update = "cd /srv; muster $train --name own -- sleep 100000
+        await 'muster exec own -- true'
+        muster nodes add ada@10.0.2.15 -- --node-name own --log-limit 1GB | grep Updated
+        await 'muster exec own -- true'; muster explain own -o json | grep 'restarts.: 0'
+        muster delete own; muster nodes cordon own";
     step(guest, "root", update);
     step(guest, "ada", "systemctl --user disable --now muster-agent");
 }

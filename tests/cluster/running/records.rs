@@ -145,7 +145,9 @@ fn the_packages_of_the_users_own_python_are_restored() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
+    let Some(browser) = muster_tests::Browser::start() else { return };
     let project = Project::new("fit.sh", "");
     let script = "touch $0; echo step 1 loss {{$.inputs.parameters['lr']}}1";
     let text = ShellPipeline::new("fit").step("fit", &[], script).to_yaml();
@@ -162,6 +164,12 @@ fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
         let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51"];
         assert_has(&muster(&project, command).ok().stdout, &rows);
     }
+
+    let tab = crate::web::log_in(&browser, &project.instance);
+    tab.resize(1440);
+    tab.go("/runs");
+    tab.wait_for_text("th", "fit.lr");
+    tab.wait_for_text("td", "0.51");
 }
 
 #[test]
@@ -180,4 +188,37 @@ fn recorded_code_outlives_the_leader() {
     let leader = cluster.leader();
     cluster.instances[leader].kill(Role::Coordinator);
     assert_has(&cluster.muster(&["run", "--from", "fit"]).ok().stdout, &["recorded"]);
+}
+
+#[test]
+fn a_repetition_writes_to_a_shared_path_only_if_it_is_shared_again() {
+    let project = Project::new("fit.sh", "mkdir -p results; echo first > results/model");
+    shell(&project, "mkdir results");
+    muster(&project, &format!("run --workspace private --share results {FIT}")).ok();
+    shell(&project, "echo later > results/model");
+
+    muster(&project, "run --from fit").ok();
+    shell(&project, "grep later results/model");
+    muster(&project, "run --from fit --share results").ok();
+    shell(&project, "grep first results/model");
+}
+
+#[test]
+fn a_repeated_pod_takes_options() {
+    let container = json!({"name": "c", "image": "busybox", "command": ["sh", "-c", "echo a=$A"]});
+    let spec = json!({"restartPolicy": "Never", "containers": [container]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "one"}, "spec": spec});
+    let project = Project::new("pod.json", &pod.to_string());
+    muster(&project, "run pod.json").ok();
+    assert_has(&muster(&project, "run --from one -e A=1").ok().stdout, &["a=1"]);
+}
+
+#[test]
+fn a_comparison_hides_the_secrets_of_a_script_and_says_so() {
+    let project = Project::new("fit.sh", "");
+    let script = "true\nTOKEN=swordfish sh fit.sh --api-key \\\n  swordfish";
+    project.run(&["--name", "fit", "--image", "busybox", "--", "sh", "-c", script]).ok();
+    let compared = muster(&project, "diff fit fit -o json").ok().stdout;
+    assert!(!compared.contains("swordfish"), "{compared}");
+    assert_has(&compared, &["may be secret, and are not compared"]);
 }

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use muster_controllers::run_spec;
+use muster_controllers::{run_progress, run_spec};
 use muster_kinds::pipelines::RunStatus;
-use muster_model::{JobId, ObjectKey, Timestamp, Uid};
+use muster_model::{JobId, ObjectKey, Timestamp, Uid, names_a_secret};
 use muster_state::{Index, Job, Object, Owned, State};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -18,6 +18,8 @@ use crate::{experiment, jobs, run};
 /// How many archived jobs and unknown objects one rendering reads. The next one continues, so that
 /// a long history neither delays the first rows nor blocks other pages.
 const MAX_READS: usize = 1000;
+/// The values of the steps of a larger run take too long to read for a table.
+const MAX_LISTED_STEPS: usize = 20;
 
 /// At most one record for each job, and for each owner of jobs.
 #[derive(Debug, Default)]
@@ -198,5 +200,32 @@ fn run_values(state: &State, key: &ObjectKey, object: &Object) -> Option<Values>
     let parameters = used.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
     let metrics = status.metrics.iter();
     let metrics = metrics.filter_map(|(name, value)| Some((name.as_str(), value.as_f64()?.into())));
-    Some(Values::new(parameters, metrics))
+
+    let is_small = state.owned(&object.uid).nth(MAX_LISTED_STEPS).is_none();
+    if !status.metrics.is_empty() || !is_small {
+        return Some(Values::new(parameters, metrics));
+    }
+
+    // A pipeline of plain scripts has its settings and its results in its steps.
+    let mut inputs = Vec::new();
+    let mut curves = Vec::new();
+    let state = &state.clone();
+    for task in &run_progress(state, key).ok()??.progress.tasks {
+        let Some(step) = &task.step else { continue };
+        let label = run::task_label(task);
+        for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            if !used.contains_key(name) && !names_a_secret(name) {
+                inputs.push((format!("{label}.{name}"), text));
+            }
+        }
+
+        let found = state.job_by_uid(&Uid(step.0.clone())).and_then(|job| state.curves(job));
+        for (name, curve) in found.iter().flat_map(|found| found.iter()) {
+            curves.extend(curve.last().map(|last| (format!("{label}.{name}"), last.value())));
+        }
+    }
+    let inputs = inputs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let curves = curves.iter().map(|(name, value)| (name.as_str(), (*value).into()));
+    Some(Values::new(parameters.chain(inputs), curves))
 }
