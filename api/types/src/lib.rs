@@ -130,7 +130,9 @@ pub use model_source::{
     HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,
     ModelMount, ModelSource,
 };
-pub use mounts::{AddressMount, MOUNTED_DIGESTS, MountError, OutputsPeer, OutputsSource};
+pub use mounts::{
+    AddressMount, MOUNTED_DIGESTS, MOUNTS_VARIABLE, MountError, OutputsPeer, OutputsSource,
+};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, RunNumber, is_dns1035_label,
     is_dns1123_subdomain,

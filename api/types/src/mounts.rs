@@ -14,6 +14,9 @@ const SOURCES: &str = "mounts.muster.dev/sources";
 /// The annotation of a pipeline's step with the digests of its data sets, for its cache key.
 pub const MOUNTED_DIGESTS: &str = "mounts.muster.dev/digests";
 
+/// Tells a container what it mounts, as `ADDRESS:TARGET` with commas between.
+pub const MOUNTS_VARIABLE: &str = "MUSTER_MOUNTS";
+
 /// `ADDRESS:TARGET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressMount<'a> {

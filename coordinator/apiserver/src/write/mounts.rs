@@ -24,8 +24,8 @@ pub(super) fn locate(
     Ok(unfinished.iter().filter_map(|source| source.warning(&awaited)).collect())
 }
 
-/// Fixes the versions of the data sets that an object's jobs are going to mount. `old` is its stored
-/// manifest, which may name versions that have been removed since it has ended.
+/// Fixes the versions of the data sets that an object's jobs are going to mount. `old` is its
+/// stored manifest, which may name versions that have been removed since it has ended.
 pub(super) fn pin(
     state: &State,
     resource: Resource,

@@ -1,11 +1,8 @@
 //! The mounts and initializers of jobs and notebooks.
 
-use muster_model::{EnvSource, EnvVar, LaunchSpec, VolumeSource};
+use muster_model::{EnvSource, EnvVar, LaunchSpec, MOUNTS_VARIABLE, VolumeSource};
 
 use super::{Error, Provider};
-
-/// Tells a container what it mounts, as `ADDRESS:TARGET` with commas between.
-const MOUNTS_VARIABLE: &str = "MUSTER_MOUNTS";
 
 impl Provider<'_> {
     /// Provides the content that the job has pinned, and leaves this replica's pins in `spec`.

@@ -9,7 +9,9 @@ mod mentions;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_model::{Check, ContainerSpec, Datum, EnvSource, LaunchSpec, PodSpec, VolumeMount};
+use muster_model::{
+    Check, ContainerSpec, Datum, EnvSource, LaunchSpec, MOUNTS_VARIABLE, PodSpec, VolumeMount,
+};
 use rustix::fs::{Access, access};
 
 use self::mentions::{Syntax, is_plain};
@@ -245,7 +247,8 @@ fn texts_of(container: &mut ContainerSpec) -> Vec<(&mut String, Syntax)> {
     }
     texts.extend(container.working_dir.as_mut().map(|path| (path, Syntax::Word)));
 
-    for variable in &mut container.env {
+    // The list of mounts does not show that the program takes the path from there.
+    for variable in container.env.iter_mut().filter(|it| it.name != MOUNTS_VARIABLE) {
         if let EnvSource::Value(value) = &mut variable.source {
             let is_list = variable.name.ends_with("PATH") && value.starts_with(['/', '.', '$']);
             texts.push((value, if is_list { Syntax::SearchPath } else { Syntax::Code }));
