@@ -66,6 +66,7 @@ nav:
       - getting-started/tutorial.md
   - Guides:
       - guides/training.md
+      - guides/data-sets.md
       - guides/checkpoints.md
       - guides/monitoring.md
       - guides/compare-runs.md
@@ -170,6 +171,7 @@ nav:
       - reference/helm-chart.md
       - reference/object-names.md
       - reference/addresses.md
+      - reference/data-sets.md
       - reference/annotations.md
       - reference/environment-variables.md
       - Error codes: reference/errors/README.md
