@@ -4,6 +4,8 @@
 //! is stored under a name like `train@2`, has ended for good, and counts in no quota. See
 //! `docs/development/adr/0080-earlier-runs.md`.
 
+use std::path::{Component, Path, PathBuf};
+
 use muster_model::{GangPhase, JobId, JobKey, JobName, JobPhase, Reason, RunNumber};
 use serde_json::Value;
 
@@ -17,11 +19,12 @@ use crate::record::Job;
 use crate::state::State;
 use crate::{dependencies, lifecycle};
 
-/// Why the working directory of an earlier run is not read.
+/// Why a path of an earlier run is not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0} ran in a shared directory, where later runs may have replaced its files; read them there, \
-     or use checkpoint://{0}. With `--workspace private`, each run keeps its own files"
+    "{0} had this path in a shared directory, where later runs may have replaced its files; read \
+     them there, or use checkpoint://{0}. A run keeps only the files in its own copy of the folder \
+     (`--workspace private`)"
 )]
 pub struct SharedDirectory(JobName);
 
@@ -42,22 +45,47 @@ impl Job {
         own == name || RunNumber::split(name) == (own, Some(self.run_number()))
     }
 
-    /// Checks that a path of the job cannot have been written by a later run.
+    /// Checks that a path outside a private workspace cannot have been written by a later run.
     ///
     /// # Errors
     /// If an earlier run has shared the path with them. Its `/tmp` is its own, and so is its
     /// checkpoint folder, whose name has the start of its uid.
-    pub fn check_own_path(&self, path: &str) -> Result<(), SharedDirectory> {
+    pub fn check_shared_path(&self, path: &str) -> Result<(), SharedDirectory> {
         let short_uid = self.uid.0.split('-').next().unwrap_or_default();
         let is_own = path == "/tmp" || path.starts_with("/tmp/") || path.contains(short_uid);
-        if self.key.is_earlier_run() && !self.has_private_workspace() && !is_own {
+        if self.key.is_earlier_run() && !is_own {
             return Err(SharedDirectory(self.key.name.clone()));
         }
         Ok(())
     }
 }
 
+/// Returns the path in a job's folder for one in its working directory.
+fn in_folder(job: &Job, path: &str) -> PathBuf {
+    let container = job.gang.main_gang().roles[0].pod.main_container();
+    let start = container.working_dir.as_deref().filter(|start| !start.starts_with('/'));
+    let mut inside = PathBuf::new();
+    for part in Path::new(start.unwrap_or_default()).join(path).components() {
+        match part {
+            Component::CurDir => {}
+            Component::ParentDir if inside.pop() => {}
+            _ => inside.push(part),
+        }
+    }
+    inside
+}
+
 impl State {
+    /// Checks that a path in a job's workspace cannot have been written by a later run.
+    ///
+    /// # Errors
+    /// If an earlier run has shared its whole workspace with them, or this path of it.
+    pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
+        let inside = in_folder(job, path);
+        let is_linked = self.links_out(job.id).iter().any(|link| inside.starts_with(link));
+        if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
+    }
+
     /// Returns the key of a job, without unpacking it from the archive.
     pub fn job_key(&self, id: JobId) -> Option<&JobKey> {
         let tables = self.tables();

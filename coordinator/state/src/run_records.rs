@@ -21,6 +21,9 @@ pub struct Provenance {
     /// The key of a [`SharedValue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) software: Option<String>,
+    /// The key of a [`SharedValue`], if its folder has links to other places.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) links_out: Option<String>,
 }
 
 /// A value that is stored once for all runs that have it, and deleted with the last of them.
@@ -37,6 +40,8 @@ pub struct RecordCode {
     pub code: String,
     pub commit: Option<String>,
     pub left_out: LeftOut,
+    /// The paths of the links that lead out of the folder, such as those of `--share`.
+    pub links_out: Vec<String>,
 }
 
 impl State {
@@ -48,6 +53,12 @@ impl State {
     /// Returns the paths that a job's code lacks, if its client has named them.
     pub fn left_out(&self, job: JobId) -> Option<LeftOut> {
         self.shared_value(self.tables().provenances.get(&job)?.left_out.as_ref()?)
+    }
+
+    /// Returns the links that are known to lead out of a job's folder.
+    pub(crate) fn links_out(&self, job: JobId) -> Vec<String> {
+        let key = self.tables().provenances.get(&job).and_then(|it| it.links_out.as_ref());
+        key.and_then(|key| self.shared_value(key)).unwrap_or_default()
     }
 
     fn shared_value<T: DeserializeOwned>(&self, key: &String) -> Option<T> {

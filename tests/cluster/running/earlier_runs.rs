@@ -65,3 +65,31 @@ fn an_earlier_run_is_in_no_list_and_no_quota() {
     assert_eq!(muster(&list).stdout, "");
     assert!(muster(&["get", "runs"]).stdout.contains("fit@1"));
 }
+
+#[test]
+fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
+    let project = Project::new("fit.sh", "echo $1 | tee own > results/model");
+    let results = project.folder.join("results");
+    std::fs::create_dir(&results).unwrap();
+    let outside = Job::shell("outside", 0, "echo > other").each_template(|template| {
+        template["spec"]["containers"][0]["workingDir"] = json!(results);
+    });
+    let outside = outside.write(&project.folder).display().to_string();
+    for rate in [1, 2] {
+        let line = format!("--workspace private --share results --no-install -- sh fit.sh {rate}");
+        project.run(&line.split(' ').collect::<Vec<_>>()).ok();
+        project.run(&["--workspace", "private", &outside]).ok();
+    }
+
+    let muster = |words: &[&str]| project.instance.muster(words);
+    let copy = project.folder.join("copy").display().to_string();
+    muster(&["cp", "fit@1:own", &copy]).ok();
+    muster(&["model", "add", "net", "job://fit@2/results/model"]).ok();
+    for refused in [
+        muster(&["cp", "fit@1:./results/model", &copy]),
+        muster(&["model", "add", "net", "job://fit@1/results/model"]),
+        muster(&["model", "add", "net", "job://outside@1/other"]),
+    ] {
+        assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
+    }
+}

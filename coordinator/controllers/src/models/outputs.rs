@@ -111,10 +111,11 @@ pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Pl
 }
 
 fn in_working_directory(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
-    if let Some(path) = working_path_in_copies(job, path) {
-        return in_sent_folder(scope, job, path);
+    if let Some(inside) = working_path_in_copies(job, path) {
+        scope.state.check_own_path(job, path)?;
+        return in_sent_folder(scope, job, inside);
     }
-    job.check_own_path(path)?;
+    job.check_shared_path(path)?;
     let path = join(working_directory(job), path);
     if path.starts_with('/') {
         return locate(scope, job, &path);

@@ -65,7 +65,8 @@ pub(super) async fn check_own_path(
     uid: &Uid,
     path: &str,
 ) -> Result<(), Status> {
-    let check = |state: &State| state.job(state.job_by_uid(uid)?)?.check_own_path(path).err();
+    let check =
+        |state: &State| state.check_own_path(state.job(state.job_by_uid(uid)?)?, path).err();
     match context.read(check).await? {
         Some(error) => Err(not_found(error.to_string())),
         None => Ok(()),

@@ -48,11 +48,13 @@ pub(super) async fn record_code(
             None => return Err(missing()),
         };
         let list = store.list(code.parse().map_err(|_| missing())?).map_err(internal)?;
+        let list = list.ok_or_else(missing)?;
         Ok(RecordCode {
             job: job.uid.clone(),
             code,
             commit: Some(request.commit).filter(|commit| !commit.is_empty()),
-            left_out: left_out(&list.ok_or_else(missing)?, request.left_out, request.more_left_out),
+            left_out: left_out(&list, request.left_out, request.more_left_out),
+            links_out: links_out(&list),
         })
     });
     let body = Body::RecordCode(Box::new(command.await??));
@@ -60,9 +62,8 @@ pub(super) async fn record_code(
     Ok(wire::RecordCodeReply {})
 }
 
-/// Returns those of the `paths` that a folder lacks, and its links to other places.
-fn left_out(list: &List, mut paths: Vec<String>, more: u64) -> LeftOut {
-    paths.retain(|path| list.get(Path::new(path)).is_none());
+fn links_out(list: &List) -> Vec<String> {
+    let mut paths = Vec::new();
     for entry in list.entries() {
         let EntryKind::Link(target) = &entry.kind else { continue };
         let target = Path::new(target);
@@ -71,6 +72,13 @@ fn left_out(list: &List, mut paths: Vec<String>, more: u64) -> LeftOut {
             paths.push(entry.path.display().to_string());
         }
     }
+    paths
+}
+
+/// Returns those of the `paths` that a folder lacks, and its links to other places.
+fn left_out(list: &List, mut paths: Vec<String>, more: u64) -> LeftOut {
+    paths.retain(|path| list.get(Path::new(path)).is_none());
+    paths.extend(links_out(list));
     let more = more.saturating_add(paths.len().saturating_sub(MAX_LEFT_OUT_PATHS) as u64);
     paths.truncate(MAX_LEFT_OUT_PATHS);
     LeftOut { paths, more }

@@ -22,6 +22,10 @@ impl Draft<'_> {
         let mut record = self.provenances.get(job).cloned().unwrap_or_default();
         self.release_value(record.left_out.take());
         record.left_out = self.share_value(&command.left_out);
+        self.release_value(record.links_out.take());
+        if !command.links_out.is_empty() {
+            record.links_out = self.share_value(&command.links_out);
+        }
         record.code = Some(command.code.clone());
         record.commit.clone_from(&command.commit);
         self.provenances.set(job, Some(record));
@@ -43,6 +47,7 @@ impl Draft<'_> {
         let Some(record) = self.provenances.get(job).cloned() else { return };
         self.release_value(record.left_out);
         self.release_value(record.software);
+        self.release_value(record.links_out);
         self.provenances.set(job, None);
     }
 

@@ -13,13 +13,19 @@ fn runs_share_a_value_until_the_last_of_them_is_deleted() {
     let jobs = ["a", "b"].map(|name| finish(&mut world, name, &Shape::ddp(0)));
     for job in [jobs[0], jobs[1], jobs[1]] {
         let job = world.state.job(job).unwrap().uid.clone();
-        let record = RecordCode { job, code: "c".into(), commit: None, left_out: left_out.clone() };
+        let record = RecordCode {
+            job,
+            code: "c".into(),
+            commit: None,
+            left_out: left_out.clone(),
+            links_out: vec!["data".into()],
+        };
         world.command(Body::RecordCode(Box::new(record)));
     }
     world.command(Body::ArchiveJobs(jobs.to_vec()));
 
     for job in jobs {
-        assert_eq!(world.state.tables().shared_values.len(), 1);
+        assert_eq!(world.state.tables().shared_values.len(), 2);
         assert_eq!(world.state.left_out(job), Some(left_out.clone()));
         world.command(Body::DeleteAll(vec![Owned::Job(job)]));
     }
