@@ -81,7 +81,7 @@ impl List {
     ///
     /// # Errors
     /// If a path is invalid, occurs twice, or has a parent that is not a directory.
-    pub(crate) fn new(mut entries: Vec<Entry>) -> Result<Self, Error> {
+    pub fn new(mut entries: Vec<Entry>) -> Result<Self, Error> {
         entries.sort_by(|left, right| left.path.cmp(&right.path));
         let mut directories = HashSet::from([Path::new("")]);
         let mut last = None;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use muster_client::{Client, api};
-use muster_folders::{List, Scan};
+use muster_folders::{EntryKind, List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
 use muster_model::run_record::{Code, Python, RunRecord, SoftwareSource};
@@ -166,9 +166,25 @@ async fn workspace(
     }
 
     // The coordinator has all files, so at most the list is sent.
-    let scan = List::decode(list).and_then(|list| Scan::with_links(&list, &directory, &paths));
+    let list = List::decode(list).and_then(|list| without_shared_paths(&list, record));
+    let scan = list.and_then(|list| Scan::with_links(&list, &directory, &paths));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
+}
+
+/// Removes the links into the run's own directory, through which a repetition would overwrite the
+/// results of later runs. Virtual environments stay, because a script may activate one.
+fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_folders::Error> {
+    let directory = JobOptions::of(&record.manifest).submit_dir;
+    let mut entries = list.entries().to_vec();
+    entries.retain(|entry| match (&entry.kind, directory) {
+        (EntryKind::Link(target), Some(directory)) => {
+            let target = Path::new(target);
+            !target.starts_with(directory) || target.join("pyvenv.cfg").exists()
+        }
+        _ => true,
+    });
+    List::new(entries)
 }
 
 fn inside(directory: &Path, path: &Path) -> Result<PathBuf, Failure> {
