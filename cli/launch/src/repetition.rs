@@ -67,7 +67,8 @@ pub fn build(
     if manifest["kind"] == "TrainJob" {
         changes.apply_to_train_job(&mut manifest["spec"]);
     } else {
-        for_each_template(&mut manifest["spec"], &mut |template| changes.apply(template));
+        // A Pod is its own template.
+        for_each_template(&mut manifest, &mut |template| changes.apply(template));
     }
     if let Some(directory) = JobOptions::of(&record.manifest).submit_dir {
         relocate(&mut manifest["spec"], directory, false);
