@@ -71,6 +71,9 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
         if is_plain { word.clone() } else { format!("'{word}'") }
     };
     let line = words.iter().map(quote).collect::<Vec<_>>().join(" ");
+    if line.contains(HIDDEN) {
+        facts.notes.push("parts of the command may be secret, and are not compared".into());
+    }
     facts.add(Section::Command, format!("{prefix}command"), line);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     for (name, value) in parameters_of_command(&words) {
@@ -114,7 +117,13 @@ fn without_secrets<'c>(command: impl Iterator<Item = &'c String>) -> Vec<String>
             _ => word.to_owned(),
         }
     };
-    command.map(|text| text.split(' ').map(&mut hide).collect::<Vec<_>>().join(" ")).collect()
+    let mut hide_word = |piece: &str| match piece.trim_end() {
+        "" | "\\" => piece.to_owned(),
+        word => hide(word) + &piece[word.len()..],
+    };
+    command
+        .map(|it| it.split_inclusive(char::is_whitespace).map(&mut hide_word).collect())
+        .collect()
 }
 
 fn add_software(facts: &mut Facts, software: Option<&Software>) {
