@@ -64,12 +64,11 @@ impl FolderCache {
         Ok(&self.store.marked("folders")? | &self.held()?)
     }
 
-    /// The paths and sizes of a folder's list and parts.
-    fn files(&self, folder: Digest) -> Result<Vec<(PathBuf, u64)>, Error> {
+    /// The digests and sizes of a folder's list and parts.
+    fn files(&self, folder: Digest) -> Result<Vec<(Digest, u64)>, Error> {
         let Some(list) = self.store.list(folder)? else { return Ok(Vec::new()) };
         let list_size = fs::metadata(self.store.part_path(folder)).map_or(0, |file| file.len());
-        let parts = list.parts().chain([(folder, list_size)]);
-        Ok(parts.map(|(part, size)| (self.store.part_path(part), size)).collect())
+        Ok(list.parts().chain([(folder, list_size)]).collect())
     }
 }
 
@@ -95,25 +94,38 @@ impl Cache for FolderCache {
     }
 
     fn evict(&self, ids: &[String]) -> io::Result<()> {
+        if self.when_busy == WhenBusy::Skip && self.lock(WhenBusy::Skip)?.is_none() {
+            return Ok(());
+        }
+
+        // Lists never change, so transfers need not wait while those of thousands of runs are read.
+        let victims: HashSet<Digest> = ids.iter().filter_map(|id| id.parse().ok()).collect();
+        let mut needed = HashSet::new();
+        let mut read = &self.folders()? - &victims;
+        read.retain(|folder| {
+            let files = self.files(*folder).unwrap_or_default();
+            needed.extend(files.iter().map(|(part, _)| *part));
+            !files.is_empty()
+        });
+
         let Some(_lock) = self.lock(self.when_busy)? else { return Ok(()) };
         self.store.drop_copies();
         let held = self.held()?;
-        for folder in ids.iter().filter_map(|id| id.parse().ok()) {
-            if !held.contains(&folder) {
-                let _ = fs::remove_file(self.store.marker_path(folder));
-            }
+        for folder in &victims - &held {
+            let _ = fs::remove_file(self.store.marker_path(folder));
         }
 
-        let mut needed = HashSet::new();
-        for folder in self.folders()? {
+        for folder in &self.folders()? - &read {
             match self.files(folder) {
-                Ok(files) => needed.extend(files.into_iter().map(|(path, _)| path)),
+                Ok(files) => needed.extend(files.into_iter().map(|(part, _)| part)),
                 // Any part may belong to this folder.
                 Err(Error::Io { source, .. }) if held.contains(&folder) => return Err(source),
                 Err(_) => {}
             }
         }
 
+        let needed: HashSet<PathBuf> =
+            needed.into_iter().map(|it| self.store.part_path(it)).collect();
         for (path, _) in files_below(&self.store.root().join("parts")) {
             if !needed.contains(&path) {
                 let _ = fs::remove_file(path);

@@ -14,6 +14,9 @@ use super::in_use;
 use crate::caches::folders_limit;
 use crate::models;
 
+/// An eviction reads the list of every recorded run, so it frees this share of the limit at once.
+const HEADROOM_PERCENT: u64 = 10;
+
 /// Why the store cannot be shrunk.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EvictionError {
@@ -53,10 +56,16 @@ impl Evictor {
             // Versions have a limit of their own. If they counted here, they would leave no room
             // for a folder between its upload and the submission of its job.
             let limit = folders_limit(store.root()).unwrap_or(u64::MAX);
+            let headroom = limit / 100 * HEADROOM_PERCENT;
             let limit = limit.saturating_add(models::stored_bytes(&state));
             let mut in_use = in_use(&state);
             in_use.extend(arriving);
-            muster_disk::shrink(&FolderCache { store, in_use, when_busy: WhenBusy::Skip }, limit)
+            let cache = FolderCache { store, in_use, when_busy: WhenBusy::Skip };
+            if cache.usage() <= limit {
+                cache.remove_leftovers();
+                return Ok(());
+            }
+            muster_disk::shrink(&cache, limit - headroom)
         });
         Ok(shrinking.await.map_err(io::Error::other)??)
     }

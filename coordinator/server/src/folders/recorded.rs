@@ -13,9 +13,11 @@ use crate::caches::folders_limit;
 
 /// A member that starts looks at the code of this many runs.
 const RECENT_RUNS: usize = 200;
+/// Most trials and steps have no code, and the search is repeated every second.
+const MAX_SEARCHED: usize = 2000;
 
 pub(super) fn recent(state: &State) -> HashSet<Digest> {
-    let records = state.tables().provenances.iter().rev();
+    let records = state.tables().provenances.iter().rev().take(MAX_SEARCHED);
     records.filter_map(|(_, record)| record.code.as_ref()?.parse().ok()).take(RECENT_RUNS).collect()
 }
 
