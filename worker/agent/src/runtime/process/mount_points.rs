@@ -32,6 +32,7 @@ static RECORD_LOCK: Mutex<()> = Mutex::new(());
 enum Found {
     FileSystem,
     EmptyDirectory,
+    Nothing,
     Other,
     /// The agent may not look, as below a home with `root_squash`.
     Unknown,
@@ -91,14 +92,19 @@ fn check(file: &Path, paths: &BTreeSet<PathBuf>, is_restart: bool) -> io::Result
     let before: BTreeSet<PathBuf> =
         parse_optional(file, |bytes| serde_json::from_slice(bytes))?.unwrap_or_default();
     let mut known = before.clone();
-    for (path, found) in found {
+    let lacks_files_below = |top: &Path| {
+        found.iter().any(|(path, found)| *found == Found::Nothing && path.starts_with(top))
+    };
+    for &(path, found) in &found {
         match found {
             Found::FileSystem if known.len() < MAX_MOUNT_POINTS => _ = known.insert(path.clone()),
             Found::FileSystem | Found::Unknown => {}
+            // Forgetting the path would release the restarts that wait for it.
+            Found::Other | Found::Nothing if !is_restart && lacks_files_below(path) => {}
             // A new job shows that the path has another use now.
             Found::Other if !is_restart => _ = known.remove(path),
             _ if known.contains(path) => return Ok(Some(path.clone())),
-            Found::EmptyDirectory | Found::Other => {}
+            Found::EmptyDirectory | Found::Nothing | Found::Other => {}
         }
     }
 
@@ -115,7 +121,30 @@ fn look_at(path: &Path) -> Found {
     match (device_of(path), device_of(path.parent().unwrap_or(path))) {
         (Ok(Some(own)), Ok(Some(parent))) if own != parent => Found::FileSystem,
         (Err(error), _) if error.kind() == io::ErrorKind::PermissionDenied => Found::Unknown,
+        (Err(_), _) => Found::Nothing,
         _ if is_empty => Found::EmptyDirectory,
         _ => Found::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_point_is_forgotten_only_when_a_new_job_finds_its_files_there() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join(RECORD_FILE);
+        let home = root.path().join("home");
+        fs::create_dir_all(home.join("local")).unwrap();
+        fs::write(&file, serde_json::to_vec(&[&home]).unwrap()).unwrap();
+        let awaited = |name: &str, is_restart| {
+            check(&file, &[home.clone(), home.join(name)].into(), is_restart).unwrap()
+        };
+
+        assert_eq!(awaited("remote", false), None);
+        assert_eq!(awaited("remote", true).as_ref(), Some(&home));
+        assert_eq!(awaited("local", false), None);
+        assert_eq!(awaited("local", true), None);
     }
 }
