@@ -72,6 +72,10 @@ enum Error {
     Certificate(PathBuf),
     #[error("its agent was not started by `muster nodes add` or a unit; stop it, and try again")]
     ForeignAgent,
+    #[error("its unit muster-agent runs an agent that does not use {}; stop that first", .0.display())]
+    ForeignUnit(PathBuf),
+    #[error("its unit muster-agent would ignore the options; add $MUSTER_OPTIONS to its ExecStart")]
+    IgnoredOptions,
     #[error("its systemd is too old to restart this agent while jobs run; drain the node first")]
     OldSystemd,
     #[error("{program} has failed: {output}")]
@@ -141,13 +145,14 @@ fn install(request: &Request) -> Result<Report, Error> {
 
     let settings = Settings::read(&layout.settings)?.with(&request.servers, &request.options);
     let is_new = layout.node_name(&request.cluster)?.is_none();
+    let manager = Manager::choose();
+    manager.check_unit(&layout, &request.options)?;
     if is_new {
         join(&own_program, &layout, &settings, &request.token)?;
     }
     let node = layout.node_name(&request.cluster)?;
     let node = node.ok_or_else(|| Error::Certificate(layout.data.clone()))?;
 
-    let manager = Manager::choose();
     let mut changes = Changes::default();
     changes.replace_program(&layout.program, &own_program);
     changes.write(&layout.settings, settings.text())?;

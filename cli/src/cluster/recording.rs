@@ -28,6 +28,8 @@ use crate::target::is_job;
 const SWITCH: &str = "MUSTER_RECORD";
 /// How many names of files that were left out are sent.
 const MAX_PATHS: usize = 2000;
+/// Stands for what a sent folder lacks, if that has not been listed.
+const UNKNOWN_PATHS: &str = "ignored files";
 
 /// The code of the jobs of one submission.
 #[derive(Debug, Default)]
@@ -135,14 +137,17 @@ impl Recording {
                 "warning: despite --no-record, the cluster keeps the folder that is sent",
             );
         }
-        if !is_enabled(options) {
-            return Self::default();
-        }
+        let is_enabled = is_enabled(options);
 
         let mut projects = Vec::new();
         for mut project in self.0 {
-            if !is_project(&project.directory) {
-                if !project.is_sent {
+            if !is_enabled || !is_project(&project.directory) {
+                if project.is_sent {
+                    // The coordinator has the folder, and must know which of its paths are shared.
+                    project.request.commit.clear();
+                    project.request.left_out = vec![UNKNOWN_PATHS.into()];
+                    projects.push(project);
+                } else if is_enabled {
                     print_message("code: not recorded in a home directory or a public one");
                 }
                 continue;
@@ -185,7 +190,7 @@ impl Project {
         let mut left_out = if self.is_sent {
             // The job has its code in any case.
             let paths = in_background(move || Scan::doubtful_paths(&root)).await;
-            paths.unwrap_or_else(|_| vec!["ignored files".into()])
+            paths.unwrap_or_else(|_| vec![UNKNOWN_PATHS.into()])
         } else {
             let name = Digest::of(root.as_os_str().as_encoded_bytes()).digits();
             let cache = data_dir(global)?.join("folders").join(format!("{name}.sources"));

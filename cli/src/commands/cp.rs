@@ -254,7 +254,8 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
-            "{0} {1}; `muster cp {0}:PATH` copies from a shared folder",
+            "{0} {1}; until a later run replaces it, `muster cp {0}:PATH` copies from a shared \
+             folder",
             job.name,
             written::NO_OUTPUTS
         ))

@@ -77,6 +77,28 @@ impl Manager {
         Ok(())
     }
 
+    /// Refuses a unit of the owner's own that does not fit this installation.
+    pub(super) fn check_unit(self, layout: &Layout, options: &[String]) -> Result<(), Error> {
+        if self == Self::None {
+            return Ok(());
+        }
+        if self.systemctl(&["is-active", UNIT]).is_ok() && !has_agent(&layout.data) {
+            return Err(Error::ForeignUnit(layout.data.clone()));
+        }
+
+        let command = self.property("ExecStart")?;
+        if !options.is_empty() && !command.is_empty() && !command.contains("MUSTER_OPTIONS") {
+            return Err(Error::IgnoredOptions);
+        }
+        Ok(())
+    }
+
+    /// Returns a setting of the unit, which is empty if there is no such unit or setting.
+    fn property(self, name: &str) -> io::Result<String> {
+        let output = self.command(&["show", "--value", "--property", name, UNIT]).output()?;
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+
     /// Before version 254, systemd cannot start a unit while processes run in its subgroups, as the
     /// ranks of an agent without root do.
     pub(super) fn check_restart(self) -> Result<(), Error> {
@@ -86,9 +108,7 @@ impl Manager {
             return Ok(());
         }
 
-        let property = ["show", "--value", "--property=DelegateSubgroup", UNIT];
-        let subgroup = Command::new("systemctl").args(property).output()?.stdout;
-        if subgroup.trim_ascii().is_empty() { Err(Error::OldSystemd) } else { Ok(()) }
+        if self.property("DelegateSubgroup")?.is_empty() { Err(Error::OldSystemd) } else { Ok(()) }
     }
 
     /// Starts the agent in place of the one that runs, whose ranks go on.
@@ -145,9 +165,13 @@ impl Manager {
     }
 
     fn systemctl(self, arguments: &[&str]) -> Result<(), Error> {
+        run_command("systemctl", &mut self.command(arguments))
+    }
+
+    fn command(self, arguments: &[&str]) -> Command {
         let mut command = Command::new("systemctl");
         command.args((self == Self::UserUnit).then_some("--user")).args(arguments);
-        run_command("systemctl", &mut command)
+        command
     }
 }
 

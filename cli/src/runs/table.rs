@@ -28,9 +28,9 @@ pub(crate) async fn print(
     name: Option<&str>,
     format: Format,
 ) -> Result<(), Failure> {
-    let listing = list(client, global, Filter { name, max_ended: None });
+    let listing = list(client, global, Filter::default());
     let mut runs = Spinner::show_during("listing", listing).await?;
-    runs.retain(|run| name.is_some() || is_shown(run));
+    runs.retain(|run| name.map_or_else(|| is_shown(run), |name| is_named(run, name)));
     match format {
         Format::Table | Format::Wide if runs.is_empty() => print_message("nothing found"),
         Format::Table | Format::Wide => print_rows(&table(&runs, format)),
@@ -63,6 +63,12 @@ pub(crate) async fn print_jobs_and_runs(
     }
     print_rows(&table(&runs, options.format));
     Ok(())
+}
+
+/// The runs of `train` include those that became `train-2` because it was still running.
+fn is_named(run: &Run, name: &str) -> bool {
+    let program = run.job.as_ref().and_then(|job| job.program.as_deref());
+    run.record.name == name || program == Some(name)
 }
 
 /// A manifest that has run only once appears only among the jobs.

@@ -90,7 +90,10 @@ impl Inputs<'_> {
             if let EnvSource::Key { source, .. } = &variable.source {
                 self.add_object(source);
             }
-            if variable.name == "MUSTER_RESUME_FROM" {
+            // This is a JSON list of paths. A relative one was sent with the code.
+            if variable.name == "MUSTER_RESUME_FROM"
+                && matches!(&variable.source, EnvSource::Value(paths) if paths.contains("\"/"))
+            {
                 self.unrecorded.insert("the checkpoint from which it started".into());
             }
         }

@@ -6,6 +6,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use muster_model::annotations::JobOptions;
 use muster_model::{GangPhase, JobId, JobKey, JobName, JobPhase, Reason, RunNumber};
 use serde_json::Value;
 
@@ -51,12 +52,22 @@ impl Job {
     /// If an earlier run has shared the path with them. Its `/tmp` is its own, and so is its
     /// checkpoint folder, whose name has the start of its uid.
     pub fn check_shared_path(&self, path: &str) -> Result<(), SharedDirectory> {
-        let short_uid = self.uid.0.split('-').next().unwrap_or_default();
-        let is_own = path == "/tmp" || path.starts_with("/tmp/") || path.contains(short_uid);
-        if self.key.is_earlier_run() && !is_own {
+        if self.key.is_earlier_run() && !self.always_owns(path) {
             return Err(SharedDirectory(self.key.name.clone()));
         }
         Ok(())
+    }
+
+    fn always_owns(&self, path: &str) -> bool {
+        let short_uid = self.uid.0.split('-').next().unwrap_or_default();
+        path == "/tmp" || path.starts_with("/tmp/") || path.contains(short_uid)
+    }
+
+    /// The name that the jobs of one program of `muster run` share, if it runs in place.
+    fn program_in_place(&self) -> Option<String> {
+        let manifest: Value = serde_json::from_str(&self.manifest).ok()?;
+        let program = JobOptions::of(&manifest).run?;
+        (!self.has_private_workspace()).then(|| program.to_owned())
     }
 }
 
@@ -84,6 +95,36 @@ impl State {
         let inside = in_folder(job, path);
         let is_linked = self.links_out(job.id).iter().any(|link| inside.starts_with(link));
         if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
+    }
+
+    /// Checks a path of a current job that was asked for by `name`. The job's plain name stands for
+    /// its folder as it is now, and that of its run for its own files.
+    ///
+    /// # Errors
+    /// If the same program has run in that folder beside the run, or after it.
+    pub fn check_path_of_run(
+        &self,
+        job: &Job,
+        name: &str,
+        path: &str,
+    ) -> Result<(), SharedDirectory> {
+        if RunNumber::split(name).1.is_none() || job.always_owns(path) {
+            return Ok(());
+        }
+        let Some(program) = job.program_in_place() else { return Ok(()) };
+
+        for (id, other) in self.tables().jobs.iter() {
+            let ended = self.status(*id).and_then(|status| status.completed);
+            if *id != job.id
+                && other.key.namespace == job.key.namespace
+                && other.submit_dir == job.submit_dir
+                && ended.is_none_or(|ended| ended > job.created)
+                && other.program_in_place().as_ref() == Some(&program)
+            {
+                return Err(SharedDirectory(job.key.name.with_run(job.run_number())));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the key of a job, without unpacking it from the archive.

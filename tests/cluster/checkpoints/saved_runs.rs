@@ -301,3 +301,22 @@ fn printing_to_a_full_disk_fails_and_printing_to_a_closed_pipe_does_not() {
         assert!(run(writer.into()).status.success(), "{line}");
     }
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_run_that_started_from_a_checkpoint_is_repeated_only_with_it() {
+    let project = Project::new();
+    project.train("", "small 2").ok();
+    let folder = project.folder_of("train");
+    project.train("", "big 2").ok();
+    let resumed = project.train("--resume train@1", "small 4").ok();
+
+    let repeat = |options: &[&str]| {
+        let mut command = project.instance.command(&["run", "--from", "train"]);
+        command.args(options).current_dir(folder.ancestors().nth(2).unwrap());
+        muster_tests::Outcome::of(command.output().unwrap())
+    };
+    let refused = repeat(&[]);
+    let (_, path) = refused.stderr.split_once("add --share ").expect(&refused.stderr);
+    assert_eq!(progress(&repeat(&["--share", path.trim()]).ok()), progress(&resumed));
+}

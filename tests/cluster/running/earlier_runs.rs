@@ -12,6 +12,10 @@ fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
     for rate in ["3", "2", "1"] {
         project.run(&["--image", "busybox", "--", "sh", "fit.sh", "--rate", rate]).ok();
     }
+    for volume in ["typo@1:/in", "job://fit:/in"] {
+        let refused = project.run(&["--name", "fit", "--volume", volume, "--", "sh", "fit.sh"]);
+        assert!(refused.code != 0 && !refused.stderr.contains("replacing"), "{refused:#?}");
+    }
     project.instance.kill(Role::Up);
     project.instance.start(Role::Up);
     project.instance.wait_for_node();
@@ -92,4 +96,20 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
     ] {
         assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
     }
+}
+
+#[test]
+fn a_run_in_place_is_not_given_the_files_of_one_beside_it() {
+    let project = Project::new("fit.sh", "echo $1 > model; echo written; sleep $1");
+    project.run(&["-d", "--cpus", "0.1", "--image", "busybox", "--", "sh", "fit.sh", "600"]).ok();
+    project.instance.wait_for_logs("fit", "written", 1);
+    let target = project.folder.join("copy").display().to_string();
+    let copy = |source| project.instance.muster(&["cp", source, &target]);
+    copy("fit@1:model").ok();
+
+    project.run(&["--cpus", "0.1", "--image", "busybox", "--", "sh", "fit.sh", "0"]).ok();
+    assert!(copy("fit@1:model").stderr.contains("later runs may have replaced"));
+    copy("fit:model").ok();
+    assert!(project.instance.muster(&["get", "runs", "fit"]).ok().stdout.contains("fit-2@1"));
+    project.instance.muster(&["delete", "fit"]).ok();
 }

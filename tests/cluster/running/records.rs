@@ -214,11 +214,13 @@ fn a_repeated_pod_takes_options() {
 }
 
 #[test]
-fn a_comparison_hides_the_secrets_of_a_script_and_says_so() {
+fn a_comparison_hides_the_secrets_of_a_script_and_shows_that_they_differ() {
     let project = Project::new("fit.sh", "");
     let script = "true\nTOKEN=swordfish sh fit.sh --api-key \\\n  swordfish";
-    project.run(&["--name", "fit", "--image", "busybox", "--", "sh", "-c", script]).ok();
-    let compared = muster(&project, "diff fit fit -o json").ok().stdout;
+    for script in [script, &format!("{script}2")] {
+        project.run(&["--name", "fit", "--image", "busybox", "--", "sh", "-c", script]).ok();
+    }
+    let compared = muster(&project, "diff fit@1 fit").ok().stdout;
     assert!(!compared.contains("swordfish"), "{compared}");
-    assert_has(&compared, &["may be secret, and are not compared"]);
+    assert_has(&compared, &["command", "(hidden:"]);
 }

@@ -40,6 +40,9 @@ fn earlier_runs_are_read_resumed_and_pruned() {
     assert!(run(&cluster, "logs train --previous").stdout.contains("trained 2"));
     run(&cluster, "cp job://train@1 ../first");
     assert_eq!(cluster.shell("cat ../first/model-?").ok().stdout, "33");
+    run(&cluster, "model add net train@1");
+    run(&cluster, "cp net@1 ../net");
+    assert_eq!(cluster.read("../net/1"), "3");
     let mounted = "run --rm --image busybox --volume job://train@2:/in -- cat /in/model-1";
     assert_eq!(run(&cluster, mounted).stdout, "[worker-0] 2\n");
 
@@ -57,8 +60,12 @@ fn earlier_runs_are_read_resumed_and_pruned() {
     assert!(run(&cluster, "disk -o wide").stdout.contains("outputs/train@1"));
     let careful = run(&cluster, "disk prune");
     assert!(careful.stderr.contains("with outputs, such as train@1"), "{careful:#?}");
+    run(
+        &cluster,
+        "run -d --after failure:train --image busybox --volume job://train@2:/in -- true",
+    );
     let pruned = run(&cluster, "disk prune --outputs");
     assert!(pruned.stdout.contains("train@1 deleted"), "{pruned:#?}");
     assert!(pruned.stderr.contains("model-0"), "{pruned:#?}");
-    run(&cluster, "get train");
+    run(&cluster, "get jobs train train@2");
 }

@@ -5,7 +5,7 @@ set -eu
 umask 022
 cd "$1"
 
-packages=systemd-sysv,udev,dbus,dbus-user-session,libpam-systemd,kmod,procps
+packages=systemd-sysv,udev,dbus,dbus-user-session,libpam-systemd,kmod,procps,polkitd
 packages=$packages,linux-image-cloud-amd64,openssh-server,nfs-kernel-server
 source=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
 eatmydata mmdebstrap --quiet --variant=essential --include=$packages,passwd,mount,login trixie tree "$source"

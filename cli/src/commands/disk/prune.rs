@@ -31,18 +31,25 @@ enum Outcome {
     /// One of its nodes has not said what it has.
     MayHaveOutputs,
     HasPin,
+    MayBeMounted,
 }
 
 pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failure> {
     let client = &connect(global)?;
     let selected = Spinner::show_during("selecting", select(client, global, args)).await?;
     if selected.is_empty() {
-        print_message("nothing found");
+        print_message("no earlier run is selected; `muster get runs` lists the runs");
     }
 
     let format = args.output.output;
     let is_text = !matches!(format, Format::Json | Format::Yaml);
+    let mounted = &mounted_jobs(client, global, args).await?;
     let pruning = selected.into_iter().map(|job| async move {
+        // A job may have mounted the run while that still had the plain name.
+        let names = [job.name.as_str(), RunNumber::split(&job.name).0];
+        if names.iter().any(|name| mounted.contains(&(job.namespace.clone(), (*name).to_owned()))) {
+            return Ok((job, Outcome::MayBeMounted));
+        }
         Box::pin(prune(client, args, &job)).await.map(|outcome| (job, outcome))
     });
     let mut pruning = stream::iter(pruning).buffered(MAX_IN_FLIGHT);
@@ -73,6 +80,7 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
             Outcome::HasOutputs => ("with outputs", "--outputs"),
             Outcome::MayHaveOutputs => ("whose nodes have not listed their files", "--outputs"),
             Outcome::HasPin => ("with a pinned checkpoint", "`muster delete`"),
+            Outcome::MayBeMounted => ("that an unfinished job may mount", "`muster delete`"),
         };
         let count = counted(names.len(), "run");
         let first = &names[0];
@@ -84,12 +92,36 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
     Ok(ExitCode::SUCCESS)
 }
 
+fn list_request(global: &Global, args: &Prune) -> api::ListRequest {
+    let namespace = if args.all_namespaces { String::new() } else { global.namespace.clone() };
+    api::ListRequest { namespace, ..runs::request(global) }
+}
+
+/// Returns the namespaces and names of the jobs whose files unfinished jobs refer to.
+async fn mounted_jobs(
+    client: &Client,
+    global: &Global,
+    args: &Prune,
+) -> Result<BTreeSet<(String, String)>, Failure> {
+    let request =
+        api::ListRequest { max_ended: Some(0), skip_owned: false, ..list_request(global, args) };
+    let mut mounted = BTreeSet::new();
+    for job in client.list(request).await?.items {
+        let namespace = job.r#ref.unwrap_or_default().namespace;
+        // Each kind has its addresses in other fields.
+        let manifest = String::from_utf8_lossy(&job.json);
+        for address in ["job://", "checkpoint://"].iter().flat_map(|it| manifest.split(it).skip(1))
+        {
+            let name = address.split(['/', ':', '"']).next().unwrap_or_default();
+            mounted.insert((namespace.clone(), name.to_owned()));
+        }
+    }
+    Ok(mounted)
+}
+
 /// Returns the earlier runs that the options select, the oldest first.
 async fn select(client: &Client, global: &Global, args: &Prune) -> Result<Vec<api::Ref>, Failure> {
-    let mut request = api::ListRequest { refs_only: true, ..runs::request(global) };
-    if args.all_namespaces {
-        request.namespace.clear();
-    }
+    let mut request = api::ListRequest { refs_only: true, ..list_request(global, args) };
     let all = earlier_runs(client, request.clone()).await?;
     request.ended_ms_ago = args.older_than.map(|age| Millis::from(age).0);
     let old = earlier_runs(client, request).await?;

@@ -10,7 +10,7 @@ use muster_client::{Client, api};
 use muster_controllers::model_versions::check_name;
 use muster_disk::human_size;
 use muster_kinds::models::{Catalog, CopyState};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, RunNumber};
 
 use super::args::AddVersion;
 use super::show::{StoredModel, fetch};
@@ -32,7 +32,13 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
         check_name(word).map_err(|error| Failure::usage(error.to_string()))?;
     }
     let source = match Source::parse(&args.source)? {
-        Source::Address(_) => Source::parse(&with_scheme(global, &args.source).await?)?,
+        Source::Address(_) => {
+            let address = with_scheme(global, &args.source).await?;
+            // Like the name of a job, that of a run stands for its latest checkpoint.
+            let is_run = RunNumber::split(&args.source).1.is_some()
+                && address == format!("job://{}", args.source);
+            Source::parse(&if is_run { format!("checkpoint://{}", args.source) } else { address })?
+        }
         local @ Source::Local(_) => local,
     };
     let client = connect(global)?;

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_client::{Client, api};
+use muster_kinds::models::Catalog;
 use muster_launch::attachments::Attachments;
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::submit::{ApplyOptions, code_of, refused, submit};
+use crate::commands::model::show::find;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
@@ -67,7 +69,12 @@ pub(super) async fn create(
         });
         if create_if_missing(client, job, "--volume", &claim).await? {
             print_message(format!("created the claim {name}"));
-            if attachments.only_reads(name) {
+            if let Ok(Some(_)) = find(client, Catalog::DataSets, &job.namespace, name).await {
+                print_message(format!(
+                    "warning: this job mounts an empty claim; for the data set {name}, write \
+                     --volume {name}@VERSION:PATH, and run `muster delete pvc {name}`"
+                ));
+            } else if attachments.only_reads(name) {
                 print_message(format!(
                     "warning: the read-only claim {name} did not exist; if the name is mistyped, \
                      remove it with `muster delete pvc {name}`"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_folders::Digest;
 use muster_launch::shell::shell_line;
-use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE};
+use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE, MOUNTS_VARIABLE};
 use serde_json::Value;
 
 use crate::commands::checkpoints::saved::DescribedRun;
@@ -13,8 +13,10 @@ use crate::runs::record::unescape;
 
 /// Lists the checkpoints of another job from which a job's trainings start, as a JSON array.
 pub(super) const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";
-/// A correction of the script changes the commit, and not the configuration.
-const IGNORED_VARIABLES: [&str; 3] = [COMMIT_VARIABLE, DIRTY_VARIABLE, RESUME_FROM_VARIABLE];
+/// A correction of the script changes the commit, and not the configuration. The mounts are set by
+/// the node, so no manifest has them.
+const IGNORED_VARIABLES: [&str; 4] =
+    [COMMIT_VARIABLE, DIRTY_VARIABLE, RESUME_FROM_VARIABLE, MOUNTS_VARIABLE];
 
 /// The commands and the variables of a job's containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -112,14 +112,9 @@ impl EarlierRun {
     /// Returns the variable that names the checkpoints of another job from which this one started,
     /// if they are still there. Its trainings need them until they have saved their own.
     pub(super) fn inherited(&self) -> Option<(String, String)> {
-        let path = "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0/env";
-        let mut variables = self.manifest.pointer(path)?.as_array()?.iter();
-        let variable = variables.find(|variable| variable["name"] == RESUME_FROM_VARIABLE)?;
-        let value = variable["value"].as_str()?;
-
-        let paths: Vec<PathBuf> = serde_json::from_str(value).ok()?;
+        let paths = initial_checkpoints(&self.manifest)?;
         let exist = paths.iter().all(|path| path.is_absolute() && path.is_dir());
-        exist.then(|| (RESUME_FROM_VARIABLE.to_owned(), value.to_owned()))
+        exist.then(|| (RESUME_FROM_VARIABLE.to_owned(), serde_json::json!(paths).to_string()))
     }
 
     /// Waits until the ranks have stopped, and checks that there is something to continue from.
@@ -207,6 +202,14 @@ impl EarlierRun {
         }
         Ok(())
     }
+}
+
+/// Returns the checkpoints of another job from which a job has started.
+pub(super) fn initial_checkpoints(manifest: &Value) -> Option<Vec<PathBuf>> {
+    let path = "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0/env";
+    let mut variables = manifest.pointer(path)?.as_array()?.iter();
+    let variable = variables.find(|variable| variable["name"] == RESUME_FROM_VARIABLE)?;
+    serde_json::from_str(variable["value"].as_str()?).ok()
 }
 
 /// Returns the refusal to use the checkpoints of an active job.

@@ -15,6 +15,7 @@ use muster_shim::installed::{SearchPath, python_at};
 use serde_json::Value;
 
 use super::args::Run;
+use super::earlier_run::initial_checkpoints;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
 use crate::args::{Format, Global};
@@ -165,11 +166,31 @@ async fn workspace(
         paths = share.iter().map(|path| inside(&directory, path)).collect::<Result<_, _>>()?;
     }
 
+    check_initial_checkpoints(record, &paths)?;
+
     // The coordinator has all files, so at most the list is sent.
     let list = List::decode(list).and_then(|list| without_shared_paths(&list, record));
     let scan = list.and_then(|list| Scan::with_links(&list, &directory, &paths));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
+}
+
+/// Refuses a run that has started from a checkpoint in its directory, unless that is `shared`.
+fn check_initial_checkpoints(record: &RunRecord, shared: &[PathBuf]) -> Result<(), Failure> {
+    let Some(directory) = JobOptions::of(&record.manifest).submit_dir else { return Ok(()) };
+    for checkpoint in initial_checkpoints(&record.manifest).unwrap_or_default() {
+        if let Ok(path) = checkpoint.strip_prefix(directory)
+            && !shared.iter().any(|shared| path.starts_with(shared))
+        {
+            return Err(Failure::usage(format!(
+                "{} started from a checkpoint, which is not recorded; in a folder that has it, add \
+                 --share {}",
+                record.name,
+                printable(&path.parent().unwrap_or(path).to_string_lossy())
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Removes the links into the run's own directory, through which a repetition would overwrite the

@@ -99,6 +99,15 @@ pub(super) async fn create_as(
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
             NameHolder::Ended(..) if training.scheduling.depends_on(&job.name) => {}
+            NameHolder::Ended(..) if training.attachments.mounts_job(&job.name) => {
+                if explicit_name.is_some() {
+                    return Err(Failure::usage(format!(
+                        "--volume job://{0} would name this run itself; choose another --name, or \
+                         mount a run that `muster get runs {0}` lists",
+                        job.name
+                    )));
+                }
+            }
             NameHolder::Ended(run, _)
                 if explicit_name.is_none() && must_stay(client, global, &run, start).await? =>
             {

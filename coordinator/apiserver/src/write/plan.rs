@@ -58,7 +58,14 @@ impl Planner<'_> {
             (Change::Create(_), Some(old)) if old.is_deleting => {
                 Err(Refusal::BeingDeleted { uid: old.uid })
             }
-            (Change::Create(_), Some(old)) if !is_builtin(&old) || resource.keeps_shipped() => {
+            (Change::Create(new), Some(old)) if !is_builtin(&old) || resource.keeps_shipped() => {
+                // Clients replace a job that has stopped, so first check the one that would follow.
+                let status = self.state.job_by_uid(&old.uid).and_then(|id| self.state.status(id));
+                if status.is_some_and(|it| {
+                    it.phase.is_final() || it.phase == muster_model::JobPhase::Suspended
+                }) {
+                    self.create(write, new, context)?;
+                }
                 Err(Refusal::Exists { uid: old.uid })
             }
             (_, Some(old)) if is_builtin(&old) && resource.keeps_shipped() => Err(Refusal::Shipped),
@@ -111,7 +118,7 @@ impl Planner<'_> {
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
         if let Admission::Job(job) = &mut admission {
-            warnings.extend(mounts::locate(self.state, self.options.user.as_ref(), job)?);
+            warnings.extend(mounts::locate(self.state, self.options.user.as_ref(), job, None)?);
             warnings.extend(self.gpu_warning(job, resource));
             warnings.extend(self.state.claim_warnings(&job.key.namespace, &job.gang));
         }
@@ -229,7 +236,8 @@ impl Planner<'_> {
         if let Admission::Job(job) = &mut admission
             && !resource.keeps_gang(&old.manifest, &job.manifest)
         {
-            warnings.extend(mounts::locate(self.state, user.as_ref(), job)?);
+            let earlier = old.job.as_ref().map(|job| &job.gang);
+            warnings.extend(mounts::locate(self.state, user.as_ref(), job, earlier)?);
         }
 
         let changes_inputs = super::owner::changes_inputs(

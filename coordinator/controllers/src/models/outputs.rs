@@ -91,7 +91,9 @@ pub(super) fn checkpoint(
 }
 
 pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
-    in_working_directory(scope, find_job(scope, name)?, path)
+    let job = find_job(scope, name)?;
+    scope.state.check_path_of_run(job, name, path)?;
+    in_working_directory(scope, job, path)
 }
 
 /// Locates a folder that rank 0 of a job may still write to.

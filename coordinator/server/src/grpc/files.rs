@@ -49,7 +49,8 @@ pub(super) async fn files(
 
     permission?;
     if let Some(files) = request.files.as_ref().filter(|files| !files.written) {
-        super::outputs::check_own_path(context, &Uid(request.job_uid.clone()), &files.path).await?;
+        super::outputs::check_own_path(context, &Uid(request.job_uid.clone()), &name, &files.path)
+            .await?;
     }
 
     let has_started = request.generation > 0;

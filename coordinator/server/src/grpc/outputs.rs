@@ -41,13 +41,14 @@ pub(super) async fn ask(
 ) -> Result<Chunks, Status> {
     let caller = caller(&request)?;
     let wire::AskOutputsRequest { job, uid, node, question } = request.into_inner();
-    let found = look_up(context, caller, job.unwrap_or_default()).await?;
+    let job = job.unwrap_or_default();
+    let found = look_up(context, caller, job.clone()).await?;
     if found.uid.0 != uid {
         return Err(not_found("the job has been replaced by another of its name".to_owned()));
     }
 
     if let Some(path) = question.as_ref().and_then(|question| question.path.as_ref()) {
-        check_own_path(context, &found.uid, &String::from_utf8_lossy(path)).await?;
+        check_own_path(context, &found.uid, &job.name, &String::from_utf8_lossy(path)).await?;
     }
 
     let mut nodes = found.nodes.nodes.iter();
@@ -63,10 +64,16 @@ pub(super) async fn ask(
 pub(super) async fn check_own_path(
     context: &ApiContext,
     uid: &Uid,
+    name: &str,
     path: &str,
 ) -> Result<(), Status> {
-    let check =
-        |state: &State| state.check_own_path(state.job(state.job_by_uid(uid)?)?, path).err();
+    let check = |state: &State| {
+        let job = state.job(state.job_by_uid(uid)?)?;
+        state
+            .check_own_path(job, path)
+            .and_then(|()| state.check_path_of_run(job, name, path))
+            .err()
+    };
     match context.read(check).await? {
         Some(error) => Err(not_found(error.to_string())),
         None => Ok(()),

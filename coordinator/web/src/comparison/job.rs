@@ -1,5 +1,8 @@
 //! The values by which jobs are compared.
 
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
+
 use muster_apiserver::Caller;
 use muster_controllers::run_record::{self, measured_role};
 use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
@@ -13,7 +16,6 @@ use super::{Facts, Section, internal, readable_code};
 use crate::results::parameters_of_command;
 use crate::subject::{Result, Subject};
 
-const HIDDEN: &str = "(hidden)";
 const MAX_PATHS_SHOWN: usize = 8;
 
 pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result<Facts> {
@@ -71,9 +73,6 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
         if is_plain { word.clone() } else { format!("'{word}'") }
     };
     let line = words.iter().map(quote).collect::<Vec<_>>().join(" ");
-    if line.contains(HIDDEN) {
-        facts.notes.push("parts of the command may be secret, and are not compared".into());
-    }
     facts.add(Section::Command, format!("{prefix}command"), line);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     for (name, value) in parameters_of_command(&words) {
@@ -84,10 +83,7 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
     for variable in &container.env {
         let name = variable.name.as_str();
         let value = match &variable.source {
-            EnvSource::Value(value) if may_be_secret(name, value) => {
-                facts.notes.push(format!("{name} may be secret, and is not compared"));
-                HIDDEN.to_owned()
-            }
+            EnvSource::Value(value) if may_be_secret(name, value) => hidden(value),
             EnvSource::Value(value) | EnvSource::Field(value) => value.clone(),
             EnvSource::Key { source, key, .. } => format!("{key} of {}", source.name),
             EnvSource::Capacity { resource, .. } => format!("the node's {resource}"),
@@ -102,6 +98,13 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
     }
 }
 
+/// Stands for a value that may be secret. Its tag differs if the value does, and has a random key,
+/// so that a shared comparison does not help to guess the value.
+fn hidden(value: &str) -> String {
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    format!("(hidden:{:08x})", KEY.hash_one(value) >> 32)
+}
+
 /// Hides the values of options such as `--hf-token`, also within the script of a shell.
 fn without_secrets<'c>(command: impl Iterator<Item = &'c String>) -> Vec<String> {
     let mut is_value_of_secret = false;
@@ -109,11 +112,11 @@ fn without_secrets<'c>(command: impl Iterator<Item = &'c String>) -> Vec<String>
         let is_option = word.starts_with('-');
         let follows = std::mem::replace(&mut is_value_of_secret, is_option && names_a_secret(word));
         match word.split_once('=') {
-            _ if follows && !is_option => HIDDEN.to_owned(),
+            _ if follows && !is_option => hidden(word),
             Some((name, value)) if names_a_secret(name) || may_be_secret("", value) => {
-                format!("{name}={HIDDEN}")
+                format!("{name}={}", hidden(value))
             }
-            _ if may_be_secret("", word) => HIDDEN.to_owned(),
+            _ if may_be_secret("", word) => hidden(word),
             _ => word.to_owned(),
         }
     };

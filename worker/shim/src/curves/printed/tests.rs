@@ -60,6 +60,7 @@ fn the_usual_styles_of_scripts_and_frameworks_are_values() {
         ("iter 10: loss 3.1, time 25.2ms", "loss: 3.1 at step 10"),
         ("[0]\ttrain-logloss:0.6", "train-logloss: 0.6"),
         ("12:00:01 INFO policy loss: 1 value loss: 2", "policy loss: 1; value loss: 2"),
+        ("Accuracy: 9841/10000 (98%)", "Accuracy: 98.41"),
         ("best val loss: 0.1", "best val loss: 0.1"),
         ("Error: 0.3, Acc@1 70.5", "Error: 0.3; Acc@1: 70.5"),
     ] {

@@ -107,9 +107,27 @@ impl<'l> Word<'l> {
             Some(count) if vocabulary::is_position(self.text()) => {
                 Number::at_start(count.trim_ascii_start(), separator)
             }
-            _ => Number::at_start(text, separator),
+            _ => {
+                let number = Number::at_start(text, separator)?;
+                if number.is_progress
+                    && vocabulary::is_metric(self.text())
+                    && let Some(value) = percentage(text)
+                {
+                    return Some(Number { value, is_integer: false, is_progress: false, ..number });
+                }
+                Some(number)
+            }
         }
     }
+}
+
+/// Reads a share such as `9841/10000 (98%)`, more exactly than it is printed.
+fn percentage(text: &str) -> Option<f64> {
+    let (counts, rest) = text.split_once(' ')?;
+    let (count, total) = counts.split_once('/')?;
+    let (_, unit) = split_number(rest.strip_prefix('(')?)?;
+    let share = 100.0 * count.parse::<f64>().ok()? / total.parse::<f64>().ok()?;
+    unit.starts_with("%)").then_some(share)
 }
 
 impl Number {
