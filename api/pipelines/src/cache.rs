@@ -75,8 +75,10 @@ pub(crate) fn fingerprint(
         add(&task.component_ref.name);
         add(&options.cache_key);
         // A key of the user's own stands for the code and the inputs, not for the mounted data.
-        if let Some(digests) = inputs.settings.metadata["annotations"][MOUNTED_DIGESTS].as_str() {
-            add(digests);
+        for name in [MOUNTS, MOUNTED_DIGESTS] {
+            if let Some(text) = inputs.settings.metadata["annotations"][name].as_str() {
+                add(text);
+            }
         }
     }
 

@@ -216,6 +216,8 @@ fn data_that_exceeds_a_disk_is_refused_with_advice() {
     let gang = "run --nodes 2 --image busybox --volume digits@1:/data -- true";
     assert_refused(&cluster, gang, "shared storage");
 
+    let moving = cluster.admin(&["nodes", "remove", "node-1", "--move-data"]);
+    assert!(moving.code != 0 && moving.stderr.contains("accept the loss"), "{moving:?}");
     let removal = cluster.admin(&["nodes", "remove", "node-1"]);
     assert!(removal.stderr.contains("keeps the data set vision/digits@1 (2.0 MB)"), "{removal:?}");
 }

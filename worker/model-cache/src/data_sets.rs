@@ -7,8 +7,9 @@
 //! ```text
 //! index      the list of its files
 //! sizes      their number and size
-//! kept       present if it must not be evicted; its time is when the coordinator last said so
+//! kept       present if it must not be evicted
 //! uploaded   present from an upload until the coordinator knows the version
+//! unknown    present while the coordinator knows no such version; its time is when that began
 //! ```
 
 mod incoming;
@@ -32,6 +33,7 @@ use crate::store::{CacheLock, FILES_DIR, Store, create_private};
 const INDEX_FILE: &str = "index";
 const SIZES_FILE: &str = "sizes";
 const KEPT_FILE: &str = "kept";
+const UNKNOWN_FILE: &str = "unknown";
 const UPLOADED_FILE: &str = "uploaded";
 
 /// Why a copy cannot be stored or read.

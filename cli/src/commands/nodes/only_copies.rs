@@ -100,6 +100,13 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
 
     // A coordinator that cannot list data sets is too old to have any, or fails the removal too.
     for version in only_on(client, name).await.unwrap_or_default() {
+        if args.data.move_data {
+            let message = format!(
+                "no other node keeps the data set {version}; `muster data show` says how far its \
+                 second copy is. Wait for that, or accept the loss by leaving out --move-data"
+            );
+            return Err(Failure::refused(ErrorCode::DATA_REFUSED, message));
+        }
         print_message(format!("warning: no other node keeps the data set {version}"));
     }
     if let Err(error) = client.remove_node(name).await {

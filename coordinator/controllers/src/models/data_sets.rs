@@ -1,12 +1,14 @@
 //! The versions of data sets that jobs and other objects mount.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::Catalog;
 use muster_kinds::notebooks::NOTEBOOKS;
 use muster_kinds::pipelines::{RECURRING, RUNS};
 use muster_model::annotations::MOUNTS;
 use muster_model::{
-    AddressMount, GangSpec, MOUNTED_DIGESTS, ModelLocation, StorageUri, VolumeSource,
+    AddressMount, GangSpec, MOUNTED_DIGESTS, ModelLocation, PodSpec, StorageUri, VolumeSource,
 };
 use muster_state::State;
 use serde_json::{Map, Value};
@@ -49,6 +51,50 @@ pub(crate) fn locate_all(
         }
     }
     Ok(())
+}
+
+/// Gives a changed job the versions that the same aliases have named for its `earlier` gang, on
+/// which its checkpoints were trained. Returns a warning for each alias that has moved since.
+pub fn keep_versions(
+    state: &State,
+    namespace: &str,
+    earlier: &GangSpec,
+    gang: &mut GangSpec,
+) -> BTreeSet<String> {
+    let roles = earlier.gangs().flat_map(|gang| &gang.roles);
+    let resolved: BTreeMap<_, _> = roles.flat_map(|role| resolved_mounts(&role.pod)).collect();
+
+    let mut warnings = BTreeSet::new();
+    for volume in gang.all_roles_mut().flat_map(|role| &mut role.pod.volumes) {
+        if let VolumeSource::Model(source) = &mut volume.source
+            && let Some(&kept) = resolved.get(source.uri.as_str())
+            && numbered(state, namespace, &source.uri) != kept
+        {
+            warnings.insert(format!(
+                "the job continues with {kept}, which {} no longer names; to change the version, \
+                 write its number",
+                source.uri
+            ));
+            kept.clone_into(&mut source.uri);
+        }
+    }
+    warnings
+}
+
+/// Returns the mounted addresses of a stored pod, as written and with the numbers of versions.
+fn resolved_mounts(pod: &PodSpec) -> impl Iterator<Item = (&str, &str)> {
+    let texts = pod.annotations.get(MOUNTS).into_iter().flat_map(|list| list.split(','));
+    texts.filter_map(|text| {
+        let AddressMount { address, target } = AddressMount::parse(text.trim()).ok()?;
+        let mount = pod.main_container().mounts.iter().find(|mount| mount.path == target)?;
+        let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume)?;
+        let VolumeSource::Model(source) = &volume.source else { return None };
+        let is_version = matches!(
+            StorageUri::parse(address),
+            Ok(StorageUri::Data { .. } | StorageUri::Version { .. })
+        );
+        is_version.then_some((address, source.uri.as_str()))
+    })
 }
 
 /// Replaces the aliases of data sets in the manifest of an experiment, a run or a notebook by their

@@ -101,7 +101,8 @@ fn holders(state: &State, survey: Survey) -> Vec<Holder> {
 impl Keeper {
     /// Returns whether nothing is under way.
     async fn round(&mut self) -> bool {
-        let state = self.driver.applied();
+        // A leader with an outdated state would take later versions for removed ones.
+        let Ok(state) = self.driver.snapshot().await else { return false };
         let sets = state.objects_of(DATA_SETS).map(|(key, set)| Model::parse(key, set));
         let sets: Vec<Model> = match sets.collect() {
             Ok(sets) => sets,

@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::SystemTime;
 
-use muster_tests::{Instance, Outcome, Role, free_port, muster_binary, skip, write_executable};
+use muster_tests::{
+    Instance, Outcome, Role, ShellPipeline, free_port, muster_binary, skip, until, write_executable,
+};
+use serde_json::Value;
 
-use super::start_paused;
+use super::{place, start_paused};
 use crate::pipelines::Minio;
 
 #[test]
@@ -91,4 +95,80 @@ fn a_version_outlives_changes_of_its_bucket_and_none_is_made_during_one() {
         "run --image busybox --volume digits@1:/digits -- cat /digits/a.txt /digits/empty.txt";
     let outcome = instance.muster(&job.split(' ').collect::<Vec<_>>()).ok();
     assert!(outcome.stdout.contains("old\n"), "{outcome:?}");
+}
+
+/// Adds a version of `digits` with the files `a/labels` and `b/labels`.
+fn add_clean(instance: &Instance, text: &str) -> Value {
+    let folder = tempfile::tempdir().unwrap();
+    for part in ["a", "b"] {
+        fs::create_dir(folder.path().join(part)).unwrap();
+        fs::write(folder.path().join(part).join("labels"), format!("{part}-{text}\n")).unwrap();
+    }
+    let source = folder.path().to_str().unwrap();
+    instance
+        .muster(&["data", "add", "digits", source, "--alias", "clean", "-o", "json"])
+        .ok()
+        .json()
+}
+
+#[test]
+#[ignore = "verify: needs mounts"]
+fn a_resumed_job_keeps_its_version_when_the_alias_has_moved() {
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("fit.sh"), "cat $1 | tee model; false").unwrap();
+    let run = |options: &str| {
+        let words = format!(
+            "run --image busybox --workspace private {options} -- sh fit.sh /digits/a/labels"
+        );
+        let mut command = instance.command(&Vec::from_iter(words.split(' ')));
+        Outcome::of(command.current_dir(folder.path()).output().unwrap())
+    };
+    add_clean(&instance, "one");
+    run("--volume digits@clean:/digits");
+    add_clean(&instance, "two");
+
+    let resumed = run("--resume fit -e LR=1 --volume digits@clean:/digits");
+    assert!(resumed.stdout.contains("a-one") && !resumed.stdout.contains("a-two"), "{resumed:?}");
+    assert!(resumed.stderr.contains("continues with data://digits@1"), "{resumed:?}");
+    let changed = run("--resume fit --volume digits@2:/digits");
+    assert!(changed.stdout.contains("a-two"), "{changed:?}");
+    assert!(changed.stderr.contains("from data://digits@1 to data://digits@2"), "{changed:?}");
+}
+
+#[test]
+#[ignore = "verify: needs mounts"]
+fn a_custom_cache_key_tells_the_folders_of_a_version_apart() {
+    let instance = Instance::up();
+    add_clean(&instance, "one");
+    let text = ShellPipeline::new("reads").step("read", &[], "grep a-one /digits/labels").to_yaml();
+    let text = text.replace(r#""enableCache":"#, r#""cacheKey":"mine","enableCache":"#);
+    assert!(text.contains("mine"), "{text}");
+    let file = instance.data().join("pipeline.yaml");
+    fs::write(&file, text).unwrap();
+
+    let run =
+        |volume| instance.muster(&["pipeline", "run", file.to_str().unwrap(), "--volume", volume]);
+    run("digits@1/a:/digits").ok();
+    assert_ne!(run("digits@1/b:/digits").code, 0);
+}
+
+#[test]
+fn a_copy_of_an_unknown_version_stays_for_a_week_however_old_it_is() {
+    let instance = Instance::up();
+    let version = add_clean(&instance, "one");
+    let sets = instance.data().join("agent/data-sets");
+    let copy = place(&sets.join("default.later"), "entries", &version);
+    let make_old =
+        |path| fs::File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+
+    // This is what a coordinator finds that is restored after a long outage.
+    make_old(place(&sets.join("default.digits"), "entries", &version).join("kept"));
+    fs::rename(sets.join("default.digits"), sets.join("default.later")).unwrap();
+    add_clean(&instance, "two");
+    assert!(copy.join("files/a/labels").exists());
+
+    make_old(copy.join("unknown"));
+    add_clean(&instance, "three");
+    until("the copy is deleted", || (!copy.exists()).then_some(()));
 }

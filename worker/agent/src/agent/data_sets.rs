@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Source};
 use muster_folders::sets::Parts;
 use muster_folders::tree::chunks::write_stream;
-use muster_models::data_sets::DataSetStore;
+use muster_models::data_sets::{DataSetStore, Slot};
 use muster_proto::v1::call_output::Body as Output;
 use muster_proto::v1::{self as wire, DataSetId};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -64,9 +64,7 @@ impl DataSets {
             Attempt::Running => true,
             Attempt::Failed { at, .. } => at.elapsed() < RETRY_INTERVAL,
         });
-        if let Err(error) = self.apply(orders, tasks) {
-            warn!(%error, "cannot change the copies of data sets");
-        }
+        self.apply(orders, tasks);
 
         // Holding the lock keeps a fetch that ends now from being in neither list.
         let attempts = self.attempts.lock();
@@ -80,26 +78,30 @@ impl DataSets {
         Some(answer)
     }
 
-    fn apply(
-        &self,
-        orders: &wire::DataSetOrders,
-        tasks: &Tasks,
-    ) -> Result<(), muster_models::data_sets::Error> {
+    /// A copy that cannot be changed must not leave the others unprotected.
+    fn apply(&self, orders: &wire::DataSetOrders, tasks: &Tasks) {
+        let change = |id: &DataSetId, action: &dyn Fn(&Slot) -> io::Result<()>| {
+            if let Err(error) = self.store.slot(id).and_then(|slot| Ok(action(&slot)?)) {
+                warn!(id.namespace, id.name, %error, "cannot change a copy of a data set");
+            }
+        };
         for id in &orders.remove {
-            self.store.slot(id)?.remove()?;
+            change(id, &Slot::remove);
         }
         for id in &orders.keep {
-            if !self.store.slot(id)?.keep()? {
-                self.start_keeping(id.clone(), tasks);
-            }
+            change(id, &|slot| {
+                if !slot.keep()? {
+                    self.start_keeping(id.clone(), tasks);
+                }
+                Ok(())
+            });
         }
         for id in &orders.release {
-            self.store.slot(id)?.release()?;
+            change(id, &Slot::release);
         }
         for id in &orders.expire {
-            self.store.slot(id)?.expire()?;
+            change(id, &Slot::expire);
         }
-        Ok(())
     }
 
     fn start_keeping(&self, id: DataSetId, tasks: &Tasks) {

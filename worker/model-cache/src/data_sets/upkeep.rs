@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use muster_disk::{Cache, Entry, FileSystem};
 use muster_proto::v1::{DataSetCopies, DataSetCopy, DataSetId};
 
-use super::{DataSetStore, Error, INDEX_FILE, KEPT_FILE, Slot, UPLOADED_FILE};
+use super::{DataSetStore, Error, INDEX_FILE, KEPT_FILE, Slot, UNKNOWN_FILE, UPLOADED_FILE};
 use crate::store::{Store, USERS_DIR, age, lock_unused};
 
 /// An order to remove a copy may be meant for an earlier version with the same files.
@@ -34,13 +34,24 @@ impl Slot {
         }
     }
 
+    /// This may become the only copy, so a power cut must undo neither its commit nor its mark.
+    fn mark_kept(&self) -> io::Result<()> {
+        self.unmark(UNKNOWN_FILE)?;
+        if !self.is_kept() {
+            File::open(self.store.path("entries"))?.sync_all()?;
+            self.mark(KEPT_FILE)?;
+            File::open(self.entry())?.sync_all()?;
+        }
+        Ok(())
+    }
+
     /// Protects a leased copy until its version is recorded.
     ///
     /// # Errors
     /// If the store cannot be written.
     pub fn keep_uploaded(&self) -> io::Result<()> {
         self.mark(UPLOADED_FILE)?;
-        self.mark(KEPT_FILE)
+        self.mark_kept()
     }
 
     /// Protects the copy from eviction. Returns whether it is complete.
@@ -49,7 +60,7 @@ impl Slot {
     /// If the store cannot be written.
     pub fn keep(&self) -> io::Result<bool> {
         let Some(_lease) = self.lease() else { return Ok(false) };
-        self.mark(KEPT_FILE)?;
+        self.mark_kept()?;
         self.unmark(UPLOADED_FILE)?;
         Ok(true)
     }
@@ -60,6 +71,7 @@ impl Slot {
     /// If the store cannot be written.
     pub fn release(&self) -> io::Result<()> {
         self.unmark(KEPT_FILE)?;
+        self.unmark(UNKNOWN_FILE)?;
         self.unmark(UPLOADED_FILE)?;
         self.expire_partial()
     }
@@ -74,13 +86,19 @@ impl Slot {
         self.expire_partial()
     }
 
-    /// Deletes a copy that has long belonged to no version.
+    /// Deletes a copy that has long belonged to no version. The time counts from the first call,
+    /// because the cluster may have been down for long before it was restored.
     ///
     /// # Errors
     /// If the store cannot be written.
     pub fn expire(&self) -> io::Result<()> {
-        let last_need = self.entry().join(if self.is_kept() { KEPT_FILE } else { USERS_DIR });
-        self.discard_if(|| age(&last_need) > UNKNOWN_LIFETIME)?;
+        let unknown = self.entry().join(UNKNOWN_FILE);
+        if let Some(_lease) = self.lease()
+            && !unknown.try_exists()?
+        {
+            self.mark(UNKNOWN_FILE)?;
+        }
+        self.discard_if(|| age(&unknown) > UNKNOWN_LIFETIME)?;
         self.expire_partial()
     }
 

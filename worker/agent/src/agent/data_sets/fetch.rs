@@ -15,7 +15,7 @@ use muster_proto::v1::{DataSetId, DataSetRead};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::DataSets;
 use crate::agent::blobs::other_agent;
@@ -42,6 +42,9 @@ impl From<Error> for TaskError {
     fn from(error: Error) -> Self {
         match error {
             Error::Store(StoreError::NoRoom { .. }) => Self::Permanent(error.to_string()),
+            Error::Transfer(status) if status.code() == Code::NotFound => {
+                Self::Permanent(status.message().to_owned())
+            }
             _ => Self::Failed(error.to_string()),
         }
     }
