@@ -192,7 +192,9 @@ impl State {
     /// The nodes on which a waiting gang would have to download again.
     pub(crate) fn nodes_without_downloads(&self, gang: &Gang) -> Vec<NodeName> {
         let prepared = &gang.downloads.prepared_nodes;
-        if prepared.is_empty() || gang.phase != GangPhase::Waiting {
+        // A gang that avoided all nodes would return to the one on which it keeps failing.
+        let has_left_a_node = !gang.health.avoided_nodes.is_empty();
+        if prepared.is_empty() || has_left_a_node || gang.phase != GangPhase::Waiting {
             return Vec::new();
         }
         let others =

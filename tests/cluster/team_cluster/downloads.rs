@@ -208,6 +208,25 @@ fn a_read_only_claim_has_its_files_on_all_nodes() {
     }
     assert_has(&read("stes:/data:ro").ok().stderr, "the read-only claim stes is empty");
 
+    // Only the volume says that it is read-only.
+    let script = "echo $(cat /data/in/a; grep ' /data ' /proc/mounts | cut -d' ' -f4 | cut -c1-2)";
+    let container = json!({
+        "name": "pytorch", "image": "busybox", "command": ["sh", "-c", script],
+        "volumeMounts": [{"name": "v", "mountPath": "/data"}],
+    });
+    let volume =
+        json!({"name": "v", "persistentVolumeClaim": {"claimName": "sets", "readOnly": true}});
+    let template = json!({
+        "metadata": {"annotations": {"muster.dev/spread": "true"}},
+        "spec": {"containers": [container], "volumes": [volume]},
+    });
+    let manifest = json!({
+        "apiVersion": "kubeflow.org/v1", "kind": "PyTorchJob", "metadata": {"name": "flags"},
+        "spec": {"pytorchReplicaSpecs": {"Worker": {"replicas": 2, "template": template}}},
+    });
+    cluster.write("flags.json", &manifest.to_string());
+    assert_both_print(cluster.muster(&["run", "flags.json"]), "3 ro");
+
     let shards = "rm -rf /data/in; mkdir /data/in; echo shard-$RANK >/data/in/a";
     job(&cluster, &format!("{ON_BOTH} --volume sets:/data"), shards).ok();
     let own = read("sets:/data:ro").ok();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Exit, ExitStatus, GangPhase, HUB_WEIGHTS, JobId, ModelMount, ModelPin, ModelSource, NodeId,
-    NodeName, Rank, ReplicaId, ResourceName, Resources, StartFailure,
+    Exit, ExitStatus, GangPhase, HUB_WEIGHTS, JobId, Millis, ModelMount, ModelPin, ModelSource,
+    NodeId, NodeName, Rank, ReplicaId, ResourceName, Resources, StartFailure,
 };
 use muster_state::{Accepted, Apply, Body, RegisterNode, Reported};
 
@@ -105,4 +105,34 @@ fn a_gang_does_not_start_if_its_nodes_have_different_content() {
 
     assert!(matches!(world.gang_phase(job), GangPhase::Stopping { .. }));
     assert_eq!(world.state.gang(job).unwrap().downloads.pins[&key].digest, "old");
+}
+
+#[test]
+fn a_gang_that_is_suspended_during_a_download_starts_with_its_resources() {
+    let (mut world, job) = downloading();
+    world.suspend("job", true).unwrap();
+    world.suspend("job", false).unwrap();
+    world.settle();
+
+    assert_eq!(world.gang_phase(job), GangPhase::Running);
+    assert!(world.state.replicas_of(job).all(|(_, replica)| replica.holds_resources));
+}
+
+#[test]
+fn a_gang_that_has_left_a_failing_node_avoids_only_that() {
+    let (mut world, job) = downloading();
+    world.settle();
+    for _ in 0..2 {
+        world.end(ReplicaId { job, rank: Rank(1) }, ExitStatus::Code(1));
+        world.settle();
+        world.advance(Millis(5_000));
+        world.settle();
+    }
+    world.suspend("job", true).unwrap();
+    world.settle();
+    world.suspend("job", false).unwrap();
+
+    let left = &world.state.gang(job).unwrap().health.avoided_nodes;
+    assert_eq!(left.len(), 1);
+    assert_eq!(&world.state.job_view(job).unwrap().roles[0].rules.avoided_nodes, left);
 }

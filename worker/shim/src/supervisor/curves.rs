@@ -44,7 +44,7 @@ impl Supervisor {
         }
 
         let mut recorder = Recorder::new(&self.launch.log.file, MAX_POINT_BYTES);
-        recorder.continues_curves = spec.fence.generation.0 > 1;
+        recorder.continues_curves = spec.fence.generation.0 > 1 + spec.downloads.spent_generations;
         self.output.curves = Some(recorder);
         if self.launch.containers[self.main_index()].engine.is_none() {
             let until = Instant::now() + WATCH_DELAY;

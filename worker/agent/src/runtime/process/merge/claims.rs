@@ -43,10 +43,21 @@ pub(in crate::runtime::process) async fn provide(
     for (name, source) in std::mem::take(&mut spec.downloads.claims) {
         let mut volumes = spec.role.pod.volumes.clone();
         let claim = RemoteClaim { shared, key, spec, name: &name, source: &source };
+        let mut copied = Vec::new();
         for volume in &mut volumes {
-            leases.extend(claim.replace(&mut volume.source).await?);
+            if let Some(lease) = claim.replace(&mut volume.source).await? {
+                leases.push(lease);
+                copied.push(volume.name.clone());
+            }
         }
-        spec.role.pod.volumes = volumes;
+
+        // Later jobs read the same copy, and a host path has no `readOnly` of its own.
+        let pod = &mut spec.role.pod;
+        let containers = pod.init_containers.iter_mut().chain(&mut pod.containers);
+        for mount in containers.flat_map(|container| &mut container.mounts) {
+            mount.read_only |= copied.contains(&mount.volume);
+        }
+        pod.volumes = volumes;
     }
     Ok(leases)
 }
