@@ -291,6 +291,8 @@ fn a_notebook_can_commit_and_gets_no_credentials() {
     let create = format!(
         "set -e; git init -q; git config user.name Ada; git config user.email ada@site.test
         git remote add origin https://ada:hidden@git.site.test/a; git config http.extraHeader hidden
+        echo hidden >notes; git add .; git commit -qm mistake
+        git rm -q --cached notes; echo notes >.gitignore
         git add .; git commit -qm first; echo edit >train.py
         muster notebook create lab --detach --image {IMAGE} --packages {PACKAGES}
         muster wait notebook/lab --for=condition=Ready --timeout 120s"

@@ -2,13 +2,17 @@
 //!
 //! It is a new clone, because the user's own `.git` may hold tokens, hooks and stashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_disk::human_size;
+use muster_folders::has_secret_name;
+
+use crate::cluster::folder::is_withheld_home;
+use crate::output::print_message;
 
 /// A larger history is cut to the last commit, and a larger commit is not sent.
 const MAX_BYTES: u64 = 200 << 20;
@@ -35,7 +39,8 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     let is_ignored = ignored
         .is_some_and(|text| text.lines().any(|line| line.trim().trim_matches('/') == ".git"));
     let mut files = BTreeMap::new();
-    if is_ignored || !directory.join(".git").try_exists()? {
+    // The repository of a home has the dot files that are never sent.
+    if is_ignored || is_withheld_home(directory) || !directory.join(".git").try_exists()? {
         return Ok(files);
     }
     let withheld = git(directory, &["ls-files", "-ci", "--exclude-per-directory=.musterignore"])?;
@@ -46,7 +51,12 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     let size = git(directory, &["rev-list", "--objects", "--disk-usage", "HEAD"]);
     let source = directory.to_string_lossy();
     let mut arguments = vec!["clone", "--no-local", "--no-checkout", "--single-branch"];
-    if !size.is_ok_and(|size| size.parse().is_ok_and(|size: u64| size <= MAX_BYTES)) {
+    if let Some(path) = withdrawn_file(directory)? {
+        print_message(format!(
+            "the notebook gets only the last commit, because earlier ones have {path}"
+        ));
+        arguments.push("--depth=1");
+    } else if !size.is_ok_and(|size| size.parse().is_ok_and(|size: u64| size <= MAX_BYTES)) {
         arguments.push("--depth=1");
     }
     arguments.extend(["--template=", "--origin=origin", "--", &source, "."]);
@@ -69,6 +79,21 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     fs::write(clone.join(".git/info/exclude"), EXCLUDED)?;
     collect(clone, Path::new(".git"), &mut files)?;
     Ok(files)
+}
+
+/// Returns a file of the history that is no longer tracked, and that is still in the folder or has
+/// the name of a secret. It was probably committed by mistake.
+fn withdrawn_file(directory: &Path) -> Result<Option<String>, Error> {
+    let tracked = git(directory, &["ls-files", "-z"])?;
+    let tracked: HashSet<&str> = tracked.split('\0').collect();
+    // A new repository has no HEAD.
+    let log = "log -z --format= --name-only --no-renames --no-show-signature --root \
+               --ignore-missing HEAD --";
+    let committed = git(directory, &Vec::from_iter(log.split(' ')))?;
+    let mut untracked = committed.split('\0').filter(|path| !tracked.contains(path));
+    let found =
+        untracked.find(|path| has_secret_name(Path::new(path)) || directory.join(path).is_file());
+    Ok(found.map(str::to_owned))
 }
 
 fn collect(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, PathBuf>) -> io::Result<()> {
