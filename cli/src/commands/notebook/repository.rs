@@ -18,12 +18,18 @@ use crate::output::print_message;
 const MAX_BYTES: u64 = 200 << 20;
 /// The work tree is also a home, whose dot files hold settings and credentials.
 const EXCLUDED: &str = "/.*\n!/.gitignore\n!/.gitattributes\n!/.github\n.ipynb_checkpoints\n";
+/// A new repository has no HEAD.
+const FILES_OF_HISTORY: &str =
+    "log -z --format= --name-only --no-renames --no-show-signature --root --ignore-missing HEAD --";
+const FILES_OF_HEAD: &str = "ls-tree -r -z --name-only HEAD";
 
 /// Why a notebook gets no repository.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("its history has {0}, which .musterignore excludes")]
     Withheld(String),
+    #[error("its last commit has {0}, which is no longer tracked; commit its removal")]
+    Withdrawn(String),
     #[error("its last commit alone has more than {}", human_size(MAX_BYTES))]
     TooLarge,
     #[error("git has failed: {0}")]
@@ -51,7 +57,10 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     let size = git(directory, &["rev-list", "--objects", "--disk-usage", "HEAD"]);
     let source = directory.to_string_lossy();
     let mut arguments = vec!["clone", "--no-local", "--no-checkout", "--single-branch"];
-    if let Some(path) = withdrawn_file(directory)? {
+    if let Some(path) = withdrawn_file(directory, FILES_OF_HISTORY)? {
+        if let Some(path) = withdrawn_file(directory, FILES_OF_HEAD)? {
+            return Err(Error::Withdrawn(path));
+        }
         print_message(format!(
             "the notebook gets only the last commit, because earlier ones have {path}"
         ));
@@ -81,15 +90,12 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     Ok(files)
 }
 
-/// Returns a file of the history that is no longer tracked, and that is still in the folder or has
+/// Returns a file of a `listing` that is no longer tracked, and that is still in the folder or has
 /// the name of a secret. It was probably committed by mistake.
-fn withdrawn_file(directory: &Path) -> Result<Option<String>, Error> {
+fn withdrawn_file(directory: &Path, listing: &str) -> Result<Option<String>, Error> {
     let tracked = git(directory, &["ls-files", "-z"])?;
     let tracked: HashSet<&str> = tracked.split('\0').collect();
-    // A new repository has no HEAD.
-    let log = "log -z --format= --name-only --no-renames --no-show-signature --root \
-               --ignore-missing HEAD --";
-    let committed = git(directory, &Vec::from_iter(log.split(' ')))?;
+    let committed = git(directory, &Vec::from_iter(listing.split(' ')))?;
     let mut untracked = committed.split('\0').filter(|path| !tracked.contains(path));
     let found =
         untracked.find(|path| has_secret_name(Path::new(path)) || directory.join(path).is_file());
@@ -138,6 +144,17 @@ fn without_credentials(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_whose_removal_is_not_committed_keeps_the_repository_back() {
+        let [project, clone] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::write(project.path().join(".env"), "KEY=1").unwrap();
+        let commit = "-c user.name=a -c user.email=a@b commit --no-gpg-sign -m first";
+        for command in ["init", "add -f .env", commit, "rm --cached .env"] {
+            git(project.path(), &Vec::from_iter(command.split(' '))).unwrap();
+        }
+        assert!(matches!(stage(project.path(), clone.path()), Err(Error::Withdrawn(_))));
+    }
 
     #[test]
     fn a_remote_loses_its_credentials() {
