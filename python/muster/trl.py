@@ -476,8 +476,9 @@ def _make_base_findable(adapter: Path, model: Any, loaded: _Base) -> None:
     if address.startswith("hf://"):
         mounts = rest.partition("\n")[0].removeprefix("mounted ")
         address = mounted_address(mounts, Path("/mnt/models")) or address
-    mounted = mounted_address(os.environ.get("MUSTER_MOUNTS", ""), base)
-    address = mounted or address
+    own_mounts = os.environ.get("MUSTER_MOUNTS", "")
+    address = mounted_address(own_mounts, base) or address
+    is_mounted = any(mounted_address(own_mounts, folder) for folder in (base, *base.parents))
     config_file = adapter / "adapter_config.json"
     config = json.loads(config_file.read_text())
 
@@ -488,7 +489,7 @@ def _make_base_findable(adapter: Path, model: Any, loaded: _Base) -> None:
         # The hub's cache names the folder after the commit.
         is_snapshot = loaded.folder.parent.name == "snapshots"
         config["revision"] = loaded.folder.name if is_snapshot else model.model_revision
-    elif mounted or not base.is_absolute() or base.is_relative_to(_WORKSPACE):
+    elif is_mounted or not base.is_absolute() or base.is_relative_to(_WORKSPACE):
         for file in base.iterdir():
             if file.is_file() and file != source_file and not (adapter / file.name).exists():
                 shutil.copyfile(file, adapter / file.name)

@@ -92,7 +92,12 @@ impl Attachments {
     pub fn mounts_job(&self, name: &str) -> bool {
         self.volumes.iter().any(|volume| {
             let Source::Address(address) = &volume.source else { return false };
-            matches!(StorageUri::parse(address), Ok(StorageUri::JobFile { job, .. }) if job == name)
+            match StorageUri::parse(address) {
+                Ok(StorageUri::JobFile { job, .. } | StorageUri::Checkpoint { job, .. }) => {
+                    job == name
+                }
+                _ => false,
+            }
         })
     }
 

@@ -102,7 +102,7 @@ pub(super) async fn create_as(
             NameHolder::Ended(..) if training.attachments.mounts_job(&job.name) => {
                 if explicit_name.is_some() {
                     return Err(Failure::usage(format!(
-                        "--volume job://{0} would name this run itself; choose another --name, or \
+                        "--volume: {0} would name this run itself; choose another --name, or \
                          mount a run that `muster get runs {0}` lists",
                         job.name
                     )));
