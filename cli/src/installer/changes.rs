@@ -20,7 +20,9 @@ pub(super) struct Changes {
 }
 
 fn backup_of(path: &Path) -> PathBuf {
-    path.with_added_extension("previous")
+    let mut name = path.as_os_str().to_owned();
+    name.push(".previous");
+    name.into()
 }
 
 fn remove(path: &Path) -> io::Result<()> {

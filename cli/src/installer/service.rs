@@ -177,7 +177,7 @@ impl Manager {
 
 fn start_background_agent(layout: &Layout) -> io::Result<std::process::Child> {
     let log = layout.data.join(LOG_FILE);
-    optional(&log, fs::rename(&log, log.with_added_extension("1")))?;
+    optional(&log, fs::rename(&log, log.with_extension("log.1")))?;
 
     let mut command =
         Settings::read(&layout.settings)?.agent_command(&layout.program, &layout.data);

@@ -47,9 +47,7 @@ use crate::agent::usage::NodeInspector;
 use crate::agent::watcher::Watcher;
 use crate::agent::witness::{PeerListener, SharedLeaseTracker};
 use crate::machine::{self, FatalXids, GpuOffer, Machine};
-use crate::runtime::{
-    AdoptedReplica, Config as RuntimeConfig, OpenedRuntime, ProcessRuntime, Runtime,
-};
+use crate::runtime::{AdoptedReplica, Config as RuntimeConfig, ProcessRuntime, Runtime};
 
 const RENEW_CERTIFICATE: TaskKind =
     TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
@@ -88,11 +86,10 @@ impl Agent {
         let claims = runtime_config.claims.clone();
         let provider = Arc::<MappedImages>::clone(&images);
         let opened = ProcessRuntime::open(runtime_config, provider, tasks.clone()).await?;
-        let OpenedRuntime { runtime, adopted, events } = opened;
 
         let promise = config.promise();
         let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
-        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
+        let runtime: Arc<dyn Runtime> = Arc::new(opened.runtime);
         let data = node_data(&config, &claims, &folders, &link);
         data_of_inputs.get_or_init(|| Arc::clone(&data));
         let trees = TreeSource { steps: steps.clone(), data, runtime: Arc::clone(&runtime) };
@@ -152,9 +149,9 @@ impl Agent {
             topology,
             all_reduces,
             identity,
-            replicas: adopt(adopted),
+            replicas: adopt(opened.adopted),
             runtime,
-            events,
+            events: opened.events,
             link,
             tasks,
             session: None,
