@@ -42,7 +42,7 @@ fn jobs_survive_a_logout_an_upgrade_a_reboot_and_a_loss_of_power() {
         await 'test -s /nfs/starts'";
     step(&guest, "root", job);
     let upgrade = "dpkg -i /mnt/muster.deb; await 'muster exec train -- true'
-        muster nodes add 10.0.2.15 | grep -q Unchanged; wc -l </nfs/starts";
+        muster nodes add 10.0.2.15 | grep -q Unchanged; wc -l </export/starts";
     assert!(step(&guest, "root", upgrade).ends_with("\n1\n"));
 
     // systemd reads this at the next boot, after which the file system comes late.
@@ -50,13 +50,13 @@ fn jobs_survive_a_logout_an_upgrade_a_reboot_and_a_loss_of_power() {
     guest.reboot();
     let late = "await 'muster explain train | grep \"waiting until /nfs is mounted\"'
         test ! -e /nfs/starts; sed -i s/noauto,// /etc/fstab; sync /etc /etc/fstab
-        systemctl start nfs.mount; await 'grep saved /nfs/starts'
-        await 'grep saved /home/ada/work/starts'";
+        systemctl start nfs.mount; await 'grep saved /export/starts'
+        await 'grep saved /home/ada/work/starts'; sync /export/starts /home/ada/work/starts";
     step(&guest, "root", late);
 
     guest.cut_power();
     guest.power_on();
-    for folder in ["/nfs", "/home/ada/work"] {
+    for folder in ["/export", "/home/ada/work"] {
         step(&guest, "root", &format!("await 'test $(wc -l <{folder}/starts) = 3'"));
     }
 }

@@ -65,7 +65,9 @@ fn a_version_outlives_changes_of_its_bucket_and_none_is_made_during_one() {
         let mut curl = Command::new("curl");
         curl.args("-fsS --retry 20 --retry-delay 1 --aws-sigv4 aws:amz:us-east-1:s3".split(' '));
         curl.args(["-u", "tester:open-sesame", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-        curl.arg("-T").arg(file).arg(format!("http://{server}/runs/set/{key}"));
+        curl.args(["--noproxy", "*", "-T"])
+            .arg(file)
+            .arg(format!("http://{server}/runs/set/{key}"));
         Outcome::of(curl.output().unwrap()).ok();
     };
     let add = |name: &str| {
