@@ -44,7 +44,14 @@ pub struct Store {
 pub struct CacheLock {
     pub(crate) key: Digest,
     pub(crate) files: PathBuf,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for CacheLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread is starting has the file open too.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl CacheLock {
@@ -86,7 +93,7 @@ impl Store {
         let lock = File::open(self.entry(key)).ok()?;
         lock.lock_shared().ok()?;
         let files = self.entry(key).join(FILES_DIR);
-        is_at(&lock, &self.entry(key)).then_some(CacheLock { key, files, _lock: lock })
+        is_at(&lock, &self.entry(key)).then_some(CacheLock { key, files, lock })
     }
 
     /// Returns an entry, which stays as long as the directory `replica` exists. If it is missing,
@@ -201,7 +208,7 @@ impl Store {
         let lock = File::open(entry)?;
         lock.lock_shared()?;
         match fs::rename(entry, self.entry(key)) {
-            Ok(()) => Ok(CacheLock { key, files: self.entry(key).join(FILES_DIR), _lock: lock }),
+            Ok(()) => Ok(CacheLock { key, files: self.entry(key).join(FILES_DIR), lock }),
             Err(error) => self.lease(key).ok_or(error),
         }
     }
