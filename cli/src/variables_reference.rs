@@ -25,6 +25,10 @@ const SECTIONS: [Section; 5] = [
         heading: "Other settings",
         variables: &[
             (
+                "MUSTER_OPTIONS",
+                "Further flags for the daemon, in the settings file of its systemd unit",
+            ),
+            (
                 "MUSTER_ENVIRONMENTS",
                 "The directory of a node's cached [environments](training/environments.md)",
             ),

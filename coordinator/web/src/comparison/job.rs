@@ -174,7 +174,9 @@ mod tests {
     #[test]
     fn secrets_in_a_command_are_hidden() {
         let command = ["--hf-token", "a", "API_KEY=b fit --lr 1", "db://c:d@e"].map(String::from);
-        let expected = ["--hf-token", "(hidden)", "API_KEY=(hidden) fit --lr 1", "(hidden)"];
+        let script = format!("API_KEY={} fit --lr 1", hidden("b"));
+        let expected = ["--hf-token".to_owned(), hidden("a"), script, hidden("db://c:d@e")];
+        assert!(!hidden("sesame").contains("sesame") && hidden("a") != hidden("b"));
         assert_eq!(without_secrets(command.iter()), expected);
     }
 }
