@@ -19,7 +19,7 @@ const IMAGE_SCRIPT: &str = include_str!("guest/image.sh");
 /// Fixed addresses let qemu reuse the code that it has translated.
 const KERNEL_OPTIONS: &str =
     "root=/dev/vda rw console=ttyS0 norandmaps mitigations=off no_timer_check";
-const TIMEOUT: Duration = Duration::from_secs(900);
+const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A running guest with the users `root` and `ada`, and an NFS export at `10.0.2.15:/`. Its second
 /// disk, `/dev/vdb`, has the binary under test as `muster.deb`.
@@ -71,7 +71,7 @@ impl Guest {
 
         qemu.current_dir(self.directory.path()).stdin(Stdio::null());
         self.qemu = Some(qemu.spawn().expect("qemu starts"));
-        until_within(TIMEOUT, "the guest has booted", || {
+        until_within(POWER_CHANGE_TIMEOUT, "the guest has booted", || {
             (self.shell("root", "test ! -e /run/nologin").code == 0).then_some(())
         });
     }
@@ -88,7 +88,9 @@ impl Guest {
     pub fn reboot(&mut self) {
         self.shell("root", "systemctl reboot");
         let qemu = self.qemu.as_mut().expect("the guest runs");
-        until_within(TIMEOUT, "the guest has stopped", || qemu.try_wait().expect("our child"));
+        until_within(POWER_CHANGE_TIMEOUT, "the guest has stopped", || {
+            qemu.try_wait().expect("our child")
+        });
         self.power_on();
     }
 

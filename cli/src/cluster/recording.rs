@@ -236,8 +236,10 @@ fn is_enabled(options: &WorkspaceOptions) -> bool {
 
 /// A home, or a directory such as `/tmp`, has files that have nothing to do with the job.
 fn is_project(directory: &Path) -> bool {
-    const PUBLIC: u32 = 0o1002;
-    let is_public = directory.metadata().is_ok_and(|it| it.permissions().mode() & PUBLIC == PUBLIC);
+    const STICKY_AND_WORLD_WRITABLE: u32 = 0o1002;
+    let is_public = directory.metadata().is_ok_and(|it| {
+        it.permissions().mode() & STICKY_AND_WORLD_WRITABLE == STICKY_AND_WORLD_WRITABLE
+    });
     !is_public && !folder::is_withheld_home(directory)
 }
 

@@ -64,10 +64,10 @@ pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failur
 
 /// The caches of a machine are shown also while its coordinator is down.
 async fn mention_earlier_runs(global: &Global) {
-    const TIMEOUT: Duration = Duration::from_secs(2);
+    const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
     let Ok(client) = connect(global) else { return };
     let request = api::ListDataRequest { refresh: true, ..api::ListDataRequest::default() };
-    if let Ok(Ok(listing)) = tokio::time::timeout(TIMEOUT, client.data(request)).await {
+    if let Ok(Ok(listing)) = tokio::time::timeout(LISTING_TIMEOUT, client.data(request)).await {
         report::mention_earlier_runs(&listing);
     }
 }

@@ -32,8 +32,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads the request and then the program, which it runs from a temporary file beside `$0` if it
-/// has the digest `$1`. This is one line without single quotes, so that any login shell passes it
-/// on.
+/// has the digest `$1`. It is one line without single quotes, which any login shell accepts.
 const RECEIVE: &str = concat!(
     r#"set -e; umask 022; read -r request; mkdir -p "${0%/*}"; new=$(mktemp "$0.new-XXXXXX"); "#,
     r#"clean() { rm -f "$new"; }; trap clean EXIT; trap "exit 1" HUP INT PIPE TERM; cat >"$new"; "#,

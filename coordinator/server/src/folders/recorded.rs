@@ -21,8 +21,8 @@ pub(super) fn recent(state: &State) -> HashSet<Digest> {
     records.filter_map(|(_, record)| record.code.as_ref()?.parse().ok()).take(RECENT_RUNS).collect()
 }
 
-/// Tries once to fetch a folder, which may have expired. Only a leader evicts, so a full store gets
-/// no more.
+/// Tries once to fetch a folder, which may have expired. Only a leader evicts, so a follower with
+/// a full store does not fetch it.
 pub(super) async fn copy(
     store: &Store,
     arrivals: &Arrivals,
