@@ -83,13 +83,20 @@ impl Child<'_> {
     fn follow<T: DeserializeOwned>(&self, output: ChildStdout) -> Result<T, TaskError> {
         let mut output = BufReader::new(output);
         let mut shown = String::new();
+        let mut is_permanent = false;
         while !(self.node.is_cancelled)() {
             let mut line = String::new();
             output.by_ref().take(MAX_REPORT_BYTES).read_line(&mut line)?;
             let text = match serde_json::from_str::<Report<T>>(&line) {
                 Ok(Report::Done(answer)) => return Ok(answer),
+                Ok(Report::Permanent) => {
+                    is_permanent = true;
+                    continue;
+                }
+                Ok(Report::Failed(reason)) if is_permanent => {
+                    return Err(TaskError::Permanent(one_line(&reason)));
+                }
                 Ok(Report::Failed(reason)) => return Err(TaskError::Failed(one_line(&reason))),
-                Ok(Report::Refused(reason)) => return Err(TaskError::Permanent(one_line(&reason))),
                 Ok(Report::Progress { done: 0, .. }) => self.activity.clone(),
                 Ok(Report::Progress { done, total }) if done <= total => {
                     format!("{}: {} of {}", self.activity, human_size(done), human_size(total))

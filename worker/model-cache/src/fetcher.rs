@@ -121,8 +121,13 @@ pub fn run() -> ExitCode {
     loop {
         let report = match results.recv_timeout(REPORT_INTERVAL) {
             Ok(Ok(answer)) => Report::Done(answer),
-            Ok(Err(error)) if error.is_lasting() => Report::Refused(error.to_string()),
-            Ok(Err(error)) => Report::Failed(error.to_string()),
+            Ok(Err(error)) => {
+                if error.is_lasting() {
+                    // If this write fails, so does the next one.
+                    let _ = writeln!(io::stdout(), "{}", json!(Report::<()>::Permanent));
+                }
+                Report::Failed(error.to_string())
+            }
             Err(RecvTimeoutError::Disconnected) => return ExitCode::FAILURE,
             Err(RecvTimeoutError::Timeout) => Report::Progress {
                 done: WRITTEN_BYTES.load(Ordering::Relaxed),

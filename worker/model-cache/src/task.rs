@@ -72,6 +72,7 @@ pub(crate) enum Report<T> {
     },
     Done(T),
     Failed(String),
-    /// A failure that another attempt would repeat.
-    Refused(String),
+    /// Precedes a failure that another attempt would repeat. The last line is always `Done` or
+    /// `Failed`.
+    Permanent,
 }
