@@ -93,8 +93,12 @@ fn classify_unordered_stop(draft: &Draft<'_>, id: ReplicaId, phase: ReplicaPhase
     ) || draft.replica(id).is_some_and(Replica::is_stopping_index);
     match phase {
         ReplicaPhase::Exited { exit, at } if exit.after_stop && !is_ordered => {
+            // An agent also kills a rank whose GPU is broken, and that status is known.
+            let has_fault = draft.expect_gang(id.job).health.fault.is_some();
+            let keeps_status = has_fault && !exit.status.is_success();
+            let status = if keeps_status { exit.status } else { ExitStatus::Lost };
             ReplicaPhase::Exited {
-                exit: Exit { status: ExitStatus::Lost, after_stop: false, message: exit.message },
+                exit: Exit { status, after_stop: false, message: exit.message },
                 at,
             }
         }
