@@ -223,7 +223,8 @@ impl<'a> Search<'a> {
         if let Some(run) = replaced.first()
             && !self.configurations(&candidates).iter().any(has_arguments)
         {
-            candidates.extend(self.job_of(run).await?.filter(|it| it.latest.is_some()).map(of_job));
+            let is_on_nodes = |job: &EarlierRun| job.latest.is_some() && job.has_sent_folder();
+            candidates.extend(self.job_of(run).await?.filter(is_on_nodes).map(of_job));
         }
 
         if candidates.is_empty() {
