@@ -97,6 +97,7 @@ fn a_repetition_mounts_the_outputs_that_its_run_had() {
     let prepare = |text| muster(&project, &format!("run --workspace private {FIT} {text}")).ok();
     prepare("one");
     muster(&project, "run -d --image busybox --volume job://fit:/in -- cat /in/made").ok();
+    muster(&project, "wait cat").ok();
     prepare("two");
     assert_has(&muster(&project, "run --from cat --dry-run").ok().stdout, &["job://fit@1:/in"]);
 
