@@ -112,7 +112,7 @@ pub use record::{
 };
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
-pub use run_records::{Provenance, RecordCode, SharedValue};
+pub use run_records::{GangInputs, Provenance, RecordCode, SharedValue};
 pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;

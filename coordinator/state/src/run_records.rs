@@ -1,7 +1,8 @@
 //! The records of what made each run (ADR 78).
 
+use muster_model::downloads::DownloadPins;
 use muster_model::run_record::LeftOut;
-use muster_model::{JobId, Uid};
+use muster_model::{GangSpec, Generation, JobId, Uid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,27 @@ pub struct Provenance {
     /// The key of a [`SharedValue`], if its folder has links to other places.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) links_out: Option<String>,
+    /// The last generation in which its main step has opened. Arrays and services have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_trained: Option<Generation>,
+    /// What the job ran before it was changed, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<ReplacedInputs>,
+}
+
+/// The inputs of the generations after those of the previous entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplacedInputs {
+    pub(crate) last_generation: Generation,
+    /// The key of a [`SharedValue`] with the [`GangInputs`], unless they exceeded a limit.
+    pub(crate) inputs: Option<String>,
+}
+
+/// What a generation runs and reads.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct GangInputs {
+    pub spec: GangSpec,
+    pub pins: DownloadPins,
 }
 
 /// A value that is stored once for all runs that have it, and deleted with the last of them.
@@ -53,6 +75,26 @@ impl State {
     /// Returns the paths that a job's code lacks, if its client has named them.
     pub fn left_out(&self, job: JobId) -> Option<LeftOut> {
         self.shared_value(self.tables().provenances.get(&job)?.left_out.as_ref()?)
+    }
+
+    /// Returns what a job runs and reads now.
+    pub fn current_inputs(&self, job: JobId) -> Option<GangInputs> {
+        let pins = self.gang(job)?.downloads.pins.clone();
+        Some(GangInputs { spec: self.job(job)?.gang.clone(), pins })
+    }
+
+    /// Returns the inputs that a job has had up to a generation, or up to now, the oldest first.
+    /// `None` stands for those that are not recorded.
+    pub fn inputs_until(&self, job: JobId, until: Option<Generation>) -> Vec<Option<GangInputs>> {
+        let mut history = Vec::new();
+        for entry in self.tables().provenances.get(&job).into_iter().flat_map(|it| &it.replaced) {
+            history.push(entry.inputs.as_ref().and_then(|key| self.shared_value(key)));
+            if until.is_some_and(|generation| generation <= entry.last_generation) {
+                return history;
+            }
+        }
+        history.push(self.current_inputs(job));
+        history
     }
 
     /// Returns the links that are known to lead out of a job's folder.

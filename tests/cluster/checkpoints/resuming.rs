@@ -131,6 +131,12 @@ for step in range(resume.step + 1 if resume else 1, int(sys.argv[1]) + 1):
     assert_eq!(steps, [2, 5]);
     assert_eq!(kept[0]["pins"], json!(["resumed-2"]));
     instance.muster(&["checkpoints", "verify", "train", "2"]).ok();
+    for (checkpoint, argument) in [("checkpoint://train:resumed-2", 2), ("checkpoint://train", 5)] {
+        let model = format!("net-{argument}");
+        instance.muster(&["model", "add", &model, checkpoint]).ok();
+        let shown = instance.muster(&["model", "show", &model]).ok();
+        contains(&shown.stdout, &format!("python3 train.py {argument}\n"));
+    }
 
     let resumed = project.run_with(&["--resume", "-e", "SEED=2"], &["5"]).ok();
     contains(&resumed.stderr, "train ran with other values of SEED");

@@ -36,15 +36,11 @@ fn changed_mounts(earlier: &GangSpec, gang: &GangSpec) -> Vec<String> {
     let mut before = earlier.mounted_addresses();
     // All initializers share this target, which is not the user's.
     before.remove(MODEL_DIR);
-    let changes =
-        gang.mounted_addresses().into_iter().filter_map(|(target, new)| {
-            let old = without_query(before.get(&target)?);
-            let new = without_query(&new);
-            (old != new).then(|| format!(
-                "{target} changes from {old} to {new}; the job's record and its models will name \
-                 only the latter, also for earlier checkpoints"
-        ))
-        });
+    let changes = gang.mounted_addresses().into_iter().filter_map(|(target, new)| {
+        let old = without_query(before.get(&target)?);
+        let new = without_query(&new);
+        (old != new).then(|| format!("{target} changes from {old} to {new}"))
+    });
     changes.collect()
 }
 

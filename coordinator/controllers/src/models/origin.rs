@@ -1,15 +1,15 @@
 //! Finds the output of a job or run that becomes a version of a model, and reads what made it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
 use muster_model::curves::{Axis, Source};
 use muster_model::{
-    COMMIT_VARIABLE, CheckpointId, DIRTY_VARIABLE, EnvSource, JobId, ModelLocation, Namespace,
-    Shards, StorageUri, TrainingStep, Uid, VolumeSource, names_a_secret,
+    COMMIT_VARIABLE, CheckpointId, DIRTY_VARIABLE, EnvSource, GangSpec, Generation, JobId,
+    ModelLocation, Namespace, Shards, StorageUri, TrainingStep, Uid, VolumeSource, names_a_secret,
 };
 use muster_pipelines::{Artifact, TaskArtifacts, TaskProgress};
-use muster_state::{Job, Span, State};
+use muster_state::{GangInputs, Job, Span, State};
 use serde_json::Value;
 
 use super::{ModelError, Scope, outputs};
@@ -119,9 +119,8 @@ fn checkpoint(
     let last = timeline.and_then(|timeline| last_unrepeated_step(&timeline.spans, found.id));
     let origin = VersionOrigin {
         checkpoint: Some(found.id.to_string()),
-        inputs: job_inputs(scope.state, job),
         metrics: last.map(|last| reported_until(scope.state, job, Some(last))).unwrap_or_default(),
-        ..made_by(job)
+        ..trained_by(scope.state, job, Some(found.id.generation))
     };
     Ok(ModelOutput { origin, files, best: None })
 }
@@ -149,7 +148,8 @@ fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, Mod
             metrics.insert(metric.name.clone(), VersionMetric { value, step: None });
         }
     }
-    let origin = VersionOrigin { inputs: job_inputs(scope.state, job), metrics, ..made_by(job) };
+    let generation = scope.state.tables().provenances.get(&job.id).and_then(|it| it.last_trained);
+    let origin = VersionOrigin { metrics, ..trained_by(scope.state, job, generation) };
     let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
     Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location }, best })
 }
@@ -167,26 +167,65 @@ fn artifact(
     let object = scope.state.tables().objects.get(&scope.key(muster_kinds::pipelines::RUNS, name));
 
     let mut inputs = task_inputs(task);
-    inputs.extend(job.into_iter().flat_map(|job| addresses_read(scope.state, job)));
+    let read = job.and_then(|job| scope.state.current_inputs(job.id));
+    inputs.extend(read.iter().flat_map(addresses_read));
     let origin = VersionOrigin {
         run: object.map(|run| Maker { name: name.to_owned(), uid: run.uid.to_string() }),
         inputs,
         metrics: artifact_metrics(&run.progress.tasks, task, &artifact),
-        ..job.map(made_by).unwrap_or_default()
+        ..job.map(|job| made_by(job, &job.gang)).unwrap_or_default()
     };
     let files = OutputFiles::Artifact { task: Box::new(task.clone()), uri: artifact.uri };
     Ok(ModelOutput { origin, files, best: None })
 }
 
+/// Returns the origin of what a job has written in a generation, or else until now. A job may
+/// have been resumed with other inputs, both before and after that.
+fn trained_by(state: &State, job: &Job, generation: Option<Generation>) -> VersionOrigin {
+    let mut history = state.inputs_until(job.id, generation);
+    let is_complete = history.iter().all(Option::is_some);
+    let mut origin = match history.pop().flatten() {
+        Some(own) => VersionOrigin { inputs: job_inputs(&own), ..made_by(job, &own.spec) },
+        None => VersionOrigin { job: Some(maker(job)), ..VersionOrigin::default() },
+    };
+
+    let mut earlier: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (name, address) in history.iter().flatten().flat_map(volumes_read) {
+        if origin.inputs.get(&name) != Some(&address) {
+            earlier.entry(name).or_default().insert(address);
+        }
+    }
+
+    if !is_complete {
+        origin
+            .inputs
+            .insert("not-recorded".into(), "inputs from before the job was changed".into());
+    }
+    // The plain name passes to the next run.
+    if state.can_keep_run(job) {
+        origin.inputs.insert("run".into(), job.key.name.with_run(job.run_number()).to_string());
+    }
+
+    let room = MAX_ENTRIES.saturating_sub(origin.inputs.len());
+    for (name, addresses) in earlier.into_iter().take(room) {
+        origin.inputs.insert(format!("{name}:earlier"), Vec::from_iter(addresses).join(" "));
+    }
+    origin
+}
+
+fn maker(job: &Job) -> Maker {
+    Maker { name: job.key.name.to_string(), uid: job.uid.to_string() }
+}
+
 /// Returns an origin with a job and its commit.
-fn made_by(job: &Job) -> VersionOrigin {
-    let variables = &job.gang.main_gang().roles[0].pod.main_container().env;
+fn made_by(job: &Job, spec: &GangSpec) -> VersionOrigin {
+    let variables = &spec.main_gang().roles[0].pod.main_container().env;
     let value_of = |name: &str| match &variables.iter().rfind(|it| it.name == name)?.source {
         EnvSource::Value(value) => Some(value.clone()),
         _ => None,
     };
     VersionOrigin {
-        job: Some(Maker { name: job.key.name.to_string(), uid: job.uid.to_string() }),
+        job: Some(maker(job)),
         commit: value_of(COMMIT_VARIABLE).map(shortened),
         dirty: value_of(DIRTY_VARIABLE).and_then(|value| value.parse().ok()),
         ..VersionOrigin::default()
@@ -194,9 +233,9 @@ fn made_by(job: &Job) -> VersionOrigin {
 }
 
 /// Returns the addresses that a job has mounted or downloaded, and the digests of the downloads.
-fn addresses_read(state: &State, job: &Job) -> BTreeMap<String, String> {
+fn addresses_read(read: &GangInputs) -> BTreeMap<String, String> {
     let mut inputs = BTreeMap::new();
-    for pod in job.gang.gangs().flat_map(|gang| &gang.roles).map(|role| &role.pod) {
+    for pod in read.spec.gangs().flat_map(|gang| &gang.roles).map(|role| &role.pod) {
         let containers = pod.init_containers.iter().chain(&pod.containers);
         for mount in containers.flat_map(|container| &container.mounts) {
             let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
@@ -205,7 +244,7 @@ fn addresses_read(state: &State, job: &Job) -> BTreeMap<String, String> {
                 Some((_, name)) => (*name).to_owned(),
                 None => format!("volume:{}", mount.path),
             };
-            let pin = model.pin_key().and_then(|key| state.gang(job.id)?.downloads.pins.get(&key));
+            let pin = model.pin_key().and_then(|key| read.pins.get(&key));
             inputs.extend(pin.map(|pin| (format!("{name}:digest"), pin.digest.clone())));
             inputs.insert(name, model.exact_address(pin));
         }
@@ -213,21 +252,24 @@ fn addresses_read(state: &State, job: &Job) -> BTreeMap<String, String> {
     inputs
 }
 
-fn job_inputs(state: &State, job: &Job) -> BTreeMap<String, String> {
-    let pod = &job.gang.main_gang().roles[0].pod;
+fn job_inputs(read: &GangInputs) -> BTreeMap<String, String> {
+    let pod = &read.spec.main_gang().roles[0].pod;
     let container = pod.main_container();
-    let mut inputs = addresses_read(state, job);
+    let mut inputs = volumes_read(read);
     inputs
         .insert("command".into(), without_secrets(container.command.iter().chain(&container.args)));
     inputs.insert("image".into(), container.image.clone());
-    // The plain name passes to the next run.
-    if state.can_keep_run(job) {
-        inputs.insert("run".into(), job.key.name.with_run(job.run_number()).to_string());
-    }
     inputs.extend(pod.options().folder().map(|folder| ("code".into(), folder.to_owned())));
     inputs.extend(pod.options().packages().map(|list| ("packages".into(), list.to_owned())));
+    inputs.retain(|_, value| !value.is_empty());
+    inputs
+}
 
-    for mount in &container.mounts {
+/// Returns a job's claims and host paths together with [`addresses_read`].
+fn volumes_read(read: &GangInputs) -> BTreeMap<String, String> {
+    let pod = &read.spec.main_gang().roles[0].pod;
+    let mut inputs = addresses_read(read);
+    for mount in &pod.main_container().mounts {
         let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume);
         let source = match volume.map(|volume| &volume.source) {
             Some(VolumeSource::Claim { name, .. }) => format!("pvc://{name}"),
@@ -236,7 +278,6 @@ fn job_inputs(state: &State, job: &Job) -> BTreeMap<String, String> {
         };
         inputs.insert(format!("volume:{}", mount.path), outputs::join(&source, &mount.sub_path));
     }
-    inputs.retain(|_, value| !value.is_empty());
     inputs
 }
 

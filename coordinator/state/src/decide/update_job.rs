@@ -84,6 +84,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         || Usage::growth(before, &job.gang) != Usage::default();
     let before = before.clone();
     draft.set_job(id, Some(job));
+    draft.record_replaced_inputs(id);
     follow_limits(draft, id, &before);
     if takes_more {
         quota::check_class_quotas(draft, id)?;

@@ -1,16 +1,31 @@
 //! Changes the records of runs, and counts the references to the values that they share.
 
 use muster_model::run_record::Software;
-use muster_model::{JobId, ReplicaId};
+use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE, GangSpec, JobId, PodSpec, ReplicaId};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Draft;
 use crate::level::Feature;
-use crate::run_records::{RecordCode, SharedValue};
+use crate::run_records::{RecordCode, ReplacedInputs, SharedValue};
 
 /// Larger values are not recorded. This is enough for 2,000 packages.
 const MAX_VALUE_BYTES: usize = 64 << 10;
+/// The limit for the replaced inputs of one job, including the entry for those that are forgotten.
+const MAX_REPLACED_INPUTS: usize = 17;
+
+fn pods(spec: &GangSpec) -> impl Iterator<Item = &PodSpec> {
+    spec.gangs().flat_map(|gang| &gang.roles).map(|role| &role.pod)
+}
+
+/// No origin of a model shows these, and they may hold tokens.
+fn remove_user_variables(spec: &mut GangSpec) {
+    for role in spec.all_roles_mut() {
+        for container in role.pod.init_containers.iter_mut().chain(&mut role.pod.containers) {
+            container.env.retain(|it| it.name == COMMIT_VARIABLE || it.name == DIRTY_VARIABLE);
+        }
+    }
+}
 
 impl Draft<'_> {
     /// Does nothing if the job has been deleted meanwhile.
@@ -43,11 +58,58 @@ impl Draft<'_> {
         self.provenances.set(id.job, Some(record));
     }
 
+    pub(crate) fn record_opened_generation(&mut self, job: JobId) {
+        let spec = &self.expect_job(job).gang;
+        let is_training = spec.step() == spec.main_step() && !spec.is_service();
+        if !is_training || !self.supports(Feature::RunRecords) {
+            return;
+        }
+        let mut record = self.provenances.get(job).cloned().unwrap_or_default();
+        record.last_trained = Some(self.expect_gang(job).generation);
+        self.provenances.set(job, Some(record));
+    }
+
+    /// Keeps a job's inputs if this command has changed them, because its existing checkpoints were
+    /// made from them.
+    pub(crate) fn record_replaced_inputs(&mut self, job: JobId) {
+        let Some(mut before) = self.base.current_inputs(job) else { return };
+        let is_unchanged = pods(&before.spec).eq(pods(&self.expect_job(job).gang))
+            && before.pins == self.expect_gang(job).downloads.pins;
+        if is_unchanged || !self.supports(Feature::RunRecords) {
+            return;
+        }
+
+        let mut record = self.provenances.get(job).cloned().unwrap_or_default();
+        // Only the gang tells whether an array, or a job from before 0.5, has run.
+        let has_reached_main = before.spec.step() >= before.spec.main_step();
+        let opened = self.base.gang(job).filter(|gang| {
+            has_reached_main && (gang.opened.is_some() || gang.earlier_starts.is_some())
+        });
+        let Some(last_generation) = record.last_trained.or(opened.map(|it| it.generation)) else {
+            return;
+        };
+        // No generation has run since the previous change.
+        if record.replaced.last().is_some_and(|it| it.last_generation == last_generation) {
+            return;
+        }
+
+        remove_user_variables(&mut before.spec);
+        record.replaced.push(ReplacedInputs { last_generation, inputs: self.share_value(&before) });
+        if record.replaced.len() > MAX_REPLACED_INPUTS {
+            self.release_value(record.replaced.remove(0).inputs);
+            self.release_value(record.replaced[0].inputs.take());
+        }
+        self.provenances.set(job, Some(record));
+    }
+
     pub(super) fn remove_provenance(&mut self, job: JobId) {
         let Some(record) = self.provenances.get(job).cloned() else { return };
         self.release_value(record.left_out);
         self.release_value(record.software);
         self.release_value(record.links_out);
+        for entry in record.replaced {
+            self.release_value(entry.inputs);
+        }
         self.provenances.set(job, None);
     }
 

@@ -123,6 +123,7 @@ pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Running);
     outputs::record(draft, job, &draft.replica_ids(job), true);
+    draft.record_opened_generation(job);
     training::on_generation_opened(draft, job);
 }
 

@@ -1,7 +1,8 @@
 //! The records of what made each run.
 
 use muster_model::run_record::LeftOut;
-use muster_state::{Body, Owned, RecordCode};
+use muster_model::{ExitStatus, JobId, Rank, ReplicaId};
+use muster_state::{Apply, Body, Owned, RecordCode, UpdateJob};
 
 use crate::archive::finish;
 use crate::world::{Shape, World};
@@ -31,4 +32,44 @@ fn runs_share_a_value_until_the_last_of_them_is_deleted() {
     }
     let tables = world.state.tables();
     assert!(tables.shared_values.is_empty() && tables.provenances.is_empty());
+}
+
+fn resume_with_image(world: &mut World, job: JobId, image: String) {
+    let mut stored = world.state.job(job).unwrap().clone();
+    stored.gang.roles[0].pod.containers[0].image = image;
+    let update = UpdateJob {
+        key: stored.key,
+        based_on: world.state.tables_of(job).jobs.version(&job).unwrap(),
+        manifest: stored.manifest,
+        managed: None,
+        gang: stored.gang,
+        spec_changed: true,
+        reopens: true,
+        held: false,
+        owner: None,
+    };
+    world.command(Body::Apply(vec![Apply::Update(Box::new(update))])).into_result().unwrap();
+    world.settle();
+    world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));
+    world.settle();
+}
+
+#[test]
+fn a_generation_has_its_own_inputs_or_none() {
+    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let job = finish(&mut world, "a", &Shape::ddp(0));
+    let mut generations = Vec::new();
+    for change in 0..20 {
+        resume_with_image(&mut world, job, change.to_string());
+        generations.push(world.state.gang(job).unwrap().generation);
+        world.command(Body::ArchiveJobs(vec![job]));
+    }
+
+    for (change, generation) in generations.into_iter().enumerate() {
+        let inputs = world.state.inputs_until(job, Some(generation)).pop().unwrap();
+        let image = inputs.map(|it| it.spec.roles[0].pod.containers[0].image.clone());
+        assert_eq!(image, (change >= 3).then(|| change.to_string()));
+    }
+    world.command(Body::DeleteAll(vec![Owned::Job(job)]));
+    assert!(world.state.tables().shared_values.is_empty());
 }

@@ -136,6 +136,11 @@ fn a_resumed_job_keeps_its_version_when_the_alias_has_moved() {
     let changed = run("--resume fit --volume digits@2:/digits");
     assert!(changed.stdout.contains("a-two"), "{changed:?}");
     assert!(changed.stderr.contains("from data://digits@1 to data://digits@2"), "{changed:?}");
+
+    instance.muster(&["model", "add", "net", "job://fit/model"]).ok();
+    let shown = instance.muster(&["model", "show", "net"]).ok().stdout;
+    assert!(shown.contains("volume:/digits = data://digits@2\n"), "{shown}");
+    assert!(shown.contains("volume:/digits:earlier = data://digits@1\n"), "{shown}");
 }
 
 #[test]
