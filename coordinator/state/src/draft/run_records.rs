@@ -88,9 +88,13 @@ impl Draft<'_> {
         let Some(last_generation) = record.last_trained.or(opened.map(|it| it.generation)) else {
             return;
         };
-        // No generation has run since the previous change.
-        if record.replaced.last().is_some_and(|it| it.last_generation == last_generation) {
-            return;
+        // An array keeps its generation when it is resumed.
+        if before.spec.scheduling.array.is_none() && !before.spec.is_service() {
+            // No generation has run since the previous change.
+            if record.replaced.last().is_some_and(|it| it.last_generation == last_generation) {
+                return;
+            }
+            record.last_trained = Some(last_generation);
         }
 
         remove_user_variables(&mut before.spec);
