@@ -79,7 +79,7 @@ fn all_ranks_read_a_version_and_the_next_one_stores_only_what_has_changed() {
     let data = cluster.machines.data(TeamCluster::COORDINATOR);
     let search = format!("grep -rl pixelpixel {}", data.display());
     let found = cluster.shell_on(TeamCluster::COORDINATOR, &search);
-    assert!(data.is_dir() && found.stdout.is_empty(), "{found:?}");
+    assert_eq!(found.code, 1, "{found:?}");
 
     assert_refused(&cluster, "data rm digits@1", "mounted by job gate, job train");
     cluster.wait_for_logs("gate", "refused", 1);
