@@ -5,6 +5,7 @@
 //! [`State::job`], unpack the job. A decision that changes an archived job moves its records back.
 //! See `docs/development/adr/0038-archive.md`.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::sync::{Arc, OnceLock};
@@ -106,7 +107,9 @@ pub(crate) struct UnpackedJobs(OnceLock<Box<UnpackedJob>>);
 
 struct UnpackedJob {
     id: JobId,
-    state: State,
+    /// The type is hidden so that `State` does not contain itself. Otherwise rustc cannot cache its
+    /// proof that the tables are `Send`, and repeats it thousands of times in the servers.
+    state: Box<dyn Borrow<State> + Send + Sync>,
     children: [UnpackedJobs; 4],
 }
 
@@ -116,10 +119,11 @@ impl UnpackedJobs {
         let mut digits = id.0;
         loop {
             let job = node.0.get_or_init(|| {
-                Box::new(UnpackedJob { id, state: archived.unpack(), children: Default::default() })
+                let state = Box::new(archived.unpack());
+                Box::new(UnpackedJob { id, state, children: Default::default() })
             });
             if job.id == id {
-                return &job.state;
+                return (*job.state).borrow();
             }
             node = &job.children[(digits % 4) as usize];
             digits /= 4;
