@@ -1,8 +1,8 @@
 //! Replacing a file so that readers see either the old or the new contents.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use uuid::Uuid;
@@ -22,7 +22,7 @@ pub enum Durability {
 /// # Errors
 /// When the file cannot be written. The previous contents are kept.
 pub fn write_atomic(path: &Path, contents: &[u8], durability: Durability) -> io::Result<()> {
-    replace(path, contents, durability, 0o666)
+    replace(path, contents, durability, None)
 }
 
 /// Like [`write_atomic`], but only the owner can read the file.
@@ -34,15 +34,40 @@ pub fn write_atomic_private(
     contents: &[u8],
     durability: Durability,
 ) -> io::Result<()> {
-    replace(path, contents, durability, 0o600)
+    replace(path, contents, durability, Some(0o600))
 }
 
-fn replace(path: &Path, contents: &[u8], durability: Durability, mode: u32) -> io::Result<()> {
+/// Like [`write_atomic`], but everybody who can reach the file can read it, under any umask.
+///
+/// # Errors
+/// When the file cannot be written. The previous contents are kept.
+pub fn write_atomic_readable(
+    path: &Path,
+    contents: &[u8],
+    durability: Durability,
+) -> io::Result<()> {
+    replace(path, contents, durability, Some(0o644))
+}
+
+fn replace(
+    path: &Path,
+    contents: &[u8],
+    durability: Durability,
+    mode: Option<u32>,
+) -> io::Result<()> {
     // A unique name, because several processes may write the same file at once.
     let temporary = path.with_file_name(format!(".{}.new", Uuid::new_v4().simple()));
     let write = || {
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode.unwrap_or(0o666))
+            .open(&temporary)?;
+        if let Some(mode) = mode
+            && file.metadata()?.permissions().mode() & mode != mode
+        {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
         file.write_all(contents)?;
         if durability == Durability::Synced {
             file.sync_all()?;
@@ -64,8 +89,6 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]

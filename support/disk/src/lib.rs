@@ -13,7 +13,7 @@ mod reserved;
 mod space;
 mod trash;
 
-pub use atomic::{Durability, write_atomic, write_atomic_private};
+pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_readable};
 pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_buckets::{ALL_NAMESPACES, Identity, IdentityError, LENT_VARIABLE};
+use muster_disk::{Durability, write_atomic_readable};
 use muster_model::LaunchSpec;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use tokio::time::Instant;
@@ -118,13 +119,9 @@ impl Lender {
     }
 }
 
-/// Unlike `write_atomic`, this makes the file readable for jobs under any umask.
 fn write(folders: &[PathBuf], text: &str) -> io::Result<()> {
     for folder in folders {
-        let new = folder.join(".new");
-        fs::write(&new, text)?;
-        fs::set_permissions(&new, Permissions::from_mode(0o644))?;
-        fs::rename(new, folder.join(FILE))?;
+        write_atomic_readable(&folder.join(FILE), text.as_bytes(), Durability::Buffered)?;
     }
     Ok(())
 }

@@ -37,6 +37,7 @@ use crate::python_download;
 use crate::recipe::{Recipe, TorchBackend, needs_torch};
 use crate::requirement::Requirement;
 use crate::spec::{EnvironmentSpec, Gpu};
+use crate::tested::without_build;
 use crate::torch_index;
 use crate::usage::EnvironmentState;
 use crate::uv::{Uv, UvFinder};
@@ -288,7 +289,7 @@ impl EnsureCall<'_> {
         let Some(limit) = recipe.torch_limit.take() else { return Ok(None) };
         let Some(environment) = self.find_variant(&recipe)? else { return Ok(None) };
 
-        let installed = environment.packages.get("torch").and_then(|text| text.split('+').next());
+        let installed = environment.packages.get("torch").map(|text| without_build(text));
         let is_too_new = installed.and_then(Version::parse) >= Version::parse(&limit);
         Ok((!is_too_new).then_some(environment))
     }

@@ -99,6 +99,7 @@ pub(crate) async fn keep_copies(
 ) -> Result<Infallible, DriverError> {
     let mut inputs = Inputs::default();
     let mut missing = HashSet::new();
+    let mut next_search = Instant::now();
     let mut next_round = Instant::now() + CHECK_INTERVAL;
     let mut backoff = Backoff::default();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
@@ -108,7 +109,11 @@ pub(crate) async fn keep_copies(
         driver.leads().await?;
         let state = driver.applied();
         let current = Inputs::of(&state, driver.role().term);
-        let has_regained = missing_among(&store, missing.clone()).await? != missing;
+        let mut has_regained = false;
+        if Instant::now() >= next_search {
+            has_regained = missing_among(&store, missing.clone()).await? != missing;
+            next_search = Instant::now() + RETRY_INTERVAL;
+        }
         if current == inputs && !has_regained && Instant::now() < next_round {
             continue;
         }

@@ -261,8 +261,7 @@ impl Groups {
 
 /// Parses the OOM kill count from `memory.events` or `memory.oom_control`.
 pub fn oom_kills(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
-    line?.trim().parse().ok()
+    counter(text, "oom_kill")
 }
 
 fn memory(kind: TreeKind, dir: &Path) -> Option<u64> {
