@@ -1,9 +1,9 @@
 //! Measures how soon ten curves of a million points appear in Chromium, and how much recording
-//! slows a job that does nothing but print.
+//! slows a job that does nothing but print. The arguments `recording` and `charts` select parts.
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Samples, compare, describe_machine, is_measurement, rounds};
+use muster_benches::{Samples, compare, describe_machine, is_measurement, is_selected, rounds};
 use muster_tests::{Browser, Instance, Job, Tab};
 use serde_json::json;
 
@@ -15,8 +15,15 @@ fn main() {
     println!("{}", describe_machine());
     let steps = if is_measurement() { 1_000_000 } else { 2_000 };
     let instance = Instance::up();
-    recording_cost(&instance, steps);
+    if is_selected("recording") {
+        recording_cost(&instance, steps);
+    }
+    if is_selected("charts") {
+        charts(&instance, steps);
+    }
+}
 
+fn charts(instance: &Instance, steps: usize) {
     let Some(browser) = Browser::start() else { return };
     let values: Vec<String> = (0..CURVES).map(|index| format!("m{index}=%.4f")).collect();
     let program = format!(
@@ -24,7 +31,7 @@ fn main() {
         values.join(" "),
         ", rand()".repeat(CURVES)
     );
-    let took = run(&instance, Job::new("ten", 0, &["awk", &program]), "ten");
+    let took = run(instance, Job::new("ten", 0, &["awk", &program]), "ten");
     println!("recording {CURVES} curves of {steps} points: {:.1} s", took.as_secs_f64());
 
     let link = instance.muster(&["web", "--no-open", "-o", "json"]).ok().json();

@@ -2,14 +2,17 @@
 //! of all ranks, compared with `torchrun --max-restarts`; and the goodput of a Trainer script that
 //! loses a rank every minute. The trainings have default settings and the full environment.
 //!
-//! Arguments select parts: `barriers`, `restarts` and `goodput`. Without any, all parts run.
+//! Arguments select parts: `barriers`, `restarts`, `goodput`, and `steps` for the speed of an
+//! undisturbed training. Without any, all parts run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Samples, compare, describe_machine, is_measurement, rounds, timed};
+use muster_benches::{
+    Cluster, Samples, compare, describe_machine, is_measurement, is_selected, rounds, timed,
+};
 use muster_tests::{Job, TeamCluster, until_within};
 use serde_json::Value;
 
@@ -20,7 +23,6 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(25);
 const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
 /// The first start may have to build the environment.
 const START_TIMEOUT: Duration = Duration::from_secs(1800);
-const PARTS: [&str; 3] = ["barriers", "restarts", "goodput"];
 
 fn barriers(cluster: &Cluster) {
     let command = ["python3", &format!("{BENCHES}/scripts/barriers.py"), &rounds(500).to_string()];
@@ -119,30 +121,65 @@ fn restarts(cluster: &Cluster) {
             let ours = kills(&folder, 3, RESTART_INTERVAL);
             timed(&mut cluster.muster(&["delete", &job]));
 
-            // ENVIRONMENT/lib/pythonX.Y/site-packages/torch/__init__.py
-            let torch = stepped(&folder, 0).torch;
-            let bin = torch.ancestors().nth(5).expect("an environment").join("bin");
+            let bin = programs_beside(&stepped(&folder, 0).torch);
             let theirs = theirs.get_or_insert_with(|| torchrun(&bin, &script, workers));
             compare(&format!("kill -9 to the next step, {job}"), &ours, "torchrun", theirs);
         }
     }
 }
 
+/// Takes `ENVIRONMENT/lib/pythonX.Y/site-packages/torch/__init__.py`.
+fn programs_beside(torch: &Path) -> PathBuf {
+    torch.ancestors().nth(5).expect("an environment").join("bin")
+}
+
+/// The steps take long enough to include the preparation of a standby.
+fn steps(cluster: &Cluster) {
+    let script = format!("{BENCHES}/scripts/steps.py");
+    let count = rounds(400).to_string();
+    let result = |folder: &Path| {
+        let text = fs::read_to_string(folder.join("result")).expect("rank 0 has written it");
+        let (seconds, torch) = text.split_once(' ').expect("two fields");
+        (Duration::from_secs_f64(seconds.parse().expect("a number")), PathBuf::from(torch))
+    };
+
+    let mut ours = Samples::default();
+    let mut theirs = Samples::default();
+    for round in 0..rounds(3) {
+        let name = format!("steps-{round}");
+        let options = format!("--env STEPS={count} --nproc-per-node {RANK_COUNT} -- python");
+        let folder = submit(cluster, &name, &options, &script);
+        let timeout = START_TIMEOUT.as_secs().to_string();
+        timed(&mut cluster.muster(&["wait", &name, "--timeout", &timeout]));
+        let (took, torch) = result(&folder);
+        ours.add(took);
+
+        let mut bare = Command::new(programs_beside(&torch).join("torchrun"));
+        bare.args(["--standalone", &format!("--nproc-per-node={RANK_COUNT}"), &script]);
+        timed(bare.env("STEPS", &count).current_dir(&folder));
+        theirs.add(result(&folder).0);
+    }
+    compare(&format!("{count} undisturbed steps"), &ours, "torchrun", &theirs);
+}
+
+/// Returns how many seconds a job has been productive, and how many it has held its nodes.
+fn job_times(cluster: &Cluster, name: &str) -> [f64; 2] {
+    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", name, "-o", "json"]));
+    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
+    ["productiveSeconds", "heldSeconds"].map(|key| listing[key].as_f64().expect("seconds"))
+}
+
 fn goodput(cluster: &Cluster) {
     let name = "goodput";
     let every = if is_measurement() { GOODPUT_INTERVAL } else { Duration::ZERO };
     let script = format!("{BENCHES}/scripts/recovery_trainer.py");
-    let submitted = Instant::now();
     let folder =
         submit(cluster, name, &format!("--nproc-per-node {RANK_COUNT} -- python"), &script);
     stepped(&folder, 0);
-    let start = submitted.elapsed().as_secs_f64();
+    let [_, start] = job_times(cluster, name);
     let recoveries = kills(&folder, rounds(10), every);
-    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", name, "-o", "json"]));
+    let [productive, held] = job_times(cluster, name);
     timed(&mut cluster.muster(&["delete", name]));
-    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
-    let [productive, held] =
-        ["productiveSeconds", "heldSeconds"].map(|key| listing[key].as_f64().expect("seconds"));
     let recovering = recoveries.total();
     println!(
         "| goodput | {:.1} % ({productive} s of {held} s) | {:.1} % after the first start | \
@@ -155,13 +192,13 @@ fn goodput(cluster: &Cluster) {
 }
 
 fn main() {
-    let selected: Vec<String> =
-        std::env::args().skip(1).filter(|argument| PARTS.contains(&argument.as_str())).collect();
-    let is_selected = |part: &str| selected.is_empty() || selected.iter().any(|name| name == part);
     println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     if is_selected("barriers") {
         barriers(&cluster);
+    }
+    if is_selected("steps") {
+        steps(&cluster);
     }
     if is_selected("goodput") {
         goodput(&cluster);

@@ -20,4 +20,4 @@ pub use https::{Api, Connection};
 pub use machine::{cpu_time, cpu_times, describe_machine, version};
 pub use muster_tests::resident_bytes;
 pub use peer::Peer;
-pub use samples::{Samples, compare, is_measurement, is_selected, rounds};
+pub use samples::{Samples, compare, is_measurement, is_selected, record, rounds};

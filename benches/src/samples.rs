@@ -1,5 +1,7 @@
 //! Samples of a duration, and comparisons between two systems.
 
+use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// Durations of the same thing, measured several times.
@@ -78,9 +80,20 @@ impl std::fmt::Display for Samples {
     }
 }
 
+/// Passes Muster's median to `cargo xtask compare`, if that runs the benchmark.
+///
+/// # Panics
+/// If its file cannot be written.
+pub fn record(what: &str, ours: &Samples) {
+    let Some(path) = std::env::var_os("MUSTER_BENCH_RESULTS") else { return };
+    let mut file = OpenOptions::new().append(true).open(path).expect("xtask has created it");
+    writeln!(file, "{}\t{what}", ours.median()).expect("room for a line");
+}
+
 /// Prints a row of the report. The ratio is the peer's median divided by Muster's, so above 1
 /// Muster is faster.
 pub fn compare(what: &str, ours: &Samples, peer: &str, theirs: &Samples) {
+    record(what, ours);
     print!("| {what} | {ours} | ");
     if theirs.is_empty() {
         println!("{peer}: not measured | |");

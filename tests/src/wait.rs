@@ -10,10 +10,8 @@ const QUICK_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Most polls start a client. Without longer pauses after slow polls, the tests that wait would
-/// take the cores from those that work. Benchmarks are optimized, and keep the precision of short
-/// pauses.
-const MAX_POLL_INTERVAL: Duration =
-    if cfg!(debug_assertions) { Duration::from_millis(300) } else { MIN_POLL_INTERVAL };
+/// take the cores from those that work.
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The length of a pause, as a multiple of the time that the poll took.
 const PAUSE_PER_POLL: u32 = 4;
 
@@ -50,6 +48,9 @@ pub fn until_within<T>(
     description: &str,
     mut poll: impl FnMut() -> Option<T>,
 ) -> T {
+    // Benchmarks need the precision of short pauses.
+    let is_benchmark = std::env::args_os().any(|argument| argument == "--bench");
+    let max_pause = if is_benchmark { MIN_POLL_INTERVAL } else { MAX_POLL_INTERVAL };
     let deadline = Instant::now() + timeout;
     loop {
         let polled = Instant::now();
@@ -61,7 +62,7 @@ pub fn until_within<T>(
             "timed out after {timeout:?} waiting until {description}"
         );
         let pause = polled.elapsed() * PAUSE_PER_POLL;
-        std::thread::park_timeout(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
+        std::thread::park_timeout(pause.clamp(MIN_POLL_INTERVAL, max_pause));
     }
 }
 

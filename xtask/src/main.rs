@@ -1,6 +1,7 @@
 //! Development tasks. `cargo xtask verify` is what CI runs; it never writes to the tree.
 //! `cargo xtask fix` may.
 
+mod compare;
 mod dist;
 mod features;
 mod layers;
@@ -23,6 +24,7 @@ const USAGE: &str = "usage: cargo xtask <task>
   verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, manual, licenses, clippy, build, tests;
            --all runs long-tests in place of tests, then released-tests, soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in;
            released-long-tests runs only when it is named
+  compare [--against COMMIT|BINARY] [BENCHMARK...]   run the headline benchmarks beside the last release, and fail for what is over 10 % slower
   lint     check layers, features, copies of clippy.toml, file sizes, names, style, paths of pages and leftover debug code
   manual   serve the manual on this machine, and rebuild it when a page changes
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
@@ -44,6 +46,7 @@ fn main() -> ExitCode {
     let mut results = suite::Results::default();
     let findings = match &*task {
         "verify" => verify::verify(&root(), &arguments, &mut results),
+        "compare" => compare::compare(&root(), &arguments),
         "lint" => lint(),
         "manual" => scripts::serve_manual(&root()),
         "dist" => dist::dist(&root(), &arguments),

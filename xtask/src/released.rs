@@ -16,7 +16,7 @@ use crate::scripts::{self, install_once, run};
 use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
-const RELEASED_COMMIT: &str = "a68d767d";
+pub(crate) const RELEASED_COMMIT: &str = "a68d767d";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
 const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";
 /// Names the repository whose program and packages the [`ORIGIN_CHECKS`] expect.
@@ -24,16 +24,28 @@ const SOURCES_VARIABLE: &str = "MUSTER_TEST_SOURCES";
 /// Files of the current tests that assert what the release's tests have loaded.
 const ORIGIN_CHECKS: [&str; 2] = ["tests/cluster/under_test.rs", "python/tests/conftest.py"];
 
-/// Returns the binary of the release, building it if needed.
+/// Returns the unoptimized binary of the release, building it if needed.
 pub(crate) fn binary(root: &Path) -> Result<PathBuf, String> {
     let tree = root.join("target/released/program");
-    install_once(&tree, RELEASED_COMMIT, || {
-        println!("xtask verify: building the released {RELEASED_COMMIT}");
-        check_out(root, &tree)?;
-        let mut build = crate::command("cargo");
-        run(build.args(["build", "--package=muster", "--target-dir=target"]).current_dir(&tree))
-    })?;
+    build(root, &tree, RELEASED_COMMIT, "dev")?;
     Ok(tree.join("target/debug/muster"))
+}
+
+/// Returns the optimized binary of a commit, building it if needed.
+pub(crate) fn optimized_binary(root: &Path, commit: &str) -> Result<PathBuf, String> {
+    let tree = root.join("target/released/optimized");
+    build(root, &tree, commit, "release")?;
+    Ok(tree.join("target/release/muster"))
+}
+
+fn build(root: &Path, tree: &Path, commit: &str, profile: &str) -> Result<(), String> {
+    install_once(tree, commit, || {
+        println!("xtask: building {commit}");
+        check_out(root, tree, commit)?;
+        let mut build = crate::command("cargo");
+        build.args(["build", "--package=muster", "--target-dir=target", "--profile", profile]);
+        run(build.current_dir(tree))
+    })
 }
 
 /// Runs the release's cluster tests up to a tier and, without filters, its Python tests.
@@ -55,7 +67,7 @@ pub(crate) fn run_tests(
 
     let cache = std::env::var_os("MUSTER_TEST_CACHE");
     let variables: Vec<(&str, OsString)> = vec![
-        ("MUSTER_TEST_BINARY", suite::program_under_test(root)?.into()),
+        ("MUSTER_TEST_BINARY", suite::program_under_test(root, "build --bins")?.into()),
         ("MUSTER_TEST_CACHE", cache.unwrap_or_else(|| root.join("target/test-envs").into())),
         (SOURCES_VARIABLE, root.into()),
     ];
@@ -85,7 +97,7 @@ fn prepare_tests(root: &Path) -> Result<PathBuf, String> {
     }
     let describe = |error| format!("{}: {error}", tree.display());
     install_once(&tree, &inputs, || {
-        check_out(root, &tree)?;
+        check_out(root, &tree, RELEASED_COMMIT)?;
         differences.apply(&tree)?;
         // The times of the tests are recorded there.
         fs::create_dir(tree.join("target")).map_err(describe)?;
@@ -96,12 +108,12 @@ fn prepare_tests(root: &Path) -> Result<PathBuf, String> {
     Ok(tree)
 }
 
-fn check_out(root: &Path, tree: &Path) -> Result<(), String> {
+fn check_out(root: &Path, tree: &Path, commit: &str) -> Result<(), String> {
     let mut clone = Command::new("git");
     run(clone.args(["clone", "--quiet", "--shared", "--no-checkout"]).arg(root).arg(tree))?;
 
     let mut checkout = Command::new("git");
-    checkout.args(["checkout", "--quiet", "--detach", RELEASED_COMMIT]).current_dir(tree);
+    checkout.args(["checkout", "--quiet", "--detach", commit]).current_dir(tree);
     run(&mut checkout)
         .map_err(|error| format!("{error}; in a shallow clone, run `git fetch --unshallow` first"))
 }

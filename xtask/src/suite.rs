@@ -82,11 +82,11 @@ impl fmt::Display for Results {
 }
 
 /// Returns `MUSTER_TEST_BINARY`, or else builds the binaries and returns `muster`.
-pub(crate) fn program_under_test(root: &Path) -> Result<PathBuf, String> {
+pub(crate) fn program_under_test(root: &Path, build: &str) -> Result<PathBuf, String> {
     if let Some(named) = std::env::var_os("MUSTER_TEST_BINARY") {
         return Ok(named.into());
     }
-    list::build(root, "build --bins")?.muster.ok_or_else(|| "cargo has not built muster".into())
+    list::build(root, build)?.muster.ok_or_else(|| "cargo has not built muster".into())
 }
 
 /// Builds and runs the selected tests, and returns a finding for each that failed.

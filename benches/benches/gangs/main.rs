@@ -47,12 +47,12 @@ impl Burst {
         &mut self,
         count: usize,
         submit: impl Fn(usize) -> Command + Sync,
-        is_done: impl Fn() -> bool,
+        wait: impl FnOnce(),
     ) {
         let start = Instant::now();
         from_clients(count, submit);
         self.accepted.add(start.elapsed());
-        until("all jobs are done", || is_done().then_some(()));
+        wait();
         self.done.add(start.elapsed());
     }
 }
@@ -66,15 +66,10 @@ fn write_jobs(directory: &Path, round: usize, count: usize) -> Vec<String> {
     (0..count).map(write).collect()
 }
 
-/// How many jobs of the burst have succeeded.
-fn succeeded(cluster: &Cluster) -> usize {
-    let (_, output) = timed(&mut cluster.muster(&["get", "jobs", "-o", "json"]));
-    let list: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let has_succeeded = |job: &&serde_json::Value| {
-        let conditions = job["status"]["conditions"].as_array();
-        conditions.into_iter().flatten().any(|condition| condition["type"] == "Succeeded")
-    };
-    list["items"].as_array().expect("a list").iter().filter(has_succeeded).count()
+/// Waits until the jobs of a burst have succeeded. Like `squeue`, this reads no earlier jobs.
+fn wait_for_burst(cluster: &Cluster, round: usize, count: usize) {
+    let names = (0..count).map(|number| format!("burst-{round}-{number}"));
+    timed(cluster.muster(&["wait", "pytorchjob"]).args(names));
 }
 
 fn main() {
@@ -109,7 +104,7 @@ fn main() {
         ours.measure(
             count,
             |number| cluster.muster(&["apply", "-f", &files[number]]),
-            || succeeded(&cluster) == count * (round + 1),
+            || wait_for_burst(&cluster, round, count),
         );
         if let Some(slurm) = &slurm {
             let submit = |_| {
@@ -117,7 +112,8 @@ fn main() {
                 command.args(["-n1", "-o", "/dev/null", "--wrap", "true"]);
                 command
             };
-            theirs.measure(count, submit, || slurm.queue_is_empty());
+            let wait = || until("all jobs are done", || slurm.queue_is_empty().then_some(()));
+            theirs.measure(count, submit, wait);
         }
     }
     compare("200 jobs by 8 clients: all accepted", &ours.accepted, "sbatch", &theirs.accepted);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use muster_benches::{Api, Cluster, Samples, cpu_time, is_measurement, rounds};
+use muster_benches::{Api, Cluster, Samples, cpu_time, is_measurement, record, rounds};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -177,6 +177,7 @@ pub(crate) async fn measure(workload: &Workload, cluster: &Cluster, peer: Option
         }
 
         let what = format!("{} by {clients} clients", workload.kind);
+        record(&format!("{what}, latency"), &ours.latencies);
         ours.print(&format!("{what}, Muster"));
         if peer.is_some() {
             theirs.print(&format!("{what}, kube-apiserver"));
