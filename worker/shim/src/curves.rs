@@ -12,7 +12,7 @@ mod printed;
 mod tests;
 mod track;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ pub(crate) struct Measurement {
 /// The curves of one replica.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    tracks: HashMap<String, Track>,
+    tracks: BTreeMap<String, Track>,
     diagnostics: Diagnostics,
     /// How many names each source has introduced.
     name_counts: BTreeMap<Source, usize>,
@@ -82,7 +82,7 @@ impl Recorder {
     pub(crate) fn new(log: &Path, limit_bytes: u64) -> Self {
         let now = Instant::now();
         Self {
-            tracks: HashMap::new(),
+            tracks: BTreeMap::new(),
             diagnostics: Diagnostics::default(),
             name_counts: BTreeMap::new(),
             next_id: 0,
@@ -181,7 +181,8 @@ impl Recorder {
         let track = Track::new(self.next_id, first.source, first.position.map(|(axis, _)| axis));
         self.next_id += 1;
         self.has_layout_changed = true;
-        Some(self.tracks.entry(name.to_owned()).insert_entry(track).into_mut())
+        self.tracks.insert(name.to_owned(), track);
+        self.tracks.get_mut(name)
     }
 
     /// Notes that the processes continue from a checkpoint, and may repeat steps.

@@ -1,5 +1,7 @@
 //! Recognizes the warnings and errors of libraries, whose numbers are no measurements.
 
+use memchr::{memchr, memchr3};
+
 use crate::metrics::without_colours;
 
 /// The levels of glog and its imitations above INFO, at which scripts log real values.
@@ -23,6 +25,12 @@ pub(super) enum Diagnostics {
 impl Diagnostics {
     /// Reads the next line of output, and returns whether it is part of a warning or an error.
     pub(super) fn includes(&mut self, line: &[u8]) -> bool {
+        // Each kind begins with a line that has a colon, a quote, a bar, or the C of NCCL.
+        let may_begin = || memchr3(b':', b'"', b'|', line).or_else(|| memchr(b'C', line)).is_some();
+        if matches!(self, Self::Outside) && !may_begin() {
+            return false;
+        }
+
         let line = without_colours(line);
         let Ok(line) = std::str::from_utf8(&line) else { return false };
         let line = without_ranks(line);

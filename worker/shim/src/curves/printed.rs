@@ -11,7 +11,6 @@ use std::borrow::Cow;
 use muster_model::curves::Axis;
 use muster_model::names_a_secret;
 
-use self::vocabulary::{EPOCH_NAME, STEP_NAMES};
 use self::words::{Number, Separator, Word};
 use crate::metrics::without_colours;
 
@@ -95,8 +94,8 @@ fn pairs(line: &str) -> Vec<Pair<'_>> {
             has_qualifier = true;
         }
         // `Error: 0.3` is a measurement.
-        is_in_warning |= vocabulary::begins_a_warning(word.text())
-            && number.is_none_or(|number| number.is_integer);
+        is_in_warning |= number.is_none_or(|number| number.is_integer)
+            && vocabulary::begins_a_warning(word.text());
         previous = word.text();
 
         if let Some(number) = number
@@ -148,16 +147,10 @@ fn looks_like_secret(name: &str, number: Number) -> bool {
 
 /// Removes the pair that says which step or epoch the line is about.
 fn take_position(pairs: &mut Vec<Pair<'_>>, notation: Notation) -> Option<(Axis, u64)> {
-    let find = |name: &str| {
-        pairs.iter().position(|pair| {
-            pair.notation() == notation
-                && pair.word.text().eq_ignore_ascii_case(name)
-                && pair.is_count()
-        })
-    };
-    let (axis, index) = match STEP_NAMES.into_iter().find_map(find) {
-        Some(index) => (Axis::Step, index),
-        None => (Axis::Epoch, find(EPOCH_NAME)?),
-    };
+    let counts =
+        pairs.iter().enumerate().filter(|(_, pair)| pair.notation() == notation && pair.is_count());
+    let positions =
+        counts.filter_map(|(index, pair)| Some((vocabulary::position(pair.word.text())?, index)));
+    let ((_, axis), index) = positions.min_by_key(|((precedence, _), _)| *precedence)?;
     Some((axis, pairs.remove(index).number.value as u64))
 }

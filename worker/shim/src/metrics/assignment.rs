@@ -42,21 +42,25 @@ fn number(text: &str) -> Option<String> {
 
 /// Returns the number at the start of `text` as it is written, and what follows it.
 pub(crate) fn split_number(text: &str) -> Option<(&str, &str)> {
-    let text = if text.starts_with(char::is_alphabetic) {
-        WRAPPERS.iter().find_map(|wrapper| text.strip_prefix(*wrapper)).unwrap_or(text)
-    } else {
-        text
-    };
-    let start = usize::from(text.starts_with(['+', '-']));
-    for word in NON_FINITE {
+    let text =
+        if let Some(first) = text.as_bytes().first().filter(|first| first.is_ascii_alphabetic()) {
+            let mut wrappers = WRAPPERS.iter().filter(|wrapper| wrapper.as_bytes()[0] == *first);
+            wrappers.find_map(|wrapper| text.strip_prefix(*wrapper)).unwrap_or(text)
+        } else {
+            text
+        };
+    let bytes = text.as_bytes();
+    let start = usize::from(matches!(bytes, [b'+' | b'-', ..]));
+    if !matches!(bytes.get(start)?, b'0'..=b'9' | b'.') {
+        let word = NON_FINITE.iter().find(|word| {
+            let found = bytes.get(start..start + word.len());
+            found.is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
+        })?;
         let end = start + word.len();
-        if text.get(start..end).is_some_and(|found| found.eq_ignore_ascii_case(word)) {
-            return (!text[end..].starts_with(is_in_word)).then(|| text.split_at(end));
-        }
+        return (!text[end..].starts_with(is_in_word)).then(|| text.split_at(end));
     }
 
-    let bytes = text.as_bytes();
-    let digits = |from: usize| bytes.iter().skip(from).take_while(|b| b.is_ascii_digit()).count();
+    let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
     let mut end = start + digits(start);
     let may_be_grouped = (1..=3).contains(&(end - start)) && bytes[start] != b'0';
     while end > start && bytes.get(end) == Some(&b',') && digits(end + 1) > 0 {

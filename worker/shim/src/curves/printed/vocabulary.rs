@@ -1,7 +1,9 @@
 //! The words that have a meaning in the output of a training.
 
-pub(super) const STEP_NAMES: [&str; 4] = ["global_step", "step", "iteration", "iter"];
-pub(super) const EPOCH_NAME: &str = "epoch";
+use muster_model::curves::Axis;
+
+const STEP_NAMES: [&str; 4] = ["global_step", "step", "iteration", "iter"];
+const EPOCH_NAME: &str = "epoch";
 /// These say on which data a value was measured. Must match `curve-groups.js`.
 pub(crate) const QUALIFIERS: [&str; 7] =
     ["train", "training", "val", "valid", "validation", "eval", "test"];
@@ -35,12 +37,21 @@ const SEVERE_LEVELS: [&str; 5] = ["warn", "warning", "error", "critical", "fatal
 /// Log levels, values and units, which belong to what is before them.
 const NOT_DESCRIBING: [&str; 8] = ["info", "debug", "nan", "inf", "s", "ms", "sec", "seconds"];
 
+#[inline(always)]
 fn is_among(words: &[&str], word: &str) -> bool {
     words.iter().any(|known| known.eq_ignore_ascii_case(word))
 }
 
+/// Returns what a word counts, after its precedence among such words. The lowest wins.
+pub(super) fn position(word: &str) -> Option<(usize, Axis)> {
+    match STEP_NAMES.iter().position(|name| name.eq_ignore_ascii_case(word)) {
+        Some(index) => Some((index, Axis::Step)),
+        None => word.eq_ignore_ascii_case(EPOCH_NAME).then_some((STEP_NAMES.len(), Axis::Epoch)),
+    }
+}
+
 pub(super) fn is_position(word: &str) -> bool {
-    is_among(&STEP_NAMES, word) || word.eq_ignore_ascii_case(EPOCH_NAME)
+    position(word).is_some()
 }
 
 pub(super) fn is_qualifier(word: &str) -> bool {

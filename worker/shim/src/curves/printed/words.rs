@@ -7,12 +7,24 @@ use crate::metrics::split_number;
 const MAX_NAME_WORDS: usize = 3;
 const MIN_SECRET_DIGITS: usize = 4;
 const QUOTES: [char; 2] = ['"', '\''];
+/// Whether each ASCII character can be part of a name. Every byte of the output is looked up.
+const ASCII_IN_NAME: [bool; 128] = {
+    let mut table = [false; 128];
+    let mut byte: u8 = 0;
+    while byte.is_ascii() {
+        table[byte as usize] =
+            byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'/' | b'.' | b'-' | b'@');
+        byte += 1;
+    }
+    table
+};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Word<'l> {
     line: &'l str,
     start: usize,
     end: usize,
+    text: &'l str,
 }
 
 /// What stands between a word and its number.
@@ -39,23 +51,43 @@ pub(super) struct Number {
 pub(super) fn of(line: &str) -> impl Iterator<Item = Word<'_>> {
     let mut end = 0;
     let all = std::iter::from_fn(move || {
-        let start = end + line[end..].find(is_in_name)?;
-        end = line.len() - line[start..].trim_start_matches(is_in_name).len();
-        Some(Word { line, start, end })
+        let start = end_of_run(line, end, false);
+        end = end_of_run(line, start, true);
+        (start < end).then(|| Word::new(line, start, end))
     });
     all.filter(|word| {
         word.text().starts_with(char::is_alphabetic)
-            && !word.line[..word.start].ends_with(['?', '&', '$', '%'])
+            && !matches!(word.line.as_bytes()[..word.start], [.., b'?' | b'&' | b'$' | b'%'])
     })
 }
 
+/// Returns the end of the characters from `start` on that are all in a name, or all outside one.
+fn end_of_run(line: &str, start: usize, in_name: bool) -> usize {
+    let mut end = start;
+    while let Some(byte) = line.as_bytes().get(end) {
+        match ASCII_IN_NAME.get(usize::from(*byte)) {
+            Some(found) if *found == in_name => end += 1,
+            Some(_) => break,
+            None => {
+                let rest = line[end..].trim_start_matches(|next| is_in_name(next) == in_name);
+                return line.len() - rest.len();
+            }
+        }
+    }
+    end
+}
+
 fn is_in_name(character: char) -> bool {
-    character.is_alphanumeric() || matches!(character, '_' | '/' | '.' | '-' | '@')
+    ASCII_IN_NAME.get(character as usize).copied().unwrap_or_else(|| character.is_alphanumeric())
 }
 
 impl<'l> Word<'l> {
+    fn new(line: &'l str, start: usize, end: usize) -> Self {
+        Self { line, start, end, text: &line[start..end] }
+    }
+
     pub(super) fn text(self) -> &'l str {
-        &self.line[self.start..self.end]
+        self.text
     }
 
     /// Returns the word with a qualifier directly before it, as in `val loss`.
@@ -86,7 +118,7 @@ impl<'l> Word<'l> {
     fn previous(self) -> Option<Self> {
         let with_word = self.line[..self.start].strip_suffix(' ')?;
         let before = with_word.trim_end_matches(is_in_name);
-        let word = Self { line: self.line, start: before.len(), end: with_word.len() };
+        let word = Self::new(self.line, before.len(), with_word.len());
         (word.start < word.end && !before.ends_with('=')).then_some(word)
     }
 
