@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use muster_privileges::Account;
 
-use crate::machine::socket;
+use crate::machine::{random, socket};
 use crate::monitor::Bind;
-use crate::record::{ContainerPlan, TRAINING_DIR, TRAINING_SOCKET};
+use crate::record::{ContainerPlan, Launch, TRAINING_DIR, TRAINING_SOCKET};
 
 /// The mount point in containers with images, whose users may not enter the replica's directory.
 const MOUNT_DIR: &str = "/.muster/training";
@@ -117,34 +117,64 @@ fn write_package(package: &Path, sources: &[(&str, &str)]) -> io::Result<()> {
     set_mode(package, 0o755)
 }
 
-/// An agent's copy of the module. Replicas get hard links to its files, which cost far less than
-/// new files, and keep their content when a newer agent replaces the copy.
+/// An agent's copy of the module. Replicas get links to it, which cost far less than new files.
 #[derive(Debug)]
 pub struct ModuleCopy(PathBuf);
 
 impl ModuleCopy {
-    /// Writes the module to `folder`, in place of what is there.
+    /// Writes a new copy into `folder`, and removes the earlier ones that no directory in
+    /// `replicas` shares. A running replica must keep the module that matches its shim.
     ///
     /// # Errors
-    /// When the folder cannot be replaced.
-    pub fn create(folder: PathBuf) -> io::Result<Self> {
-        match fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => write_package(&folder, &MODULE_SOURCES)?,
+    /// When a folder cannot be read or written.
+    pub fn create(folder: &Path, replicas: &Path) -> io::Result<Self> {
+        let replicas = muster_disk::entries(replicas)?;
+        let used: BTreeSet<PathBuf> =
+            replicas.iter().filter_map(|replica| shared_copy(&replica.path())).collect();
+        for entry in muster_disk::entries(folder)? {
+            if !entry.file_type()?.is_dir() {
+                fs::remove_file(entry.path())?;
+            } else if !used.contains(&entry.path()) {
+                fs::remove_dir_all(entry.path())?;
+            }
         }
-        Ok(Self(folder))
+
+        let copy = folder.join(random::hexadecimal()?);
+        write_package(&copy.join(MODULE_PACKAGE), &MODULE_SOURCES)?;
+        write_package(&copy.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?;
+        write_package(&copy.join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
+        Ok(Self(copy))
     }
 
-    /// Links the module into the directory of a replica that will run as `owner`. If that fails,
-    /// for example on a file system without hard links, the replica's shim writes the files.
-    pub fn link_into(&self, directory: &Path, owner: Option<&Account>) {
+    /// Gives the module to the replica in `directory`. If that fails, for example on a file system
+    /// without links, the replica's shim writes the files.
+    pub fn provide(&self, directory: &Path, launch: &Launch) {
+        let owner = launch.isolation.as_ref().map(|confined| &confined.confinement.account);
+        if owner.is_some() || launch.containers.iter().any(is_mounted) {
+            self.link_into(directory, owner);
+        } else {
+            self.share_with(directory);
+        }
+    }
+
+    /// Replicas that have the agent's files and account share the folder, and so its bytecode.
+    fn share_with(&self, directory: &Path) {
+        let folder = directory.join(TRAINING_DIR);
+        let package = self.0.join(MODULE_PACKAGE);
+        if package.exists() && fs::create_dir(&folder).is_ok() {
+            let _ = symlink(package, folder.join(MODULE_PACKAGE));
+        }
+    }
+
+    /// Makes a hard link to each file, for a replica that will run as `owner`.
+    fn link_into(&self, directory: &Path, owner: Option<&Account>) {
         let folder = directory.join(TRAINING_DIR);
         let package = folder.join(MODULE_PACKAGE);
         let link = || {
             fs::create_dir(&folder)?;
             fs::create_dir(&package)?;
             for (name, _) in MODULE_SOURCES {
-                fs::hard_link(self.0.join(name), package.join(name))?;
+                fs::hard_link(self.0.join(MODULE_PACKAGE).join(name), package.join(name))?;
             }
             set_mode(&package, 0o755)?;
             // The files stay the agent's, so that no account can change what others import.
@@ -157,6 +187,17 @@ impl ModuleCopy {
             let _ = fs::remove_dir_all(&folder);
         }
     }
+}
+
+/// Returns the agent's copy that the replica in `directory` shares.
+fn shared_copy(directory: &Path) -> Option<PathBuf> {
+    let package = fs::read_link(directory.join(TRAINING_DIR).join(MODULE_PACKAGE)).ok()?;
+    package.parent().map(Path::to_owned)
+}
+
+/// Whether a container finds the module in [`MOUNT_DIR`].
+fn is_mounted(plan: &ContainerPlan) -> bool {
+    plan.image.is_some() || plan.engine.is_some()
 }
 
 /// Whether a command starts Muster's server for notebooks.
@@ -184,7 +225,9 @@ pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixLi
 
 /// Makes every Python of a replica run the code of standby interpreters when it starts.
 pub(crate) fn install_standby_code(directory: &Path) -> io::Result<()> {
-    write_package(&directory.join(TRAINING_DIR).join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
+    if shared_copy(directory).is_none() {
+        write_package(&directory.join(TRAINING_DIR).join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
+    }
     install_observer(directory)
 }
 
@@ -192,7 +235,10 @@ pub(crate) fn install_standby_code(directory: &Path) -> io::Result<()> {
 pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
     let folder = directory.join(TRAINING_DIR);
     fs::create_dir(crate::standby::compiler_imports::folder(directory))?;
-    write_package(&folder.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?;
+    match shared_copy(directory) {
+        Some(copy) => symlink(copy.join(STANDBY_PACKAGE), folder.join(STANDBY_PACKAGE))?,
+        None => write_package(&folder.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?,
+    }
     write_package(&folder, &STARTUP_SOURCES)
 }
 
@@ -212,8 +258,7 @@ pub(crate) fn announce(
     plan: &ContainerPlan,
     folder: &Path,
 ) {
-    let is_mounted = plan.image.is_some() || plan.engine.is_some();
-    let folder = if is_mounted { MOUNT_DIR.into() } else { folder.display().to_string() };
+    let folder = if is_mounted(plan) { MOUNT_DIR.into() } else { folder.display().to_string() };
     environment.retain(|(name, _)| name != "MUSTER_SOCKET");
     environment.push(("MUSTER_SOCKET".into(), format!("{folder}/{TRAINING_SOCKET}")));
     match environment.iter_mut().find(|(name, _)| name == "PYTHONPATH") {
@@ -243,7 +288,7 @@ mod tests {
     #[test]
     fn a_replica_keeps_its_module_whatever_happens_to_the_agents_copy() {
         let data = tempfile::tempdir().unwrap();
-        let copy = ModuleCopy::create(data.path().join("module")).unwrap();
+        let copy = ModuleCopy::create(&data.path().join("module"), data.path()).unwrap();
         let (name, text) = MODULE_SOURCES[0];
         let replica = |directory: &str| {
             let directory = data.path().join(directory);
@@ -254,9 +299,36 @@ mod tests {
         };
         let linked = replica("linked");
         assert_eq!(linked.metadata().unwrap().nlink(), 2);
-        fs::remove_file(copy.0.join(name)).unwrap();
+        fs::remove_file(copy.0.join(MODULE_PACKAGE).join(name)).unwrap();
         for file in [linked, replica("written")] {
             assert_eq!(fs::read_to_string(file).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn a_shared_copy_outlives_its_agent_until_its_replicas_are_gone() {
+        let data = tempfile::tempdir().unwrap();
+        let copies = data.path().join("module");
+        let replicas = data.path().join("replicas");
+        let start_agent = || ModuleCopy::create(&copies, &replicas).unwrap();
+        let replica = replicas.join("first");
+        fs::create_dir_all(&replica).unwrap();
+        start_agent().share_with(&replica);
+        install(&replica, &[]).unwrap();
+
+        start_agent();
+        start_agent();
+        assert_eq!(fs::read_dir(&copies).unwrap().count(), 2);
+        install_standby_code(&replica).unwrap();
+        for (package, (name, text)) in
+            [(MODULE_PACKAGE, MODULE_SOURCES[0]), (STANDBY_PACKAGE, STANDBY_SOURCES[0])]
+        {
+            let file = replica.join(TRAINING_DIR).join(package).join(name);
+            assert_eq!(fs::read_to_string(file).unwrap(), text);
+        }
+
+        fs::remove_dir_all(replica).unwrap();
+        start_agent();
+        assert_eq!(fs::read_dir(&copies).unwrap().count(), 1);
     }
 }

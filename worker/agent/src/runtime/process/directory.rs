@@ -17,7 +17,7 @@
 //! mount-points.json               where jobs have found other file systems
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models
-//! module/                         the Python module, to whose files replicas have hard links
+//! module/<random name>/           a copy of the Python module, to which replicas have links
 //! warm/                           the program and the sockets of fork servers
 //! accounts/<job uid>              the account that a job runs as; stays as long as its logs
 //! homes/<uid>/                    the home of an account that has no other

@@ -431,8 +431,7 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
     launch.standby_after = shared.standbys.delay_for(&launch);
 
     if let Some(module) = &shared.module {
-        let owner = launch.isolation.as_ref().map(|confined| &confined.confinement.account);
-        module.link_into(&path, owner);
+        module.provide(&path, &launch);
     }
 
     if let Some(confined) = &launch.isolation {
