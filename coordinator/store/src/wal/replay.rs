@@ -171,6 +171,11 @@ impl Reader {
     /// Checks what follows the last intact frame: nothing, a torn write, or corruption.
     fn finish(&mut self, segment: &Segment, content: &[u8]) -> Result<(), Error> {
         let rest = content.get(self.offset..).unwrap_or_default();
+        let missing = segment.head.capacity.saturating_sub(content.len() as u64);
+        if missing == 0 && segment::is_zeroed(rest) {
+            return Ok(());
+        }
+
         for at in (0..rest.len()).step_by(FRAME_ALIGNMENT) {
             let later = frame::read(&rest[at..], segment.head.salt);
             if later.is_some_and(|later| later.head.durable >= self.next_batch) {
@@ -179,10 +184,6 @@ impl Reader {
         }
 
         let bytes = rest.iter().filter(|byte| **byte != 0).count() as u64;
-        let missing = segment.head.capacity.saturating_sub(content.len() as u64);
-        if bytes == 0 && missing == 0 {
-            return Ok(());
-        }
 
         // Remaining blocks could be mistaken for frames later.
         let offset = self.offset as u64;

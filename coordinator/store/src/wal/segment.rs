@@ -121,6 +121,12 @@ pub(crate) fn salt() -> u64 {
     RandomState::new().hash_one(0)
 }
 
+/// Whether all bytes are zero. Comparing blocks is many times faster than testing each byte.
+pub(super) fn is_zeroed(bytes: &[u8]) -> bool {
+    static BLOCK: [u8; 4096] = [0; 4096];
+    bytes.chunks(BLOCK.len()).all(|chunk| chunk == &BLOCK[..chunk.len()])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -221,10 +221,10 @@ fn reuse(path: &Path, segment_bytes: u64) -> Option<File> {
     let mut content = Vec::new();
     file.read_to_end(&mut content).ok()?;
     let (head, rest) = content.split_at_checked(segment::HEAD_BYTES)?;
-    if rest.iter().any(|byte| *byte != 0) {
+    if !segment::is_zeroed(rest) {
         return None;
     }
-    if head.iter().any(|byte| *byte != 0) {
+    if !segment::is_zeroed(head) {
         use std::os::unix::fs::FileExt as _;
         file.write_all_at(&[0; segment::HEAD_BYTES], 0).ok()?;
     }
