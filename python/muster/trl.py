@@ -448,6 +448,8 @@ def _save_result(trainer: Any, arguments: _Arguments, base: _Base, scratch: Path
     staged = scratch / _RESULT
     trainer.save_model(str(staged))
     if is_first and arguments.model.use_peft:
+        # PEFT does not save these, although the training may have added an end token.
+        trainer.model.generation_config.to_json_file(staged / "generation_config.json")
         _make_base_findable(staged, arguments.model, base)
 
     with checkpoint(trainer.state.global_step) as ckpt:

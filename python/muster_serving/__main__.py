@@ -107,6 +107,8 @@ def main() -> None:
         sys.exit(_explain(error, options, library))
 
     model.chosen = {**options.chosen, "library": _release(library), **model.chosen}
+    for warning in model.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
     model.version = version_of(options.model_dir)
     serve(Api(options.model_name, model, options.max_body_bytes), options.http_port)
 

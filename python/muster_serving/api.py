@@ -205,6 +205,7 @@ class Api:
                 "path": f"/v1/models/{self.name}:predict",
                 "body": body if is_short else None,
                 "chosen": self.model.chosen,
+                "warnings": self.model.warnings,
             }
         if path == "/v1/models/M/example/body":
             return {"instances": self.model.example()}

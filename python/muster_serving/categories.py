@@ -126,6 +126,22 @@ class Categories:
     refuses_unseen: bool = False
     """XGBoost refuses a category that it was not trained with. LightGBM takes it as missing."""
 
+    def warnings(self) -> list[str]:
+        """Says if a row without names gives one result as codes, and another as categories."""
+        # Text in a row shows that it holds categories.
+        if self.is_given or any(column.is_text for column in self.columns.values()):
+            return []
+        columns = self.columns.values()
+        names = [
+            column.name for column in columns if any(map(column.is_ambiguous, column.categories))
+        ]
+        if not names:
+            return []
+        return [
+            f"in rows without column names, the values of {', '.join(names)} are read as codes "
+            f"(0 is the first category), not as categories; name the columns, or {_ADVICE}"
+        ]
+
     def read(self, layout: Layout, values: Values) -> Array:
         """Returns the rows of a request as the numbers that a booster takes."""
         if not (self.columns or self.gap):

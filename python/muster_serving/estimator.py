@@ -35,7 +35,7 @@ class Estimator(Model):
     takes_partial_rows = True
 
     def __init__(self, model: Any, follows_kserve: bool) -> None:
-        wants_probabilities = _is_on("PREDICT_PROBA")
+        wants_probabilities = is_on("PREDICT_PROBA")
         preferred = ["predict_proba"] * wants_probabilities + ["predict", "transform"]
         method = next((name for name in preferred if hasattr(model, name)), None)
         if method is None:
@@ -51,6 +51,12 @@ class Estimator(Model):
         )
         self.chosen = {"class": type(model).__name__, "method": method}
         self._whole_numbers = WholeNumbers(model)
+        self._needs_float32 = any(map(_needs_float32, schema.estimators[-1:]))
+
+        self.warnings = schema.booster.warnings() if schema.booster else []
+        if wants_probabilities and method != "predict_proba":
+            ignored = "PREDICT_PROBA has no effect, because the model has no predict_proba()"
+            self.warnings = [*self.warnings, ignored]
 
         self._shortcut: Shortcut | None = None
         has_dates = any(found.categories.dtype.kind == "M" for found in schema.encodings.values())
@@ -102,6 +108,8 @@ class Estimator(Model):
 
     def _call(self, features: Any, options: Options, steps: Any = None) -> Tensors:
         model = self._model if steps is None else steps
+        if self._needs_float32:
+            features = _as_float32(features)
 
         # As with MLServer, a request may name methods of the estimator as outputs.
         wanted = [name for name in options.outputs if name in _METHODS]
@@ -332,6 +340,21 @@ class Estimator(Model):
         return RequestError(f"the model cannot use this input{hint}: {summary(error)}")
 
 
+def _needs_float32(estimator: Any) -> bool:
+    """Unlike other estimators, k-means refuses floats of another size than it was fitted with."""
+    kinds = ("KMeans", "MiniBatchKMeans", "BisectingKMeans")
+    is_k_means = any(is_instance(estimator, "sklearn.cluster", kind) for kind in kinds)
+    return is_k_means and estimator.cluster_centers_.dtype == np.float32
+
+
+def _as_float32(features: Any) -> Any:
+    if is_instance(features, "pandas", "DataFrame"):
+        return features.astype(dict.fromkeys(features.select_dtypes(_FLOAT), np.float32))
+    return (
+        features.astype(np.float32) if getattr(features, "dtype", _OBJECT) == _FLOAT else features
+    )
+
+
 def _read_texts(values: Values) -> list[str]:
     [(name, texts)] = Layout(width=1).read(values).columns.items()
     if set(map(type, texts)) != {str}:
@@ -349,7 +372,7 @@ def _read_objects(values: Values) -> list[dict[str, Any]]:
     return [dict(zip(columns, row)) for row in zip(*columns.values())]
 
 
-def _is_on(name: str) -> bool:
+def is_on(name: str) -> bool:
     """Reads a switch by the rules of `parse_switch` in muster-model."""
     value = os.environ.get(name, "")
     word = value.strip().lower()

@@ -18,7 +18,8 @@ from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, 
 from .listener import socket_path
 from .model import summary
 from .revision import is_of_0_3
-from .transformers_folder import Folder
+from .transformers_folder import Folder, read_json
+from .transformers_serve import MEDIA, SAMPLING
 
 DTYPES = {"half": "float16", "float": "float32"}
 """The names that KServe and vLLM have besides those of torch."""
@@ -80,7 +81,7 @@ def _prepare_vllm(options: argparse.Namespace, folder: Folder, given: list[Argum
 
     task = "embed" if command.is_pooling else "text_generation"
     chosen = {"library": f"vllm {vllm.__version__}", "task": task}
-    _publish(options, folder, command.names, chosen, folder.base)
+    _publish(options, folder, command.names, chosen, folder.base, refused={})
 
     path = socket_path()
     address = ["--uds", path] if path else _address(options)
@@ -98,7 +99,7 @@ def _prepare_transformers(
     from transformers.cli.transformers import main
 
     folder.check_code()
-    folder.load_tokenizer()
+    tokenizer = folder.load_tokenizer()
     kind = getattr(transformers, (folder.config.get("architectures") or [""])[0], None)
     if kind and "quantization_config" not in folder.config:
         # The server loads the model in another process. On this device it takes no memory.
@@ -119,10 +120,11 @@ def _prepare_transformers(
             ignored.append(f"--{name}")
     warn_of_ignored(ignored)
 
-    loaded = folder.with_adapter()
+    loaded = folder.merged(kind) if folder.is_resized else folder.with_adapter()
     names = [options.model_name, *values_of(given, "served-model-name")]
     chosen = {"library": f"transformers {transformers.__version__}", "task": "text_generation"}
-    _publish(options, folder, list(dict.fromkeys(names)), chosen, loaded)
+    refused = _refused_fields(folder, tokenizer, "--continuous-batching" in words)
+    _publish(options, folder, list(dict.fromkeys(names)), chosen, loaded, refused)
 
     configure = uvicorn.Config.__init__
     path = socket_path()
@@ -137,6 +139,22 @@ def _prepare_transformers(
     return main
 
 
+def _refused_fields(folder: Folder, tokenizer: Any, is_batching: bool) -> dict[str, str]:
+    """Returns the fields that `transformers serve` would silently drop for this model."""
+    refused = {}
+    template = getattr(tokenizer, "chat_template", None)
+    if template and "tools" not in str(template):
+        refused["tools"] = "the model's chat template has no place for tools"
+    if not any(map(folder.has, ("preprocessor_config.json", "processor_config.json"))):
+        refused[MEDIA] = "the model has no processor for it"
+    if is_batching:
+        dropped = ["logit_bias", "min_p", "repetition_penalty"]
+        if not read_json(folder.path / "generation_config.json").get("do_sample"):
+            dropped.append(SAMPLING)
+        refused.update(dict.fromkeys(dropped, "the service runs with --continuous-batching"))
+    return refused
+
+
 def _address(options: argparse.Namespace) -> list[str]:
     return ["--host", "127.0.0.1", "--port", str(options.http_port)]
 
@@ -147,6 +165,7 @@ def _publish(
     names: list[str],
     chosen: dict[str, str],
     loaded: Path,
+    refused: dict[str, str],
 ) -> None:
     """Leaves the settings for the adapter, which vLLM creates in other processes."""
     body: dict[str, Any] = {"model": names[0]}
@@ -168,6 +187,7 @@ def _publish(
         has_adapter=bool(folder.adapter),
         max_body_bytes=options.max_body_bytes,
         example={"path": f"/openai/v1/{path}", "body": body, "chosen": chosen},
+        refused=refused,
     )
     os.environ[SETTINGS_VARIABLE] = json.dumps(settings._asdict())
 

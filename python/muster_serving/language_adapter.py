@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import os
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
 from . import json_body, openai_api
-from .api import health, list_models
+from .api import guarded, health, list_models
 from .model import RequestError, summary
+from .transformers_serve import AnswerTranslator, translate_request
 
 _Message = dict[str, Any]
 _Receive = Callable[[], Awaitable[_Message]]
@@ -30,6 +31,8 @@ class Settings(NamedTuple):
     has_adapter: bool
     max_body_bytes: int
     example: dict[str, Any]
+    refused: Mapping[str, str] = {}
+    """The fields that this model cannot obey, each with its reason."""
 
 
 class _Adapter:
@@ -123,39 +126,37 @@ class VllmAdapter(_Adapter):
 
 
 class TransformersAdapter(_Adapter):
-    """Gives the model its service's name, because the server knows it only by its folder."""
+    """Translates requests and answers. The server knows the model only by its folder."""
 
     async def _forward(self, scope: _Message, body: bytes, receive: _Receive, send: _Send) -> None:
         request = json_body.parse(body)
         name = openai_api.check_model(request, self._settings.names)
-        openai_api.refuse_unsupported(request)
+        path = scope["path"]
+        translated = guarded(lambda: translate_request(request, path, self._settings.refused))
+        answer = AnswerTranslator(request, path)
 
         folder = self._settings.folder
-        body = json.dumps({**request, "model": folder}).encode()
+        body = json.dumps({**translated, "model": folder}).encode()
         scope["headers"] = [_JSON_TYPE]
         status = 0
-        needs_end = False
+        is_stream = False
 
         async def send_changed(message: _Message) -> None:
-            nonlocal status, needs_end
+            nonlocal status, is_stream
             if message["type"] == "http.response.start":
                 status = message["status"]
                 headers = [pair for pair in message["headers"] if pair[0] != b"content-length"]
                 is_stream = b"event-stream" in dict(headers).get(b"content-type", b"")
-                needs_end = is_stream and scope["path"] != "/v1/responses"
                 message = {
                     **message,
                     "status": 400 if status == 422 else status,
                     "headers": headers,
                 }
-            else:
-                data = message.get("body", b"")
+            elif status != 500:
+                feed = answer.feed_events if is_stream else answer.feed_json
+                data = feed(message.get("body", b""), not message.get("more_body"))
                 for own_name in (f"{folder}@main", folder):
                     data = data.replace(own_name.encode(), name.encode())
-                if data.endswith(openai_api.END_OF_STREAM):
-                    needs_end = False
-                if needs_end and not message.get("more_body"):
-                    data += openai_api.END_OF_STREAM
                 message = {**message, "body": data}
             # The exception that follows says whose fault it is.
             if status != 500:

@@ -15,6 +15,7 @@ from mlflow.exceptions import MlflowException
 from mlflow.types import DataType
 
 from . import column_types
+from .estimator import is_on
 from .model import (
     Array,
     Model,
@@ -52,7 +53,13 @@ class _Pyfunc(Model):
         self._parameters = [spec.name for spec in metadata.get_params_schema() or ()]
         self.inputs = _specs(self._schema, "input", 0)
         self.outputs = _specs(metadata.get_output_schema(), "output", 1)
-        self.chosen = {"flavor": metadata.flavors["python_function"]["loader_module"]}
+        flavor = metadata.flavors["python_function"]
+        self.chosen = {"flavor": flavor["loader_module"]}
+        if is_on("PREDICT_PROBA") and flavor.get("predict_fn") != "predict_proba":
+            self.warnings = [
+                "PREDICT_PROBA has no effect on an MLflow model; for probabilities, save it with "
+                'pyfunc_predict_fn="predict_proba"'
+            ]
 
         self._types: dict[str, Any] = {}
         optional = []

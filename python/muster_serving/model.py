@@ -64,6 +64,8 @@ class Model:
     version = "1"
     chosen: Mapping[str, str] = {}
     """What the server has decided about the model. `muster serve` prints it."""
+    warnings: Sequence[str] = ()
+    """How its answers may surprise the user. The log and `muster serve` show them."""
     routes: Mapping[str, Callable[[dict[str, Any]], Any]] = {}
     """Further paths, which take and return JSON. They are also served below /openai."""
     side_outputs: Sequence[str] = ()

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import argparse
 import base64
+import math
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,22 +22,46 @@ Routes = dict[str, Callable[[Body], Any]]
 
 END_OF_STREAM = b"data: [DONE]\n\n"
 
+# The type and the range of each. The last three are vLLM's additions to OpenAI's API.
+_SAMPLING_NUMBERS: dict[str, tuple[type, float, float]] = {
+    "temperature": (float, 0, math.inf),
+    "top_p": (float, 0, 1),
+    "top_k": (int, -1, math.inf),
+    "min_p": (float, 0, 1),
+    "repetition_penalty": (float, 0, math.inf),
+}
+SAMPLING_FIELDS = (*_SAMPLING_NUMBERS, "logit_bias")
+
 _DEFAULT_MAX_TOKENS = 16
 # Fields that only vLLM acts on, with the values that ask for nothing.
-_UNSUPPORTED_FIELDS: dict[str, tuple[Any, ...]] = {
+_VLLM_FIELDS: dict[str, tuple[Any, ...]] = {
     "audio": (),
     "background": (False,),
     "best_of": (1,),
     "echo": (False,),
+    "frequency_penalty": (0,),
     "function_call": ("none",),
     "functions": ([],),
+    "include": ([], ["reasoning.encrypted_content"]),
     "logprobs": (False,),
     "n": (1,),
     "presence_penalty": (0,),
     "previous_response_id": (),
+    "reasoning": ({},),
+    "reasoning_effort": (),
     "response_format": ({"type": "text"},),
     "tool_choice": ("auto",),
     "top_logprobs": (0,),
+}
+# The same for the features of OpenAI's own service.
+_HOSTED_FIELDS: dict[str, tuple[Any, ...]] = {
+    "context_management": ([],),
+    "conversation": (),
+    "modalities": (["text"],),
+    "moderation": (),
+    "suffix": ("",),
+    "verbosity": ("medium",),
+    "web_search_options": (),
 }
 
 
@@ -67,12 +93,62 @@ def refuse_unsupported(body: Body) -> None:
         del asked["tool_choice"]
     if isinstance(body.get("text"), dict):
         asked["response_format"] = body["text"].get("format")
+        asked["verbosity"] = body["text"].get("verbosity")
 
-    for name, neutral in _UNSUPPORTED_FIELDS.items():
-        if asked.get(name) is not None and asked[name] not in neutral:
-            raise RequestError(
-                f"this value of {name} needs vLLM, but the model runs in transformers"
-            )
+    problems = []
+    for name, neutral in {**_VLLM_FIELDS, **_HOSTED_FIELDS}.items():
+        if asked.get(name) is None or asked[name] in neutral:
+            continue
+        if name in _VLLM_FIELDS:
+            problems.append(f"this value of {name} needs vLLM, but the model runs in transformers")
+        else:
+            problems.append(f"{name} is not supported; remove it")
+    if problems:
+        raise RequestError("; ".join(problems))
+
+
+def sampling_settings(body: Body) -> dict[str, Any]:
+    """Returns the arguments of `generate` for the `SAMPLING_FIELDS` of a request."""
+    settings: dict[str, Any] = {}
+    for name, (kind, low, high) in _SAMPLING_NUMBERS.items():
+        value = body.get(name)
+        if value is None:
+            continue
+        number = _number(name, value)
+        if not low <= number <= high:
+            raise RequestError(f'"{name}" must be between {low} and {high}')
+        settings[name] = kind(number)
+
+    # vLLM's clients send -1 for all tokens.
+    if settings.get("top_k") == -1:
+        settings["top_k"] = 0
+    if settings.get("temperature") == 0:
+        del settings["temperature"]
+        settings["do_sample"] = False
+    elif settings.get("top_p", 1) < 1 or any(map(settings.get, ("temperature", "top_k", "min_p"))):
+        settings["do_sample"] = True
+
+    if biases := body.get("logit_bias"):
+        settings["sequence_bias"] = [
+            [[int(token)], _number("logit_bias", bias)] for token, bias in biases.items()
+        ]
+    return settings
+
+
+def _number(name: str, value: Any) -> float:
+    with suppress(TypeError, ValueError, OverflowError):
+        if math.isfinite(float(value)):
+            return float(value)
+    raise RequestError(f'"{name}" must be a number')
+
+
+def stop_sequences(body: Body) -> list[str]:
+    return [stop for stop in _texts(body, "stop") if stop] if body.get("stop") else []
+
+
+def find_stop(text: str, stops: list[str]) -> int | None:
+    """Returns where the first stop sequence starts."""
+    return min((text.index(stop) for stop in stops if stop in text), default=None)
 
 
 def _names(options: argparse.Namespace) -> list[str]:
@@ -113,8 +189,13 @@ def embedding_routes(
         if dimensions and dimensions > vectors.shape[1]:
             raise RequestError(f'"dimensions" must be at most {vectors.shape[1]}')
 
+        vectors = vectors[:, :dimensions]
+        if dimensions and body.get("normalize_embeddings"):
+            lengths = np.linalg.norm(vectors, axis=1, keepdims=True)
+            vectors = vectors / np.where(lengths > 0, lengths, 1)
+
         data = []
-        for index, vector in enumerate(vectors[:, :dimensions]):
+        for index, vector in enumerate(vectors):
             encoded: Any = vector.tolist()
             if encoding == "base64":
                 encoded = base64.b64encode(vector.astype("<f4").tobytes()).decode()
@@ -159,16 +240,16 @@ def completion_routes(
     def answer(body: Body) -> Any:
         name = check_model(body, _names(options))
         refuse_unsupported(body)
-        stops = _texts(body, "stop") if body.get("stop") else []
-        settings = _generation_settings(body)
+        stops = stop_sequences(body)
+        limit = _count(body, "max_tokens") or _DEFAULT_MAX_TOKENS
+        settings = {**sampling_settings(body), "max_new_tokens": limit, "seed": body.get("seed")}
         completions = [complete(prompt, dict(settings)) for prompt in _texts(body, "prompt")]
 
         choices = []
         for index, completion in enumerate(completions):
-            text = completion.text
-            ends = [text.index(stop) for stop in stops if stop in text]
-            reason = "stop" if ends or completion.is_finished else "length"
-            text = text[: min(ends, default=len(text))]
+            end = find_stop(completion.text, stops)
+            reason = "stop" if end is not None or completion.is_finished else "length"
+            text = completion.text[:end]
             choices.append(
                 {"index": index, "text": text, "finish_reason": reason, "logprobs": None}
             )
@@ -194,20 +275,3 @@ def completion_routes(
         return Response(200, events, ((b"content-type", b"text/event-stream"),))
 
     return {"/v1/completions": answer}
-
-
-def _generation_settings(body: Body) -> dict[str, Any]:
-    """Returns the arguments of `generate`, and the seed."""
-    for name in ("frequency_penalty", "logit_bias", "suffix"):
-        if body.get(name):
-            raise RequestError(f"{name} is not supported for an encoder-decoder model")
-
-    settings: dict[str, Any] = {"max_new_tokens": _count(body, "max_tokens") or _DEFAULT_MAX_TOKENS}
-    if body.get("temperature") is not None:
-        settings["do_sample"] = body["temperature"] > 0
-    if body.get("temperature"):
-        settings["temperature"] = float(body["temperature"])
-    for name in ("top_p", "seed"):
-        if body.get(name) is not None:
-            settings[name] = body[name]
-    return settings

@@ -53,7 +53,9 @@ _PARAMETERS = (
     "multi_label",
     "pool",
     "return_timestamps",
+    "stride",
     "targets",
+    "task",
     "threshold",
     "top_k",
     "truncation",
@@ -132,8 +134,9 @@ class Pipeline(Model):
             raise RequestError('the body must have "parameters": {"candidate_labels": [...]}')
         if settings.get("pool") and self._lacks_pooler:
             raise RequestError('the model was saved without a pooler; remove "pool"')
-        if "language" in settings:
-            settings["generate_kwargs"] = {"language": settings.pop("language")}
+        for name in ("language", "task"):
+            if name in settings:
+                settings.setdefault("generate_kwargs", {})[name] = settings.pop(name)
 
         results = [self._pipeline(row, **settings) for row in self._read(values)]
         if not options.is_v1:

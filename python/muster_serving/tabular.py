@@ -32,6 +32,7 @@ class _Booster(Model):
         self.inputs = [Spec("input-0", np.dtype("f8"), (-1, layout.width or -1))]
         self.outputs = [Spec(OUTPUT, np.dtype("f4" if platform == "xgboost" else "f8"), None)]
         self.chosen = {"class": "Booster"}
+        self.warnings = categories.warnings()
         self._layout, self._categories, self._predict = layout, categories, predict
 
     def predict(self, values: Values, options: Options) -> Tensors:

@@ -46,6 +46,8 @@ class Folder:
         self.adapter = read_json(own / _ADAPTER_CONFIG)
         self.lacks_pooler = False
         """Whether a model was loaded with a random pooler."""
+        self.is_resized = False
+        """Whether the adapter has changed the size of a loaded model's vocabulary."""
         self._temporary: list[tempfile.TemporaryDirectory[str]] = []
 
         self.path = own
@@ -83,10 +85,35 @@ class Folder:
         (folder / _ADAPTER_CONFIG).write_text(json.dumps(adapter))
         return folder
 
+    def merged(self, kind: Any) -> Path:
+        """Saves the model with its adapter merged in, because transformers does not resize it."""
+        import torch
+
+        model = kind.from_pretrained(self.path, use_kernels=False)
+        weights = self._adapter_weights()
+        self._resize(model, weights)
+        head = model.get_output_embeddings()
+        adapted = self._adapt(model, set(weights))
+        # Merging into tied weights would change both layers.
+        head.weight = torch.nn.Parameter(head.weight.clone())
+        model.config.tie_word_embeddings = False
+        model.config.get_text_config().tie_word_embeddings = False
+
+        folder = self._new_folder()
+        adapted.merge_and_unload().save_pretrained(folder)
+        for file in self.path.iterdir():
+            is_weights = {".safetensors", ".bin"} & set(file.suffixes)
+            if not is_weights and not (folder / file.name).exists():
+                (folder / file.name).symlink_to(file)
+        return folder
+
+    def _new_folder(self) -> Path:
+        self._temporary.append(tempfile.TemporaryDirectory(prefix="muster-model-"))
+        return Path(self._temporary[-1].name)
+
     def _combine(self) -> Path:
         """Links the files of the base model. A tokenizer beside the adapter replaces the base's."""
-        self._temporary.append(tempfile.TemporaryDirectory(prefix="muster-model-"))
-        folder = Path(self._temporary[-1].name)
+        folder = self._new_folder()
 
         files = {file.name: file for file in self.base.iterdir()}
         if (self.own / "tokenizer_config.json").exists():
@@ -189,6 +216,7 @@ class Folder:
                     "give another --task"
                 )
             if self.adapter:
+                self._resize(model, weights)
                 self._adapt(model, set(weights))
                 is_adapted = True
             return model.eval()
@@ -201,8 +229,23 @@ class Folder:
         if self.adapter and not is_adapted:
             raise ValueError("the adapter cannot be applied to this model; merge it into the model")
 
-    def _adapt(self, model: Any, saved: set[str]) -> None:
-        """Inserts the adapter's layers into `model`."""
+    def _resize(self, model: Any, weights: dict[str, Any]) -> None:
+        """Gives `model` as many tokens as the embeddings that were saved with the adapter."""
+        try:
+            layers = (model.get_input_embeddings(), model.get_output_embeddings())
+        except NotImplementedError:
+            return
+
+        for name, layer in model.named_modules():
+            prefix = _ADAPTER_PREFIX + name
+            saved = weights.get(f"{prefix}.weight", weights.get(f"{prefix}.base_layer.weight"))
+            if layer in layers and saved is not None and len(saved) != len(layer.weight):
+                model.resize_token_embeddings(len(saved), mean_resizing=False)
+                self.is_resized = True
+                return
+
+    def _adapt(self, model: Any, saved: set[str]) -> Any:
+        """Inserts the adapter's layers into `model`, and returns PEFT's wrapper of it."""
         import peft
 
         config = peft.PeftConfig.from_pretrained(str(self.own))
@@ -220,6 +263,7 @@ class Folder:
                 f"the adapter does not fit {type(model).__name__} ({_some(unmatched)}); give the "
                 f"--task that it was trained for, or correct the base model in {_ADAPTER_CONFIG}"
             )
+        return adapted
 
 
 def _some(names: set[str]) -> str:

@@ -10,6 +10,7 @@ from muster_serving import language, language_adapter, openai_api, vllm_command
 from muster_serving.arguments import split
 from muster_serving.model import RequestError
 from muster_serving.transformers_folder import Folder
+from muster_serving.transformers_serve import AnswerTranslator, StopFilter
 
 
 def command(folder, arguments, gpus=1, base=None):
@@ -121,3 +122,25 @@ def test_fields_that_transformers_would_ignore_are_refused_unless_they_ask_for_n
     ):
         with pytest.raises(RequestError, match="needs vLLM"):
             openai_api.refuse_unsupported(body)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("a gy gym b", "a gy "), ("gym", ""), ("aaab gym", "a"), ("a gy", "a gy")],
+)
+def test_a_text_ends_before_its_stop_sequence_however_it_is_split(text, expected):
+    for size in range(1, len(text) + 1):
+        stops = StopFilter(["gym", "aab"])
+        pieces = [stops.feed(text[at : at + size], False) for at in range(0, len(text), size)]
+        assert "".join(pieces) + stops.feed("", True) == expected
+
+
+def test_only_the_first_tool_call_is_kept_if_parallel_calls_are_off():
+    def kept(key, calls):
+        translator = AnswerTranslator({"parallel_tool_calls": False}, "/v1/chat/completions")
+        answer = json.dumps({"choices": [{key: {"tool_calls": calls}}]}).encode()
+        return json.loads(translator.feed_json(answer, True))["choices"][0][key]["tool_calls"]
+
+    assert kept("message", [{"id": "a"}, {"id": "b"}]) == [{"id": "a"}]
+    assert kept("delta", [{"index": 0}]) == [{"index": 0}]
+    assert kept("delta", [{"index": 1}]) == []

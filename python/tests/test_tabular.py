@@ -9,6 +9,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import xgboost
+from sklearn.cluster import KMeans
 from sklearn.compose import make_column_transformer
 from sklearn.impute import SimpleImputer
 from sklearn.linear_model import Ridge
@@ -340,3 +341,36 @@ def test_a_model_of_text_still_refuses_null():
     values = v2_columns(pd.DataFrame({"plan": ["free", None]}))
     with pytest.raises(RequestError, match="must be text"):
         conform(values, [Spec("plan", np.dtype(object), None)])
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-pickle"])
+def test_a_model_warns_only_if_its_unnamed_rows_have_two_readings(trained, kind, monkeypatch):
+    def warnings(stores, plans):
+        return trained(kind, *table(stores, plans))[1].warnings
+
+    [warning] = warnings([1, 2, 3], [0, 1])
+    assert "the values of store are read as codes" in warning
+    assert not warnings(STORES, [0, 1])
+    assert not warnings([1, 2, 3], PLANS)
+    for value in ("codes", '{"store": [1, 2, 3]}'):
+        monkeypatch.setenv("MODEL_CATEGORIES", value)
+        assert not warnings([1, 2, 3], [0, 1])
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+def test_k_means_gets_the_floats_that_it_was_fitted_with(pickled, dtype):
+    points = pd.DataFrame(np.random.default_rng(0).random((30, 2), dtype), columns=["x", "y"])
+    by_name = make_column_transformer((StandardScaler(), ["x", "y"]))
+    for model in (
+        KMeans(3),
+        *(make_pipeline(step, KMeans(3)) for step in (StandardScaler(), by_name)),
+    ):
+        server = pickled(model.fit(points))
+        assert_predicts(server, lists(points), model.predict(points))
+        assert_predicts(server, objects(points), model.predict(points))
+
+
+def test_a_model_without_probabilities_warns_of_the_variable(pickled, monkeypatch):
+    monkeypatch.setenv("PREDICT_PROBA", "true")
+    [warning] = pickled(Ridge().fit([[0], [1]], [0, 1])).warnings
+    assert "PREDICT_PROBA has no effect" in warning

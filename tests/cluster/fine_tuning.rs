@@ -112,7 +112,16 @@ fn a_training_resumes_with_its_base_model_anywhere_but_not_with_other_weights() 
     let chat = include_str!("../../examples/fine-tuning/chat.jsonl");
     fs::write(folder.path().join("chat.jsonl"), chat).expect("room");
     run(Command::new(&python).arg(script_path("tiny_language_model.py")).arg("base")).ok();
-    train(&["--model_name_or_path=base", "--max_steps=2", "--checkpoint_dir=first"]).ok();
+    train(&[
+        "--model_name_or_path=base",
+        "--max_steps=2",
+        "--checkpoint_dir=first",
+        "--eos_token=!",
+    ])
+    .ok();
+    let settings = fs::read(folder.path().join("first/step-00000002/model/generation_config.json"));
+    let settings: serde_json::Value = serde_json::from_slice(&settings.unwrap()).unwrap();
+    assert_eq!(settings["eos_token_id"], json!([0, 256]), "the result ends at the new token too");
     let recorded =
         "grep $(sha256sum <base/model.safetensors | cut -c-64) first/*/model/muster_base.json";
     run(Command::new("sh").args(["-c", recorded])).ok();

@@ -155,6 +155,9 @@ def embeddings():
         vector = np.frombuffer(base64.b64decode(answer["data"][0]["embedding"]), "<f4")
         assert_close(vector, expected[0, :8])
         assert answer["usage"]["prompt_tokens"] == 8, answer
+        body = {"input": texts[0], "dimensions": 8, "normalize_embeddings": True}
+        vector = service.ok("/v1/embeddings", body)["data"][0]["embedding"]
+        assert_close(vector, expected[0, :8] / np.linalg.norm(expected[0, :8]))
 
         service.refuses("/v1/embeddings", {"input": [[1, 2]]}, "tokens are not accepted")
         service.refuses("/v1/embeddings", {"model": "x", "input": "a"}, "this service has m")
@@ -271,6 +274,11 @@ def kserve_results():
         [answer] = service.predict(TEXTS[:1], aggregation_strategy="simple")
         assert [item["word"] for item in answer] == [item["word"] for item in entities]
 
+        settings = {"aggregation_strategy": "simple", "stride": 16}
+        entities = transformers.pipeline("ner", "tags")(LONG_TEXT, **settings)
+        [answer] = service.predict([LONG_TEXT], **settings)
+        assert [item["end"] for item in answer] == [item["end"] for item in entities]
+
 
 def cased_tokenizer():
     name, text = "dslim/bert-base-NER", "Wolfgang lives in Berlin"
@@ -375,6 +383,9 @@ def images_and_speech():
     with served(name) as service:
         encoded = base64.b64encode(file.getvalue()).decode()
         assert service.predict([{"b64": encoded}], language="en") == [expected]
+        settings = {"language": "de", "task": "translate"}
+        expected = recognize(samples, generate_kwargs=dict(settings))
+        assert service.predict([{"b64": encoded}], **settings) == [expected]
 
 
 def adapt(model, folder, **settings):

@@ -34,7 +34,7 @@ use crate::connect::Reconnect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::json::decode;
-use crate::output::{StatusBar, line, print_message, print_value};
+use crate::output::{StatusBar, line, print_message, print_value, printable};
 use crate::target::get_request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -178,6 +178,9 @@ async fn report(
     } else {
         Some(curl::usage(client, global, &url, &latest_url, name).await?)
     };
+    for warning in usage.iter().flat_map(|usage| &usage.warnings) {
+        print_message(format!("warning: {}", printable(warning)));
+    }
 
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {

@@ -17,7 +17,7 @@ use crate::progress::{Phase, Reporter};
 use crate::requirement::Requirement;
 use crate::tool::{Event, Tool};
 
-/// A check that takes longer than this is assumed to hang.
+/// How long the imports may take. After that, the environment is used without them.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Pairs of a package and the module that must import if the package was requested. Other modules
@@ -42,7 +42,8 @@ const WELL_KNOWN_MODULES: [(&str, &str); 16] = [
 ];
 
 /// Runs in the new environment with a [`CheckRequest`] as its argument. Prints a line before each
-/// import, so that a hang or crash can be attributed, and a JSON [`CheckResponse`] at the end.
+/// import, so that a hang or crash can be attributed, and a JSON [`CheckResponse`] before and after
+/// the imports.
 const CHECK_SCRIPT: &str = "\
 import importlib, importlib.metadata as metadata, json, sys
 question = json.loads(sys.argv[1])
@@ -56,6 +57,7 @@ for name in question['packages']:
         metadata.version(name)
     except metadata.PackageNotFoundError:
         answer['missing'].append(name)
+print('MUSTER installed ' + json.dumps(answer), flush=True)
 for module in question['modules']:
     print('MUSTER import ' + module, flush=True)
     importlib.import_module(module)
@@ -124,6 +126,14 @@ pub(crate) struct CheckResult {
 
 impl Check<'_> {
     pub(crate) fn run(self, reporter: &mut Reporter<'_>) -> Result<CheckResult, Error> {
+        self.run_within(CHECK_TIMEOUT, reporter)
+    }
+
+    fn run_within(
+        self,
+        timeout: Duration,
+        reporter: &mut Reporter<'_>,
+    ) -> Result<CheckResult, Error> {
         let modules = self.modules();
         // An environment marker may exclude a package on this machine.
         let packages = self.requirements.iter().filter(|r| !r.has_marker());
@@ -136,6 +146,7 @@ impl Check<'_> {
         let request = serde_json::to_string(&request).expect("strings and a flag");
         reporter.phase(Phase::Checking { module: String::new() });
         let mut importing = None;
+        let mut installed: Option<CheckResponse> = None;
         let mut response: Option<CheckResponse> = None;
 
         let python = self.folder.join("bin/python");
@@ -148,7 +159,7 @@ impl Check<'_> {
             folder: self.folder,
             cancel: self.cancel,
             lock: Some(self.lock),
-            timeout: Some(CHECK_TIMEOUT),
+            timeout: Some(timeout),
             confinement: self.confinement,
         }
         .run(&mut |event| match event {
@@ -156,6 +167,8 @@ impl Check<'_> {
                 if let Some(module) = line.strip_prefix("MUSTER import ") {
                     importing = Some(module.to_owned());
                     reporter.phase(Phase::Checking { module: module.to_owned() });
+                } else if let Some(json) = line.strip_prefix("MUSTER installed ") {
+                    installed = serde_json::from_str(json).ok();
                 } else if let Some(json) = line.strip_prefix("MUSTER ") {
                     response = serde_json::from_str(json).ok();
                 }
@@ -163,7 +176,15 @@ impl Check<'_> {
             Event::Tick => reporter.tick(),
         })?;
 
-        let response = if exit.success() { response } else { None };
+        let response = if exit.timed_out {
+            // An overloaded node imports slowly, and building again would only add to its load.
+            tracing::warn!(module = ?importing, "the import check of an environment has timed out");
+            installed
+        } else if exit.success() {
+            response
+        } else {
+            None
+        };
         let Some(response) = response else {
             let status = exit.status_text();
             return Err(Error::Check {
@@ -200,6 +221,35 @@ impl Check<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Machine;
+
+    #[test]
+    #[ignore = "verify: waits for a timeout"]
+    fn a_slow_import_keeps_the_environment_and_a_failed_one_does_not() {
+        const SETUP: &str = "python3 -m venv --without-pip . && cd lib/*/site-packages && \
+            echo 'import signal; signal.pause()' >slow.py";
+        let folder = tempfile::tempdir().unwrap();
+        let mut shell = std::process::Command::new("sh");
+        assert!(shell.args(["-c", SETUP]).current_dir(&folder).status().unwrap().success());
+        let lock = BuildLock::try_acquire(&folder.path().join("lock")).unwrap().unwrap();
+
+        for (module, timeout, is_kept) in
+            [("slow", Duration::from_secs(8), true), ("absent", CHECK_TIMEOUT, false)]
+        {
+            let check = Check {
+                folder: folder.path(),
+                requirements: &[],
+                modules: &[module.to_owned()],
+                cuda: false,
+                variables: &Machine::from_process().for_tools(),
+                cancel: &Cancel::default(),
+                lock: &lock,
+                confinement: None,
+            };
+            let result = check.run_within(timeout, &mut Reporter::new(&mut |_| {}));
+            assert_eq!(result.is_ok(), is_kept, "{result:?}");
+        }
+    }
 
     #[test]
     fn tensorflow_and_paddle_without_cuda_are_told() {

@@ -27,7 +27,7 @@ use crate::child::TaskError;
 use crate::content::{Content, Extent, Files, MAX_FILES};
 use crate::inspect::{self, inspect_by};
 use crate::settings::Settings;
-use crate::task::{Destination, Remote, Report, Task};
+use crate::task::{Destination, Purpose, Remote, Report, Task};
 pub(crate) use archive::is_archive;
 use folder::Folder;
 
@@ -160,8 +160,7 @@ pub async fn download_to(
         uri: uri.to_owned(),
         settings,
         is_for_transformers: false,
-        is_mount: false,
-        is_copy: true,
+        purpose: Purpose::Copy,
         resolved: None,
     };
 

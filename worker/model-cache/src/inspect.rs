@@ -242,7 +242,9 @@ fn no_model(root: &Path, files: &[PathBuf], wanted: Option<Format>, others: &[Ca
     } else if has(&["keras", "h5"]) {
         ". Write a SavedModel with model.export()".to_owned()
     } else {
-        String::new()
+        ". For another library, write a Python file with load() and predict(), and run `muster \
+         serve predictor.py MODEL`"
+            .to_owned()
     };
     let wanted = match wanted {
         Some(format) => format!("the format {} needs {}", format.name(), format.layout()),
@@ -292,6 +294,11 @@ mod tests {
         let json = [("metrics.json", "{}"), ("trees.json", r#"{"learner":{}}"#)];
         assert_eq!(choose(&json, Some(Format::Xgboost)), "xgboost trees.json");
         assert_eq!(choose(&[("output", "?")], Some(Format::Onnx)), "onnx output");
+    }
+
+    #[test]
+    fn an_unknown_file_leads_to_a_predictor() {
+        assert!(choose(&[("model.cbm", "CBM1")], None).contains("muster serve predictor.py"));
     }
 
     #[test]

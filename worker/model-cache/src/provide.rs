@@ -27,7 +27,7 @@ use crate::format::Format;
 use crate::inspect::{BaseWeights, Inspection, Rules};
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
-use crate::task::{Destination, Task};
+use crate::task::{Destination, Purpose, Task};
 
 /// How a user replaces the pin of a revision.
 const ROLL_OUT_ADVICE: &str = "To roll out what is there now, run `muster serve` again, or apply \
@@ -161,7 +161,7 @@ pub fn provide(spec: &mut LaunchSpec, node: &Node<'_>) -> Result<Provided, Error
         is_pinning,
         required,
         pins: Vec::new(),
-        is_mount: false,
+        purpose: Purpose::Model,
     };
     if is_for_job {
         provider.provide_for_job(spec)?;
@@ -187,8 +187,8 @@ struct Provider<'a> {
     provided: Provided,
     /// Whether the revision keeps its models' content.
     is_pinning: bool,
-    /// Whether the files that are being obtained are a mount, which need not be a model.
-    is_mount: bool,
+    /// What the files that are being obtained are for.
+    purpose: Purpose,
     /// The pins of the revision, if it has served before.
     required: Vec<ModelPin>,
     /// The pins of the models that have been obtained so far.
@@ -358,7 +358,7 @@ impl<'a> Provider<'a> {
 
     /// Names what is being obtained, for a progress message.
     fn subject(&self, uri: &str) -> String {
-        let kind = if self.is_mount { "" } else { "the model " };
+        let kind = if self.purpose == Purpose::Mount { "" } else { "the model " };
         format!("{kind}{}", without_query(uri))
     }
 

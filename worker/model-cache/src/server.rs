@@ -70,6 +70,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "torch_model.py",
     "transformers_folder.py",
     "transformers_model.py",
+    "transformers_serve.py",
     "user_code.py",
     "v1.py",
     "v2.py",

@@ -38,15 +38,29 @@ pub(crate) struct Remote {
     pub(crate) settings: Settings,
     /// Whether the weights of other frameworks are left out of a hub's repository.
     pub(crate) is_for_transformers: bool,
-    /// Whether a job mounts the files. None may then be added while they are downloaded.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_mount: bool,
-    /// Whether a user copies the files to their own machine.
-    #[serde(skip)]
-    pub(crate) is_copy: bool,
+    #[serde(default, skip_serializing_if = "Purpose::is_model")]
+    pub(crate) purpose: Purpose,
     /// The commit or version number to fetch, in place of what the address selects now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resolved: Option<String>,
+}
+
+/// What files are fetched for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// A server or an initializer reads them.
+    #[default]
+    Model,
+    /// A job mounts them, so none may be added while they are downloaded.
+    Mount,
+    /// A user copies them to their own machine.
+    Copy,
+}
+
+impl Purpose {
+    fn is_model(&self) -> bool {
+        *self == Self::Model
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -27,12 +27,15 @@ struct Example {
     /// Absent if the node has an older version.
     #[serde(default)]
     chosen: Chosen,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// How to call a service, and what its server has chosen.
 pub(super) struct Usage {
     pub(super) command: String,
     pub(super) chosen: Chosen,
+    pub(super) warnings: Vec<String>,
 }
 
 /// With what the user is known to the cluster.
@@ -80,7 +83,12 @@ pub(super) async fn usage(
         answer.ok().and_then(|answer| serde_json::from_slice::<Example>(&answer.stdout).ok());
     let example = example.filter(|example| example.path.starts_with('/')).unwrap_or_else(|| {
         let path = format!("/v1/models/{name}:predict");
-        Example { path, body: json!({"instances": [[0]]}), chosen: Chosen::new() }
+        Example {
+            path,
+            body: json!({"instances": [[0]]}),
+            chosen: Chosen::new(),
+            warnings: Vec::new(),
+        }
     });
     let curl = |arguments: &[&str]| format!("{} {}", shell_line(&words), shell_line(arguments));
 
@@ -92,7 +100,7 @@ pub(super) async fn usage(
         }
         body => curl(&[&target, "-d", &body.to_string()]),
     };
-    Ok(Usage { command, chosen: example.chosen })
+    Ok(Usage { command, chosen: example.chosen, warnings: example.warnings })
 }
 
 /// Writes the credentials to a file of curl's options, which keeps them off the command line.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::download::{Chunks, RemoteFile, Server, Source, Transfer};
 use super::{Error, MAX_FILES, google};
 use crate::settings::{GOOGLE_KEY, Settings};
-use crate::task::Remote;
+use crate::task::{Purpose, Remote};
 
 pub(super) struct Bucket {
     uri: String,
@@ -49,7 +49,7 @@ impl Bucket {
         let settings = &remote.settings;
         let client = Client::new(uri, settings).await?;
         let objects = client.location.objects(MAX_FILES + 1).await?;
-        if remote.is_mount
+        if remote.purpose == Purpose::Mount
             && let Some(key) = client.location.take_skipped_keys().pop()
         {
             return Err(Error::NotAPath(key));
@@ -66,7 +66,7 @@ impl Bucket {
             checksum: None,
         });
         // Servers do not read them, and the pins that 0.4 has recorded for services lack them.
-        let files = files.filter(|file| remote.is_mount || remote.is_copy || !file.is_flag());
+        let files = files.filter(|file| remote.purpose != Purpose::Model || !file.is_flag());
         let bucket =
             Self { uri: uri.to_owned(), settings: settings.clone(), client: client.into() };
         Ok(Source { server: Server::Bucket(bucket), files: files.collect(), resolved: None })

@@ -20,7 +20,7 @@ use super::checksum::{Checksum, Verifier};
 use super::folder::Folder;
 use super::web::Web;
 use super::{Error, hub, mlflow};
-use crate::task::{Listing, Remote};
+use crate::task::{Listing, Purpose, Remote};
 
 const CONCURRENT_FILES: usize = 4;
 /// A data set often has many small files, whose time is that of a round trip.
@@ -136,9 +136,10 @@ pub(super) async fn download(
 
     folder.expect(source.files.iter().filter_map(|file| file.size))?;
     let transfers = stream::iter(&source.files).map(|file| fetch(&source.server, file, folder));
-    let concurrency = if remote.is_mount { CONCURRENT_FILES_OF_MOUNT } else { CONCURRENT_FILES };
+    let concurrency =
+        if remote.purpose == Purpose::Mount { CONCURRENT_FILES_OF_MOUNT } else { CONCURRENT_FILES };
     let mut fetched = transfers.buffer_unordered(concurrency).try_collect::<Vec<_>>().await;
-    if remote.is_mount && matches!(source.server, Server::Bucket(_)) {
+    if remote.purpose == Purpose::Mount && matches!(source.server, Server::Bucket(_)) {
         // A change also explains a file that could not be read.
         fetched = source.check_bucket_unchanged(remote).await.and(fetched);
     }

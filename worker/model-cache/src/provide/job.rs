@@ -3,6 +3,7 @@
 use muster_model::{EnvSource, EnvVar, LaunchSpec, MOUNTS_VARIABLE, VolumeSource};
 
 use super::{Error, Provider};
+use crate::task::Purpose;
 
 impl Provider<'_> {
     /// Provides the content that the job has pinned, and leaves this replica's pins in `spec`.
@@ -12,7 +13,7 @@ impl Provider<'_> {
         for (index, volume) in spec.role.pod.volumes.clone().into_iter().enumerate() {
             let VolumeSource::Model(model) = &volume.source else { continue };
             let key = model.pin_key();
-            self.is_mount = volume.is_added_model();
+            self.purpose = if volume.is_added_model() { Purpose::Mount } else { Purpose::Model };
             self.is_pinning = key.is_some();
             self.required = key.iter().filter_map(|key| required.get(key)).cloned().collect();
             self.provide(spec, index, model).map_err(|error| match error {

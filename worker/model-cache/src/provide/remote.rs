@@ -16,7 +16,7 @@ use crate::settings::{
     DEFAULT_HUB, EMULATOR_VARIABLE, ENDPOINT_VARIABLE, MLFLOW_SERVER, MLFLOW_TOKEN, Settings,
 };
 use crate::store::Staging;
-use crate::task::{Listing, Remote, Task};
+use crate::task::{Listing, Purpose, Remote, Task};
 
 impl Provider<'_> {
     pub(super) fn fetch(
@@ -37,8 +37,7 @@ impl Provider<'_> {
                 &mut self.provided.notices,
             ),
             is_for_transformers,
-            is_mount: self.is_mount,
-            is_copy: false,
+            purpose: self.purpose,
             resolved: self.required_pin().and_then(|pin| pin.version.clone()),
         };
 
@@ -167,7 +166,7 @@ fn remote_error(remote: &Remote, secret: Option<&str>, source: TaskError) -> Err
         (Some(secret), true) => format!("with the Secret {secret}"),
         (Some(secret), false) => format!("anonymously (the Secret {secret} gave no {entry})"),
         (None, true) => "with the credentials in the container's variables".to_owned(),
-        (None, false) if remote.is_mount && matches!(scheme, "s3" | "hf") => {
+        (None, false) if remote.purpose == Purpose::Mount && matches!(scheme, "s3" | "hf") => {
             let first = if scheme == "s3" { "--secret AWS_ACCESS_KEY_ID " } else { "" };
             format!("anonymously (`{first}--secret {entry}` passes your credentials)")
         }
@@ -175,7 +174,7 @@ fn remote_error(remote: &Remote, secret: Option<&str>, source: TaskError) -> Err
     };
     let uri = without_query(&remote.uri).to_owned();
     let server = server.to_owned();
-    if remote.is_mount {
+    if remote.purpose == Purpose::Mount {
         Error::Download { uri, server, credentials, source }
     } else {
         Error::Remote { uri, server, credentials, source }

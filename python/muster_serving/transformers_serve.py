@@ -1,0 +1,137 @@
+"""Translates between OpenAI's API and `transformers serve`, whose fields differ in meaning."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from . import json_body, openai_api
+from .model import RequestError
+from .openai_api import Body
+
+RESPONSES_PATH = "/v1/responses"
+# A model may refuse these like the fields of a request.
+MEDIA = "content other than text"
+SAMPLING = "sampling (temperature, top_p or top_k)"
+
+_TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text", "refusal")
+_DATA = b"data: "
+_END_OF_EVENT = b"\n\n"
+
+
+def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> Body:
+    """Returns the body for the server. `refused` has a reason for each field it would drop."""
+    openai_api.refuse_unsupported(request)
+    sampling = openai_api.sampling_settings(request)
+    has_media = any(kind not in _TEXT_PARTS for kind in _part_types(request))
+    asked = {**request, MEDIA: has_media, SAMPLING: sampling.get("do_sample")}
+
+    problems = [
+        f"{name} is not supported: {why}" for name, why in refused.items() if asked.get(name)
+    ]
+    tools = request.get("tools") or ()
+    if any(tool.get("type", "function") != "function" for tool in tools):
+        problems.append('tools must have the type "function"')
+    if tools and request.get("parallel_tool_calls") is False and path == RESPONSES_PATH:
+        problems.append("parallel_tool_calls can be turned off only for chat/completions")
+    if request.get("prompt") and path == RESPONSES_PATH:
+        problems.append("a stored prompt is not supported; send its text as the input")
+    if problems:
+        raise RequestError("; ".join(problems))
+
+    # Even a frequency_penalty of 0 would replace the model's own repetition penalty.
+    translated = (*openai_api.SAMPLING_FIELDS, "frequency_penalty", "stop")
+    body = {name: value for name, value in request.items() if name not in translated}
+    if stops := openai_api.stop_sequences(request):
+        body["stop"] = stops
+
+    settings = json.loads(request.get("generation_config") or "{}")
+    body["generation_config"] = json.dumps({**settings, **sampling})
+    return body
+
+
+def _part_types(request: Body) -> Iterator[str]:
+    items = request.get("messages") or request.get("input")
+    for item in items if isinstance(items, list) else ():
+        if isinstance(item.get("content"), list):
+            yield from (part["type"] for part in item["content"])
+
+
+class StopFilter:
+    """Ends a text before its first stop sequence, which may be spread over several pieces."""
+
+    def __init__(self, stops: list[str]) -> None:
+        self._stops = stops
+        self._held = ""
+        self.has_stopped = False
+
+    def feed(self, piece: str, is_last: bool) -> str:
+        """Returns the text that can no longer become part of a stop sequence."""
+        if self.has_stopped:
+            return ""
+        text = self._held + piece
+        if (end := openai_api.find_stop(text, self._stops)) is not None:
+            self.has_stopped = True
+            return text[:end]
+
+        end = len(text)
+        if not is_last:
+            end = next((start for start in range(end) if self._begins_stop(text[start:])), end)
+        self._held = text[end:]
+        return text[:end]
+
+    def _begins_stop(self, text: str) -> bool:
+        return any(stop.startswith(text) for stop in self._stops)
+
+
+class AnswerTranslator:
+    """Corrects the body of one answer while it is being sent."""
+
+    def __init__(self, request: Body, path: str) -> None:
+        self._filter = StopFilter(openai_api.stop_sequences(request))
+        self._allows_one_call = request.get("parallel_tool_calls") is False
+        self._has_named_events = path == RESPONSES_PATH
+        self._unread = b""
+
+    def feed_json(self, data: bytes, is_last: bool) -> bytes:
+        self._unread += data
+        return self._translate(self._unread) if is_last else b""
+
+    def feed_events(self, data: bytes, is_last: bool) -> bytes:
+        if self._has_named_events:
+            return data
+
+        *events, self._unread = (self._unread + data).split(_END_OF_EVENT)
+        translated = b""
+        for event in events:
+            if event + _END_OF_EVENT == openai_api.END_OF_STREAM:
+                continue
+            if event.startswith(_DATA):
+                event = _DATA + self._translate(event.removeprefix(_DATA))
+            translated += event + _END_OF_EVENT
+        return translated + openai_api.END_OF_STREAM if is_last else translated
+
+    def _translate(self, data: bytes) -> bytes:
+        answer = json.loads(data)
+        if "detail" in answer:
+            answer["error"] = {"message": str(answer["detail"]), "type": "invalid_request_error"}
+        elif isinstance(answer.get("error"), str):
+            answer["error"] = {"message": answer["error"], "type": "server_error"}
+
+        for choice in answer.get("choices", ()):
+            self._translate_choice(choice)
+        return json_body.dump(answer)
+
+    def _translate_choice(self, choice: dict[str, Any]) -> None:
+        message = choice.get("message", choice.get("delta", choice))
+        key = "text" if message is choice else "content"
+        reason = choice.get("finish_reason")
+        text = self._filter.feed(message.get(key) or "", is_last=reason is not None)
+        if text or message.get(key):
+            message[key] = text
+        if reason == "length" and self._filter.has_stopped:
+            choice["finish_reason"] = "stop"
+
+        if self._allows_one_call and (calls := message.get("tool_calls")):
+            message["tool_calls"] = [call for call in calls[:1] if not call.get("index")]
