@@ -11,10 +11,10 @@ use crate::exit::Failure;
 /// How to verify a server whose certificate the operating system does not trust.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TrustArgs {
-    /// Trust the authorities in this PEM file, instead of those of the operating system.
+    /// Trust the CA certificates in this PEM file, instead of the system's.
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// Trust the cluster whose own authority has this SHA-256 fingerprint.
+    /// Trust the cluster whose CA certificate has this SHA-256 fingerprint.
     #[arg(long, value_name = "HEX", value_parser = fingerprint, conflicts_with = "ca_file")]
     pub(crate) ca_fingerprint: Option<Fingerprint>,
 }

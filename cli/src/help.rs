@@ -1,5 +1,6 @@
 //! Adds groups of commands and examples to the help pages.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::Command;
@@ -15,7 +16,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Start work", "run search notebook pipeline experiment serve model data apply examples"),
     ("Inspect", "get describe logs curves diff explain wait top web tensorboard api-resources"),
     ("Control", "suspend resume stop delete scale extend cancel checkpoints"),
-    ("Work inside a job or notebook", "exec cp ssh ssh-config stacks"),
+    ("Access running jobs", "exec cp ssh ssh-config stacks"),
     ("Connect to a cluster", "login logout whoami kubeconfig shell-env"),
     ("Share a cluster", "queue usage team user role account token"),
     ("Operate a cluster", "up down status nodes members disk env coordinator agent"),
@@ -26,7 +27,7 @@ const GROUPS: [(&str, &str); 9] = [
 /// Returns the command line with its complete help.
 pub(crate) fn complete(root: Command) -> Command {
     let template = first_page(&root);
-    add_examples(root, "").help_template(template)
+    add_examples(root, "", &sections().collect()).help_template(template)
 }
 
 /// Returns the template of `muster --help`. Clap itself cannot group commands.
@@ -49,6 +50,19 @@ fn first_page(root: &Command) -> StyledStr {
     page.into()
 }
 
+/// Returns the short help that `muster` prints without a command.
+pub(crate) fn overview(root: &Command) -> String {
+    let about = root.get_about().map(ToString::to_string).unwrap_or_default();
+    let width = GROUPS.iter().map(|(title, _)| title.len()).max().unwrap_or(0);
+    let mut page = format!("{about}\n\nUsage: muster [OPTIONS] <COMMAND>\n\n");
+    for (title, names) in GROUPS {
+        let _ = writeln!(page, "{title:width$}  {names}");
+    }
+
+    let examples = root.get_after_help().map(ToString::to_string).unwrap_or_default();
+    format!("{page}\n{examples}\n`muster --help` describes all commands.")
+}
+
 /// Returns the visible commands by group.
 pub(crate) fn groups(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
     let mut ungrouped: Vec<&Command> =
@@ -69,12 +83,12 @@ pub(crate) fn groups(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
 }
 
 /// Adds the examples to a command and its subcommands. `path` is what follows `muster`.
-fn add_examples(command: Command, path: &str) -> Command {
+fn add_examples(command: Command, path: &str, by_path: &BTreeMap<&str, &str>) -> Command {
     let command = command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
-        add_examples(subcommand, path.trim_start())
+        add_examples(subcommand, path.trim_start(), by_path)
     });
-    let Some((_, examples)) = sections().find(|(name, _)| *name == path) else { return command };
+    let Some(examples) = by_path.get(path) else { return command };
 
     let header = command.get_styles().get_header();
     let mut text = format!("{header}Examples:{header:#}");

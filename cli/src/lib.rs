@@ -17,6 +17,7 @@ mod exit;
 mod files;
 #[cfg(test)]
 mod generated_pages;
+mod guesses;
 mod help;
 #[cfg(test)]
 mod help_snapshot;
@@ -69,7 +70,7 @@ pub fn main() -> ExitCode {
         },
         Some(installer::COMMAND) => Ok(installer::run()),
         Some("rsh") => commands::rsh(words()),
-        _ => Cli::read().map_or(Ok(ExitCode::SUCCESS), commands::run),
+        _ => Cli::read().map_or_else(Ok, commands::run),
     };
 
     match result {

@@ -3,6 +3,7 @@
 
 mod choice;
 mod replica;
+mod suggestion;
 
 use futures_util::future::try_join_all;
 use muster_client::{Client, JobPhases as _, api};
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 use self::choice::{Candidate, Choice, choose, list};
 pub(crate) use self::replica::{Replica, notebook_pod, replica, replica_of};
+pub(crate) use self::suggestion::suggesting_job;
 use crate::args::Global;
 use crate::exit::Failure;
 use crate::json::decode;
@@ -141,7 +143,7 @@ pub(crate) async fn find(
                 let others = list(&others);
                 print_message(format!("{name} is ambiguous: using {chosen}, not {others}"));
             } else if chosen.name != *name {
-                print_message(format!("{name} is the run {}", chosen.name));
+                print_message(format!("using pipeline run \"{}\"", chosen.name));
             } else if chosen.family == Family::Service && intent != Intent::Show {
                 // A service often outlives the job whose name it has.
                 print_message(format!("there is no job {name}: using {chosen}"));

@@ -4,7 +4,7 @@ version: ${VERSION}
 arch: ${ARCH}
 section: admin
 maintainer: The Muster maintainers
-description: Runs distributed training from the manifest that you already have.
+description: Runs training jobs, searches, pipelines, model servers and notebooks.
 license: Apache-2.0
 contents:
   - {src: "${BINARY}", dst: /usr/bin/muster, expand: true, file_info: {mode: 0755}}

@@ -5,6 +5,25 @@ use std::process::Stdio;
 use muster_tests::{Instance, Job, Outcome, replica_processes, until};
 use rustix::process::{Pid, Signal, kill_process};
 
+/// Command lines, each with its exit code and a part of its message.
+const MISTAKES: [(&str, i32, &str); 15] = [
+    ("", 2, "`muster --help` describes all commands"),
+    ("model", 2, "Examples:"),
+    ("cancel one", 2, "`muster stop NAME`"),
+    ("-n default kill one", 2, "`muster stop NAME`"),
+    ("status one", 2, "`muster describe NAME`"),
+    ("pods", 2, "`muster get pods`"),
+    ("model delete absent@1", 3, "absent"),
+    ("team rm vision", 2, "unrecognized subcommand"),
+    ("serve list", 3, "`muster get inferenceservices`"),
+    ("logs trhee", 3, "Did you mean the job \"three\"?"),
+    ("cp one:a one:b absent", 2, "must be a directory"),
+    ("run --gpu 1 -- true", 2, "did you mean --gpus?"),
+    ("run python a.py --gpu 1", 2, "muster run -- python a.py --gpu 1"),
+    ("run --gpus A100:1 -- true", 2, "--gpu-model A100"),
+    ("run --name lr0.01 -- true", 2, "--name lr0-01"),
+];
+
 fn path(instance: &Instance, name: &str) -> String {
     instance.data().join(name).to_string_lossy().into_owned()
 }
@@ -38,6 +57,14 @@ fn jobs_may_be_named_as_with_kubectl() {
     let described = instance.muster(&["describe", "pytorchjob", "one"]).ok();
     assert!(described.stdout.contains("Succeeded"), "{described:#?}");
     assert_eq!(instance.muster(&["describe", "one", "two"]).code, 2);
+    for guess in ["ls", "list", "jobs", "ps"] {
+        assert!(instance.muster(&[guess]).ok().stdout.contains("three"), "{guess}");
+    }
+    for (line, code, expected) in MISTAKES {
+        let outcome = instance.muster(&line.split_whitespace().collect::<Vec<_>>());
+        assert!(outcome.code == code && outcome.stderr.contains(expected), "{line}: {outcome:#?}");
+    }
+
     // Existing jobs are deleted, and the missing one is reported.
     let deleted = instance.muster(&["delete", "jobs", "one", "missing", "two"]);
     assert_eq!(deleted.code, 3, "{deleted:#?}");

@@ -23,7 +23,7 @@ fn every_reader_has_the_shards_of_all_nodes() {
     let script = "mkdir -p model/empty; echo $RANK >model/shard-$RANK; echo same >model/config";
     let ended = run_on_two_nodes(&cluster, "", script).ok();
 
-    let (_, advice) = ended.stderr.split_once("copy them with `").unwrap();
+    let (_, advice) = ended.stderr.split_once("download them with `").unwrap();
     cluster.shell(advice.split('`').next().unwrap()).ok();
     let files = cluster.shell("cat model/shard-* model/config; ls model").ok().stdout;
     assert_eq!(files, "0\n1\nsame\nconfig\nempty\nshard-0\nshard-1\n");

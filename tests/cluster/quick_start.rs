@@ -18,7 +18,7 @@ fn block(text: &str) -> String {
 /// Runs a block on the first machine, in the page's folder, and returns what it has printed.
 fn follow(machines: &Machines, text: &str) -> String {
     let earlier = machines.output(0).len();
-    machines.run(0, &format!("cd quick-start/checkpoints\n{}", block(text)));
+    machines.run(0, &format!("cd muster-examples/checkpoints\n{}", block(text)));
     machines.output(0).split_off(earlier)
 }
 

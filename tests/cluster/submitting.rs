@@ -80,7 +80,7 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
             "sent with the folder: built, mylib",
             "the nodes do not get outside (an editable install",
             "caches of the cluster: .env;",
-            "they describe this machine: ",
+            "machine-specific variables: ",
         ],
     );
     assert!(!instance.object("work").to_string().contains("absent0"));

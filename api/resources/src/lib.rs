@@ -38,7 +38,7 @@ pub use cluster::retention;
 pub use jobs::job_set::ReplicatedJob;
 pub use jobs::kind::api_version_of;
 pub use jobs::kubernetes::KubernetesJob;
-pub use jobs::launcher::is_launcher;
+pub use jobs::launcher::{MPI_LAUNCHERS, SingleNodeLaunch, is_launcher, single_node_launch};
 pub use jobs::replica::{replica_labels, selector};
 pub use jobs::status::{JobView, RoleCounts, show};
 pub use jobs::steps;
@@ -49,7 +49,9 @@ pub use parse::document::{
 };
 pub use parse::findings::{Warning, WarningKind};
 pub use parse::rfc3339::{rfc3339, timestamp};
+pub use parse::suggest::nearest;
 pub use parse::unknown_kind::{Hint, UnknownKind};
+pub use pods::config_map::{TRAINER_INFO_NAME, TRAINER_INFO_NAMESPACE};
 pub use pods::pod_default;
 pub use queues::resource_quota::class_rules;
 pub use queues::scheduling::group::PodGroups;

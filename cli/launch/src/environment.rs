@@ -339,7 +339,7 @@ fn host(prefix: &Path, label: &str) -> ResolvedEnvironment {
 /// Returns the environment of an image, with additional packages.
 pub(crate) fn from_image(image: &str, packages: &str) -> ResolvedEnvironment {
     let mut annotations = Vec::new();
-    let mut description = format!("that of the image {image}");
+    let mut description = format!("based on image {image}");
     if !packages.is_empty() {
         annotations.push((PACKAGES, packages.to_owned()));
         description = format!("{description} with {packages}");

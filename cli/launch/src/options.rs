@@ -10,9 +10,9 @@ pub enum Export {
     /// The settings of training libraries, such as NCCL_*, TORCH_*, HF_* and WANDB_*.
     #[default]
     Training,
-    /// All but those of the login session.
+    /// All except the login session's variables.
     All,
-    /// Only those that --env and --secret name.
+    /// Only the variables given with --env and --secret.
     None,
 }
 
@@ -34,9 +34,8 @@ pub struct Program {
     /// nodes.
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub nodes: Option<String>,
-    /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto
-    /// (gpu if there are any, else cpu). [default: one for each GPU if the program is Python, else
-    /// one]
+    /// Processes per node: a number, gpu (one per GPU), cpu (one per core), or auto (gpu if there
+    /// are any, else cpu). [default: one per GPU if the program is Python, else one]
     #[arg(long, alias = "nproc_per_node", value_name = "K")]
     pub nproc_per_node: Option<String>,
     /// Do not set torchrun's variables, such as RANK and WORLD_SIZE, and start one process. For a
@@ -51,14 +50,16 @@ pub struct Program {
         ],
     )]
     pub ray: bool,
-    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue,
-    /// else all; one for each process, if --nproc-per-node is a number; one with --array]
+    /// GPUs per node, or a fraction of a shared GPU, such as 0.5. The default is the first that
+    /// applies: (1) one per process if --nproc-per-node is a number; (2) the queue's default; (3)
+    /// one per array index or trial; (4) all GPUs of a node, or as many as CUDA_VISIBLE_DEVICES
+    /// lists.
     #[arg(long, value_name = "N")]
     pub gpus: Option<String>,
-    /// Cores on each node. [default: those that are free]
+    /// CPU cores per node. [default: all free cores]
     #[arg(long, value_name = "N")]
     pub cpus: Option<String>,
-    /// Memory on each node, such as 16G. Processes that use more are killed.
+    /// Memory limit per node, such as 16G. Processes that use more are killed.
     #[arg(long, visible_alias = "mem", value_name = "SIZE")]
     pub memory: Option<String>,
     /// Use only nodes with this GPU, such as H100, or with one of several: A100,H100.
@@ -67,26 +68,25 @@ pub struct Program {
     /// Use only nodes with this label.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub node_selector: Vec<String>,
-    /// Mount a path of the nodes, or a claim, which is created if it is missing:
-    /// /mnt/sets:/data:ro, results:/out. An address is mounted read-only, such as the outputs of
-    /// an earlier job: job://prep:/in.
-    /// So is a version of a data set: digits@3:/data.
+    /// Mount a host path, or a PersistentVolumeClaim, which is created if it is missing:
+    /// /mnt/sets:/data:ro, results:/out. An address is mounted read-only, such as the outputs of an
+    /// earlier job: job://prep:/in. So is a version of a data set: digits@3:/data.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub volume: Vec<String>,
-    /// The job's name. [default: that of the script]
+    /// The job's name. [default: the script's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// An environment variable for the program; NAME alone passes on its value from this shell.
+    /// An environment variable for the program; NAME alone forwards its value from this shell.
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
-    /// Which variables of this shell the program gets. Secrets, and variables that describe this
-    /// machine, stay behind.
+    /// Which environment variables to forward to the program. Secrets and machine-specific
+    /// variables are not forwarded.
     #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
     pub export: Export,
-    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the
+    /// An environment variable, such as HF_TOKEN, to forward in a Secret that is deleted with the
     /// job. A lower-case name is an existing Secret, whose keys become variables.
     #[arg(long, value_name = "VARIABLE|SECRET")]
     pub secret: Vec<String>,
@@ -97,7 +97,7 @@ pub struct Program {
     /// A Python version, such as 3.12, or the path of an interpreter or a virtual environment.
     #[arg(long, value_name = "VERSION|PATH")]
     pub python: Option<String>,
-    /// Packages to install in addition to PyTorch or those of the image: "transformers,
+    /// Packages to install in addition to PyTorch or the image's packages: "transformers,
     /// datasets<4".
     #[arg(long, value_name = "PACKAGES")]
     pub packages: Vec<String>,
@@ -107,23 +107,23 @@ pub struct Program {
     /// Install nothing: run the command with the programs that the nodes have.
     #[arg(long, conflicts_with_all = ["image", "python", "packages", "requirements"])]
     pub no_install: bool,
-    /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or
-    /// DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
+    /// The job's time limit: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s,
+    /// 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub time: Option<String>,
     /// Send the program a signal this long (60 seconds by default) before --time is up or a
     /// preemption stops it, so that it can save its state: USR1@120 or USR1@2m.
     #[arg(long, value_name = "SIGNAL[@TIME]")]
     pub signal: Option<String>,
-    /// Restart the program up to this many times, after any failure. [default: never after an error
-    /// of its own; for ranks that were killed or lost with their node, while it makes progress]
+    /// Restart the program up to this many times, after any failure. [default: restart only after a
+    /// rank is killed or a node is lost, as long as the job makes progress]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub max_restarts: Option<u32>,
-    /// Arguments to add at every start but the first, for a program that resumes from its own
-    /// files only when told to: '--init_from=resume'.
+    /// Arguments to add at every restart, for a program that resumes from its own files only when
+    /// told to: '--init_from=resume'.
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     pub restart_args: Option<String>,
-    /// Restart cold, without the standby that holds the program's imports in memory a second time.
+    /// Disable warm restarts, which keep a standby process with the program's imports in memory.
     #[arg(long)]
     pub no_warm_start: bool,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
@@ -142,14 +142,14 @@ pub struct Program {
     /// webhooks.
     #[arg(long, value_name = "WEBHOOK", value_delimiter = ',')]
     pub notify: Vec<String>,
-    /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there
-    /// is one]
+    /// The queue to submit to; `muster queue` lists them. [default: the queue named default, if
+    /// there is one]
     #[arg(long, value_name = "QUEUE")]
     pub queue: Option<String>,
     /// The name of a priority class.
     #[arg(long, value_name = "CLASS")]
     pub priority: Option<String>,
-    /// Use any idle resources, and give way when another job needs them.
+    /// Run on idle resources, and allow preemption when another job needs them.
     #[arg(long)]
     pub preemptible: bool,
     /// Use nodes that have the same value of this label, such as rack. With preferred:LABEL, use as
@@ -160,6 +160,7 @@ pub struct Program {
     #[arg(long, conflicts_with_all = ["detach", "quiet", "output", "dry_run"])]
     pub pty: bool,
     /// Print the equivalent manifest, and run nothing. Both `muster run` and kubectl accept it.
+    /// With a manifest or a compiled pipeline, only check the file.
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -188,10 +189,10 @@ pub struct Search {
     /// The metric to maximize.
     #[arg(long, value_name = "METRIC", requires = "parameters")]
     pub maximize: Vec<String>,
-    /// A further metric to record.
+    /// An additional metric to record.
     #[arg(long, value_name = "METRIC", requires = "parameters")]
     pub metric: Vec<String>,
-    /// How many trials to run. [default: 30]
+    /// The maximum number of trials. [default: 30]
     #[arg(
         long,
         value_name = "N",
@@ -199,7 +200,7 @@ pub struct Search {
         value_parser = clap::value_parser!(u32).range(1..=1_000_000),
     )]
     pub trials: Option<u32>,
-    /// How many trials run at a time. [default: 3]
+    /// The number of parallel trials. [default: 3]
     #[arg(
         long,
         value_name = "N",

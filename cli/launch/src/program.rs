@@ -68,14 +68,19 @@ impl Program {
         let file = self.script.as_ref().or_else(|| self.command.iter().find(is_script));
         let file = file.or(self.command.first()).map(String::as_str);
         let stem = file.and_then(|file| Path::new(file).file_stem()?.to_str());
-        let name = module.or(stem).unwrap_or_default().to_ascii_lowercase();
-        let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-        let name: String = name.chars().map(sanitize).take(MAX_NAME_LENGTH).collect();
-        match name.trim_matches('-') {
-            "" => "run".to_owned(),
-            name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("run-{name}"),
-            name => name.to_owned(),
-        }
+        valid_name(module.or(stem).unwrap_or_default())
+    }
+}
+
+/// Returns the closest text that can name a job.
+pub(crate) fn valid_name(text: &str) -> String {
+    let name = text.to_ascii_lowercase();
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let name: String = name.chars().map(sanitize).take(MAX_NAME_LENGTH).collect();
+    match name.trim_matches('-') {
+        "" => "run".to_owned(),
+        name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("run-{name}"),
+        name => name.to_owned(),
     }
 }
 

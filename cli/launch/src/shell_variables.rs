@@ -66,14 +66,17 @@ impl Rules<'_> {
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(name, _)| variables::is_name(name) && !is_given(name))
             .collect();
+        if let Some(socket) = std::env::var_os("MUSTER_SOCKET") {
+            remove_module_path(&mut shell, Path::new(&socket));
+        }
         shell.sort();
         for (treatment, heading, advice) in [
-            (Treatment::Passed, "variables of this shell", ""),
-            (Treatment::Secret, "not passed on, because they may be secret", "; use --secret NAME"),
-            (Treatment::GpuChoice, "not passed on, because Muster assigns GPUs", "; use --gpus N"),
+            (Treatment::Passed, "forwarding environment variables", ""),
+            (Treatment::Secret, "not forwarding possible secrets", "; use --secret NAME"),
+            (Treatment::GpuChoice, "not forwarding, because Muster assigns GPUs", "; use --gpus N"),
             (
                 Treatment::MachineSpecific,
-                "not passed on, because they describe this machine",
+                "not forwarding machine-specific variables",
                 "; use --env NAME",
             ),
         ] {
@@ -117,10 +120,30 @@ impl Rules<'_> {
     }
 }
 
+/// In a notebook or a job, Muster itself has added the folder of its socket to `PYTHONPATH`.
+fn remove_module_path(shell: &mut Vec<(String, String)>, socket: &Path) {
+    let Some(index) = shell.iter().position(|(name, _)| name == "PYTHONPATH") else { return };
+    let (name, value) = shell.remove(index);
+    let mut paths: Vec<&str> = value.split(':').collect();
+    paths.retain(|path| socket.parent() != Some(Path::new(path)));
+    if !paths.is_empty() {
+        shell.push((name, paths.join(":")));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Treatment::{GpuChoice, Ignored, MachineSpecific, Passed, Secret};
     use super::*;
+
+    #[test]
+    fn only_the_users_part_of_the_python_path_is_forwarded() {
+        for (value, expected) in [("/m", None), ("src:/m", Some("src"))] {
+            let mut shell = vec![("PYTHONPATH".to_owned(), value.to_owned())];
+            remove_module_path(&mut shell, Path::new("/m/socket"));
+            assert_eq!(shell.first().map(|(_, value)| value.as_str()), expected);
+        }
+    }
 
     #[test]
     fn settings_are_passed_on_but_not_secrets_or_facts_about_this_machine() {

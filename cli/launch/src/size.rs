@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use muster_model::{GpuVendor, Quantity, parse_gpu_share};
 
+use crate::bytes::{self, Units};
 use crate::nodes::Node;
 use crate::options::Program;
 
@@ -274,6 +275,9 @@ fn parse_count(
     let number = text.parse().ok().filter(|number| (min..=MAX_COUNT).contains(number));
     if number.is_none() {
         let words = match option {
+            "--gpus" if text.contains(char::is_alphabetic) && text.contains(char::is_numeric) => {
+                "; --gpu-model selects the model, as in --gpus 1 --gpu-model A100"
+            }
             "--gpus" => ", or a fraction of one GPU, such as 0.5",
             _ => ", or gpu, cpu or auto",
         };
@@ -291,23 +295,8 @@ fn cores(text: &str, problems: &mut Vec<String>) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Converts a size in the units of Slurm and Docker, where G and GB mean 2^30 bytes, into a
-/// Kubernetes quantity.
-pub(crate) fn memory(text: &str, problems: &mut Vec<String>) -> Option<String> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let unit = unit.to_ascii_uppercase();
-    let unit = unit.trim_end_matches('B').trim_end_matches('I');
-    let is_size = number.parse::<f64>().is_ok_and(|number| number > 0.0);
-    match unit {
-        "K" | "M" | "G" | "T" if is_size => Some(format!("{number}{unit}i")),
-        _ => {
-            problems.push(format!(
-                "--memory {text}: write a number with its unit, such as 16G or 500M"
-            ));
-            None
-        }
-    }
+fn memory(text: &str, problems: &mut Vec<String>) -> Option<String> {
+    bytes::read("--memory", text, Units::Binary, problems)
 }
 
 #[cfg(test)]

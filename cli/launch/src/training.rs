@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::limits::Limits;
 use crate::manifest::TrainingSpec;
 use crate::nodes::LabelledNode;
-use crate::program::Program;
+use crate::program::{Program, valid_name};
 use crate::scheduling::{KnownNames, Scheduling};
 use crate::selection::Selection;
 use crate::shell_variables::{self, Rules};
@@ -85,7 +85,8 @@ pub fn build(
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
-        problems.push(format!("--name: {}", NameError::Label(name.clone())));
+        let error = NameError::Label(name.clone());
+        problems.push(format!("--name: {error}; try --name {}", valid_name(name)));
     }
 
     let limits = Limits::read(flags, &mut problems).with_self_deletion(deletes_itself);

@@ -1,21 +1,20 @@
 //! Parsers for sizes on the command line.
 
+use muster_launch::bytes::{InvalidSize, Units, quantity};
+use muster_model::Quantity;
+
 /// Parses the size of a cache or a log.
 pub(crate) fn disk_budget(text: &str) -> Result<u64, String> {
     // A forgotten or lower-case unit (`m` is a thousandth) would empty every cache.
-    match bytes(text)? {
+    match bytes(text).map_err(|error| error.to_string())? {
         size @ 1_000_000.. => Ok(size),
         _ => Err("it is less than 1MB; write a size with its unit, such as 500MB or 200GB".into()),
     }
 }
 
-/// Parses a size in bytes: a Kubernetes quantity such as `200G` or `200Gi`, optionally followed by
-/// `B`.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    let text = text.strip_suffix('B').unwrap_or(text);
-    let quantity: muster_model::Quantity =
-        text.parse().map_err(|error: muster_model::QuantityError| format!("it {error}"))?;
-    quantity.units().ok_or_else(|| "it is not a size".into())
+/// Parses a size such as `200GB` or `200Gi` into bytes.
+pub(crate) fn bytes(text: &str) -> Result<u64, InvalidSize> {
+    quantity(text, Units::Decimal)?.parse().ok().and_then(Quantity::units).ok_or(InvalidSize)
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a user's mapping. Their running replicas go on, but cannot restart.
+    /// Remove a user's mapping. Their running replicas continue, but cannot restart.
     Unmap {
         /// The name of the user.
         #[arg(value_parser = crate::args::stored_name)]

@@ -39,7 +39,7 @@ pub(crate) struct Restore {
     /// The file with the key of an encrypted backup.
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Restore although members of the cluster are running.
+    /// Restore even if members of the cluster are running.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]

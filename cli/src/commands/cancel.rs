@@ -18,7 +18,7 @@ use crate::target::Target;
 /// `muster cancel`
 #[derive(Debug, Args)]
 pub(crate) struct Cancel {
-    /// NAME or KIND/NAME. To stop a whole job, use `muster delete` or `muster suspend`.
+    /// NAME or KIND/NAME. To stop a whole job, use `muster stop`.
     #[arg(value_name = "JOB")]
     job: String,
     /// The indexes as for --array, such as 7 or 1,3,10-20.

@@ -40,17 +40,24 @@ use crate::target::{Target, get_request};
 
 /// `muster cp`
 #[derive(Debug, Args)]
+#[command(
+    override_usage = "muster cp [OPTIONS] <FROM> [TO]\n       muster cp [OPTIONS] <FROM>... <TO>"
+)]
 pub(crate) struct Copy {
-    /// A file or directory of this machine, or NAME:PATH for one of a notebook or a job, or
-    /// JOB/RANK:PATH. PATH is relative to the notebook's home or the job's working directory, or is
-    /// the checkpoint folder of a trial of pbt. It may also be job://JOB for all outputs of a job,
-    /// NAME@VERSION for a model, a data set or an earlier run, or an address with checkpoint://,
-    /// run://, pvc://, s3://, gs://, hf:// or https://.
+    /// A local file or directory, NAME:PATH for one in a notebook or a job, or JOB/RANK:PATH. PATH
+    /// is relative to the notebook's home or the job's working directory, or is the checkpoint
+    /// directory of a PBT trial. It may also be job://JOB for all outputs of a job, NAME@VERSION
+    /// for a model, a data set or an earlier run, or an address with checkpoint://, run://, pvc://,
+    /// s3://, gs://, hf:// or https://.
     #[arg(value_name = "FROM")]
     pub(crate) from: OsString,
     /// An existing directory, or the name of the copy. It is NAME:PATH if FROM is on this machine.
+    /// With several sources, the last argument is the destination, and must be a directory.
     #[arg(value_name = "TO", default_value = ".")]
-    pub(crate) to: PathBuf,
+    pub(crate) rest: Vec<PathBuf>,
+    /// Accepted as in cp and scp. Directories are always copied recursively.
+    #[arg(short = 'r', short_alias = 'R', long = "recursive")]
+    _recursive: bool,
     #[command(flatten)]
     pub(crate) output: Output,
 }
@@ -129,9 +136,57 @@ struct Resolved {
 }
 
 pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failure> {
-    let remote_destination = args.to.to_str().and_then(Location::parse);
-    let mut destination = args.to.display().to_string();
-    let mut from = args.from.to_string_lossy();
+    let (to, others) = args.rest.split_last().expect("the argument has a default");
+    let (Copied { files, bytes }, destination) = if others.is_empty() {
+        Box::pin(copy_one(global, &args.from, to)).await?
+    } else {
+        let sources = [&[PathBuf::from(&args.from)][..], others].concat();
+        (copy_several(global, &sources, to).await?, to.display().to_string())
+    };
+
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            print_value(&json!({"to": destination, "files": files, "bytes": bytes}), format)?;
+        }
+        _ => print_message(format!("{} copied to {destination}", counted(files, "file"))),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn copy_several(global: &Global, sources: &[PathBuf], to: &Path) -> Result<Copied, Failure> {
+    let mut directory = to.to_owned();
+    if let Some(remote) = to.to_str().and_then(Location::parse) {
+        if let Some(missing) = sources.iter().find(|source| !source.exists()) {
+            let message = format!("{} does not exist on this machine", missing.display());
+            return Err(Failure::usage(message));
+        }
+        // With a final slash, the replica refuses anything but a directory.
+        if remote.path != "." {
+            directory.push("");
+        }
+    } else if !to.is_dir() {
+        let message = format!("with several sources, {} must be a directory", to.display());
+        return Err(Failure::usage(message));
+    }
+
+    let mut total = Copied::default();
+    for source in sources {
+        let (copied, _) = Box::pin(copy_one(global, source.as_os_str(), &directory)).await?;
+        total.files += copied.files;
+        total.bytes += copied.bytes;
+    }
+    Ok(total)
+}
+
+/// Returns what was copied, and where to.
+async fn copy_one(
+    global: &Global,
+    argument: &OsStr,
+    target: &Path,
+) -> Result<(Copied, String), Failure> {
+    let remote_destination = target.to_str().and_then(Location::parse);
+    let mut destination = target.display().to_string();
+    let mut from = argument.to_string_lossy();
     if remote_destination.is_none() {
         from = with_scheme(global, &from).await?.into();
     }
@@ -141,24 +196,24 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     }
 
     let copied = match (source, remote_destination) {
-        (Source::Outputs(job), _) => download_outputs(global, job, &args.to).await?,
+        (Source::Outputs(job), _) => download_outputs(global, job, target).await?,
         (Source::InReplica(source), _) => {
-            let path = exact_path(&args.from, &source.path);
-            let to = local_destination(path, &source.job, &args.to)?;
+            let path = exact_path(argument, &source.path);
+            let to = local_destination(path, &source.job, target)?;
             destination = to.display().to_string();
             download(global, &source, path, &to).await?
         }
         (Source::Claim { name, path }, _) => {
-            let path = exact_path(&args.from, path);
-            let to = local_destination(path, name, &args.to)?;
+            let path = exact_path(argument, path);
+            let to = local_destination(path, name, target)?;
             destination = to.display().to_string();
             let client = connect(global)?;
             let copy = written::download_claim(&client, &global.namespace, name, path, &to);
             until_interrupted(copy).await?
         }
         (Source::Stored(address), _) => {
-            as_text(&args.from)?;
-            let to = local_destination(Path::new(address.path()), address.title(), &args.to)?;
+            as_text(argument)?;
+            let to = local_destination(Path::new(address.path()), address.title(), target)?;
             destination = to.display().to_string();
             until_interrupted(address.download(global, &to)).await?
         }
@@ -170,24 +225,15 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
                  add` stores a version"
             )));
         }
-        (Source::Local, Some(to)) => upload(global, Path::new(&args.from), &to).await?,
+        (Source::Local, Some(to)) => upload(global, Path::new(argument), &to).await?,
         (Source::Local, None) => {
             return Err(Failure::usage(format!(
-                "neither {:?} nor {destination:?} names a notebook or a job; write NAME:PATH, or \
-                 JOB/RANK:PATH",
-                args.from
+                "neither {argument:?} nor {destination:?} names a notebook or a job; write \
+                 NAME:PATH, or JOB/RANK:PATH"
             )));
         }
     };
-
-    let Copied { files, bytes } = copied;
-    match args.output.output {
-        format @ (Format::Json | Format::Yaml) => {
-            print_value(&json!({"to": destination, "files": files, "bytes": bytes}), format)?;
-        }
-        _ => print_message(format!("{} copied to {destination}", counted(files, "file"))),
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok((copied, destination))
 }
 
 /// Returns the bytes of `argument` that `path`, the end of its lossy text, stands for.

@@ -23,10 +23,9 @@ use crate::exit::Failure;
 /// The subcommands of `muster data`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
-    /// Store a folder, a bucket's prefix or a job's outputs as the next version of a data set.
+    /// Store a directory, a bucket's prefix or a job's outputs as the next version of a data set.
     Add(AddData),
     /// List the versions of all data sets, or of one.
-    #[command(alias = "ls")]
     List {
         /// The data set.
         name: Option<String>,
@@ -44,7 +43,6 @@ pub(crate) enum DataCommand {
     /// Point an alias to a version. Work that has been submitted keeps its version.
     Alias(SetAlias),
     /// Remove versions that no unfinished work uses, and delete their files from all nodes.
-    #[command(alias = "remove")]
     Rm(RemoveVersions),
 }
 
@@ -53,7 +51,7 @@ pub(crate) enum DataCommand {
 pub(crate) struct AddData {
     /// The data set. Its first version creates it.
     name: String,
-    /// A folder or file, s3://BUCKET/PREFIX, JOB:PATH for what a job has written there, or
+    /// A directory or file, s3://BUCKET/PREFIX, JOB:PATH for what a job has written there, or
     /// job://JOB for all its outputs.
     source: String,
     /// Point this alias to the new version. Can be repeated.

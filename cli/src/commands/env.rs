@@ -54,7 +54,7 @@ pub(crate) enum EnvCommand {
     },
     /// Delete unused environments and images.
     Prune {
-        /// Only delete those that have not been used for this many days.
+        /// Only delete entries that have not been used for this many days.
         #[arg(long, value_name = "DAYS")]
         older_than: Option<u64>,
         /// Only show what would be deleted.

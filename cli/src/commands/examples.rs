@@ -1,5 +1,6 @@
 //! `muster examples`: provides the `examples` folder to users without a checkout.
 
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
@@ -111,11 +112,18 @@ pub(super) fn run(args: &Examples) -> Result<ExitCode, Failure> {
         format @ (Format::Json | Format::Yaml) => {
             print_value(&json!(paths.collect::<Vec<_>>()), format)?;
         }
+        _ if folder.is_some() && io::stdout().is_terminal() => {
+            print_message(format!(
+                "wrote all examples to {} ({} files)",
+                shown.display(),
+                FILES.len()
+            ));
+        }
         _ => paths.for_each(line),
     }
     match folder {
         Some(folder) => print_message(format!(
-            "run one: muster run -- python {}",
+            "to try one: muster run -- python {}",
             folder.join(SUGGESTED_EXAMPLE).display()
         )),
         None => print_message("write them to a directory: muster examples DIR"),

@@ -37,7 +37,7 @@ pub(crate) struct Exec {
     /// Pass standard input to the program.
     #[arg(long, short = 'i')]
     pub(crate) stdin: bool,
-    /// Give the program a terminal.
+    /// Allocate a terminal (TTY).
     #[arg(long, short = 't')]
     pub(crate) tty: bool,
     /// The program and its arguments, after --.

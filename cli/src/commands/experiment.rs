@@ -38,7 +38,7 @@ pub(crate) enum ExperimentCommand {
     Suspend(NamedExperiment),
     /// Resume a suspended experiment.
     Resume(NamedExperiment),
-    /// End an experiment for good, and keep its results. Running trials are killed.
+    /// Stop an experiment permanently, and keep its results. Running trials are killed.
     Stop(NamedExperiment),
     /// Raise or lower the number of trials.
     Budget(Budget),
@@ -66,7 +66,7 @@ pub(crate) struct NamedExperiment {
 pub(crate) struct Budget {
     #[command(flatten)]
     named: NamedExperiment,
-    /// How many trials run in all. If more have started, they finish, and the experiment ends.
+    /// The maximum number of trials. If more have started, they finish, and the experiment ends.
     #[arg(
         long,
         value_name = "N",
@@ -74,7 +74,7 @@ pub(crate) struct Budget {
         value_parser = clap::value_parser!(i32).range(1..),
     )]
     trials: Option<i32>,
-    /// How many trials run at a time. If more are running, the newest are deleted.
+    /// The number of parallel trials. If more are running, the newest are deleted.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     parallel: Option<i32>,
 }

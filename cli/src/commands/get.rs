@@ -45,7 +45,7 @@ pub(crate) struct Get {
     /// Only objects that belong to this job.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) job: String,
-    /// Show all jobs that have ended. By default, a table has only the last 20 of them.
+    /// Show all finished jobs. By default, a table has only the last 20 of them.
     #[arg(long, short, conflicts_with = "watch")]
     pub(crate) all: bool,
     /// After listing, watch for changes.

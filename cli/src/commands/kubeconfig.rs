@@ -27,7 +27,7 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(6 * 60);
 /// `muster kubeconfig`
 #[derive(Debug, Args)]
 pub(crate) struct Kubeconfig {
-    /// The address at which clients reach the cluster. [default: that of your login, or one that
+    /// The address at which clients reach the cluster. [default: your login's address, or one that
     /// the coordinator on this machine listens on]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) server_address: Option<String>,

@@ -32,7 +32,8 @@ pub(crate) enum MembersCommand {
     },
     /// Set cluster time to the leader's clock, after `muster status` has reported a difference.
     ResetTime {
-        /// Do it even though jobs are running, whose run time and usage change by the step.
+        /// Reset the time even if jobs are running. Their run time and usage shift by the
+        /// difference.
         #[arg(long)]
         force: bool,
     },

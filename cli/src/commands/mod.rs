@@ -109,12 +109,14 @@ use self::user::User;
 use self::wait::Wait;
 use self::web::Web;
 use crate::args::{Global, NamedObject, Output};
-use crate::exit::Failure;
+use crate::exit::{EXIT_USAGE, Failure};
+use crate::guesses::{self, Response};
 use crate::help;
 use crate::output;
+use crate::resolve::suggesting_job;
 use crate::runtime::client;
 
-/// Runs distributed training from the manifest that you already have.
+/// Run training jobs, searches, pipelines, model servers and notebooks.
 #[derive(Debug, Parser)]
 #[command(name = "muster", version, propagate_version = true, max_term_width = 100)]
 #[command(after_help = "`muster COMMAND --help` shows the options of a command, and examples.")]
@@ -127,22 +129,12 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// Reads the command line and the environment. Prints an error and exits if they are invalid.
-    /// Returns `None` if it has printed the help or the version.
-    pub(crate) fn read() -> Option<Self> {
+    /// Returns the exit code instead if it has printed a help page or the version.
+    pub(crate) fn read() -> Result<Self, ExitCode> {
         let arguments: Vec<_> = std::env::args_os().collect();
         let matches = parse_frequent_command(&arguments)
-            .map_or_else(|| help::complete(Self::command()).try_get_matches_from(&arguments), Ok);
-        let matches = match matches {
-            Ok(matches) => matches,
-            Err(error) => {
-                let error = argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error);
-                if error.use_stderr() {
-                    error.exit();
-                }
-                output::check_written(error.print());
-                return None;
-            }
-        };
+            .map_or_else(|| Self::full_command().try_get_matches_from(&arguments), Ok);
+        let matches = matches.map_err(|error| Self::report(error, &arguments))?;
 
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
@@ -182,7 +174,25 @@ impl Cli {
             crate::own_team::select(&mut cli.global);
         }
 
-        Some(cli)
+        Ok(cli)
+    }
+
+    fn full_command() -> clap::Command {
+        guesses::add_synonyms(help::complete(Self::command()))
+    }
+
+    fn report(error: clap::Error, arguments: &[OsString]) -> ExitCode {
+        if !error.use_stderr() {
+            output::check_written(error.print());
+            return ExitCode::SUCCESS;
+        }
+
+        let error = argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error);
+        match guesses::respond(Self::full_command(), arguments, error) {
+            Response::Help(page) => output::print_message(page),
+            Response::Error(error) => error.exit(),
+        }
+        EXIT_USAGE.into()
     }
 }
 
@@ -247,14 +257,14 @@ pub(crate) enum Command {
     ///
     /// The exit code is their result.
     Run(Box<Run>),
-    /// Search for the best hyper-parameters of a program.
+    /// Search for the best hyperparameters of a program.
     ///
     /// Each trial runs in its own copy of the working directory, and keeps its files, log and
     /// curves.
     Search(Box<search::SearchCommand>),
     /// Serve a model, and print its URL and a curl command that calls it.
     Serve(Box<Serve>),
-    /// Keep numbered versions of models, and give them aliases.
+    /// Manage model versions and aliases in the model registry.
     #[command(subcommand)]
     Model(ModelCommand),
     /// Store numbered versions of data sets, which jobs mount with --volume.
@@ -266,27 +276,28 @@ pub(crate) enum Command {
     ///
     /// Running jobs continue when they are started again.
     Down(down::Down),
-    /// Create or change jobs and other objects from manifests.
+    /// Create or update jobs and other objects from manifests.
     Apply(Apply),
     /// List jobs, pods, nodes, events and other objects.
+    #[command(aliases = ["jobs", "list", "ls", "ps"])]
     Get(Get),
     /// Show the details of a job or another object.
     Describe(NamedObject),
-    /// List and control searches for hyper-parameters, and export their results.
+    /// List and control hyperparameter searches, and export their results.
     #[command(subcommand)]
     Experiment(ExperimentCommand),
-    /// Run compiled pipelines and inspect their results.
+    /// Run Kubeflow pipelines and inspect their results.
     #[command(subcommand)]
     Pipeline(PipelineCommand),
     /// Print the logs of a job, notebook, service or pipeline run.
     Logs(Logs),
     /// Show the current CPU, memory and GPU usage of nodes and jobs.
     Top(Top),
-    /// List, create or delete the queues of teams, or try a policy on a trace.
+    /// Manage team queues and quotas, or simulate a policy on a trace.
     Queue(Queue),
     /// Show the GPU hours of users, teams and queues.
     Usage(Usage),
-    /// Open the web page in your browser.
+    /// Open the web UI in your browser.
     Web(Web),
     /// Run a program in a running replica.
     Exec(Exec),
@@ -296,17 +307,17 @@ pub(crate) enum Command {
     Delete(Delete),
     /// Suspend a job, experiment, notebook, service or schedule, and free its resources.
     Suspend(NamedObject),
-    /// Resume what is suspended, or continue a failed job from its checkpoints.
+    /// Resume a suspended object, or continue a failed job from its checkpoints.
     Resume(NamedObject),
-    /// End an experiment or a pipeline run, and keep its results.
+    /// Stop a job, experiment or pipeline run, and keep its results.
     ///
     /// For a job, notebook, service or schedule, this is the same as `muster suspend`.
     Stop(NamedObject),
     /// Resize an elastic job, or set how many indexes of an array run at once.
     Scale(Scale),
-    /// Cancel indexes of an array. The others go on.
+    /// Cancel individual indexes of a job array.
     Cancel(Cancel),
-    /// Give a job, or each index of an array, more time.
+    /// Extend the time limit of a job, or of each index of an array.
     Extend(Extend),
     /// The same as `muster checkpoints save`.
     #[command(hide = true)]
@@ -314,9 +325,9 @@ pub(crate) enum Command {
     /// Save, list, verify, pin or remove the checkpoints of a job.
     #[command(subcommand)]
     Checkpoints(CheckpointsCommand),
-    /// Show the curves of a job, such as its loss, or print their points as CSV.
+    /// Show a job's metric curves, such as its loss, or export them as CSV.
     Curves(curves::CurvesArgs),
-    /// Show what differs between two runs: options, code, data, packages and results.
+    /// Compare two runs: options, code, data, packages and results.
     Diff(diff::Diff),
     /// Show the Python stack traces of a job's ranks, outliers first.
     Stacks(NamedObject),
@@ -330,16 +341,16 @@ pub(crate) enum Command {
     Tensorboard(tensorboard::Tensorboard),
     /// Open a shell in a notebook or a rank, with ssh.
     Ssh(ssh::Ssh),
-    /// Print the ~/.ssh/config section with which ssh and editors reach NAME.muster.
+    /// Print the ~/.ssh/config section that lets ssh and editors connect to NAME.muster.
     SshConfig(ssh::SshConfig),
     /// Connect ssh with a notebook or a rank. This is the ProxyCommand of `muster ssh-config`.
     #[command(hide = true)]
     SshProxy(ssh::SshProxy),
     /// List the kinds of objects that Muster supports.
     ApiResources(Output),
-    /// List example manifests, or write them to a directory.
+    /// List the examples, or write all of them to a directory.
     Examples(Examples),
-    /// List, check, cordon, drain, label, taint or remove nodes.
+    /// Add, list, check, cordon, drain, label, taint or remove nodes.
     Nodes(Nodes),
     /// List the members of the coordinator, remove one, or transfer leadership.
     Members(Members),
@@ -347,7 +358,7 @@ pub(crate) enum Command {
     Team(Team),
     /// Add, invite, list and remove users, and set their groups.
     User(User),
-    /// Give users and groups roles in the whole cluster.
+    /// Grant cluster-wide roles to users and groups.
     Role(Role),
     /// Map users to Unix accounts, and require isolation between them.
     Account(Account),
@@ -355,13 +366,13 @@ pub(crate) enum Command {
     Token(Token),
     /// Print a kubeconfig for kubectl and the Kubeflow SDKs.
     Kubeconfig(Kubeconfig),
-    /// Print the variables with which kubectl, the SDKs and HTTP clients use the cluster.
+    /// Print environment variables for kubectl, the SDKs and HTTP clients.
     ///
     /// Set them with: eval "$(muster shell-env)"
     ShellEnv(ShellEnv),
     /// Log in to a cluster with single sign-on, a token or an invitation.
     Login(Login),
-    /// End the login, and delete it from this machine.
+    /// Log out, and delete the credentials from this machine.
     Logout,
     /// Show your user name and roles.
     Whoami(Output),
@@ -428,12 +439,17 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Model(command) => client(model::run(&global, command)),
         Command::Apply(args) => client(apply::run(&global, &args)),
         Command::Get(args) => client(get::run(&global, &args)),
-        Command::Describe(args) => client(describe::run(&global, &args)),
+        Command::Describe(args) => {
+            let name = args.target()?.name;
+            client(suggesting_job(&global, Some(&name), describe::run(&global, &args)))
+        }
         Command::Experiment(command) => client(experiment::run(&global, command)),
         Command::Pipeline(command) => client(pipeline::run(&global, command)),
         Command::Exec(args) => client(exec::run(&global, &args)),
         Command::Cp(args) => client(cp::run(&global, &args)),
-        Command::Logs(args) => client(logs::run(&global, &args)),
+        Command::Logs(args) => {
+            client(suggesting_job(&global, args.job.as_deref(), logs::run(&global, &args)))
+        }
         Command::Top(args) => client(top::run(&global, &args)),
         Command::Queue(args) => queue::run(&global, &args),
         Command::Usage(args) => client(usage::run(&global, &args)),
@@ -498,7 +514,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
+        Cli::full_command().debug_assert();
     }
 
     #[test]

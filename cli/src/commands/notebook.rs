@@ -187,7 +187,7 @@ impl Notebooks<'_> {
             let is_waiting = NotebookStatus::of(&before)?.phase == NotebookPhase::Waiting;
             if !notebooks::is_stopped(&before) && !is_waiting {
                 let message = format!(
-                    "notebook {name} is running, and other resources would end its kernels; run \
+                    "notebook {name} is running, and resizing it would stop its kernels; run \
                      `muster notebook stop {name}` first"
                 );
                 return Err(Failure::usage(message).with_exit(EXIT_REFUSED));
@@ -221,13 +221,13 @@ impl Notebooks<'_> {
         loop {
             let notebook = self.get(name).await?;
             let status = NotebookStatus::of(&notebook)?;
-            // Until the controller has acted, the status still describes a running notebook.
+            // Until the controller has acted, the status still describes the previous phase.
             let message = if phase == NotebookPhase::Stopped {
-                "The notebook is stopping."
-            } else if status.message.is_empty() {
-                "The notebook is starting."
+                format!("Stopping notebook \"{name}\"")
+            } else if status.message.is_empty() || status.phase == NotebookPhase::Stopped {
+                format!("Starting notebook \"{name}\"")
             } else {
-                &status.message
+                status.message.clone()
             };
             // Without a status, the controller has not seen the notebook yet.
             if !notebook["status"].is_null() && status.phase == phase {
@@ -245,7 +245,7 @@ impl Notebooks<'_> {
                 NotebookPhase::Stopped => None,
                 _ => self.pod_detail(name).await,
             };
-            let message = detail.unwrap_or_else(|| message.to_owned());
+            let message = detail.unwrap_or(message);
             if message != shown {
                 match &spinner {
                     Some(spinner) => spinner.set_message(&message),

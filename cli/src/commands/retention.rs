@@ -21,17 +21,17 @@ pub(crate) struct Retention {
     /// options override it.
     #[arg(value_name = "PERIOD", value_parser = period)]
     pub(crate) all: Option<Period>,
-    /// The period for jobs, with their logs and events.
+    /// The retention period for jobs, with their logs and events.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) jobs: Option<Period>,
-    /// The period for those jobs whose nodes have the only copy of files that they wrote, such as
-    /// models and checkpoints. Without it, these jobs are kept.
+    /// The retention period for jobs whose nodes have the only copy of files that they wrote, such
+    /// as models and checkpoints. Without it, these jobs are kept.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) outputs: Option<Period>,
-    /// The period for experiments, with their trials.
+    /// The retention period for experiments, with their trials.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) experiments: Option<Period>,
-    /// The period for pipeline runs, with their steps and artifacts.
+    /// The retention period for pipeline runs, with their steps and artifacts.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) runs: Option<Period>,
     /// How long later runs may reuse the result of a step.

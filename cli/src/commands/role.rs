@@ -26,7 +26,7 @@ pub(crate) struct Role {
 /// The subcommands of `muster role`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Give users or groups a role in the whole cluster, or change it.
+    /// Grant users or groups a cluster-wide role, or change it.
     Add {
         /// Their role.
         #[arg(value_parser = ["viewer", "editor", "admin"])]
@@ -43,7 +43,7 @@ pub(crate) enum RoleCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// List the users and groups that have a role in the whole cluster.
+    /// List the users and groups that have a cluster-wide role.
     List(Output),
 }
 

@@ -78,6 +78,9 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
 
     let manifests = args.manifests()?;
     if !manifests.is_empty() {
+        if args.program.dry_run {
+            return Box::pin(check_files(global, args, manifests)).await;
+        }
         if args.detach && args.rm {
             print_message(
                 "warning: --rm has no effect on manifests with --detach; set \
@@ -141,6 +144,19 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     let note = in_place.map(|_| WAITING_NOTE);
     let origin = Origin::Files(Source::Program);
     Box::pin(submit_and_follow(&reconnect, &client, args, origin, note, submit)).await
+}
+
+/// Carries out `--dry-run` for manifests.
+async fn check_files(
+    global: &Global,
+    args: &Run,
+    files: Vec<PathBuf>,
+) -> Result<ExitCode, Failure> {
+    // Unlike `muster apply`, `muster run` starts a coordinator if there is none.
+    Reconnect::new(global).client().await?;
+    let workspace = args.workspace.clone();
+    let apply = super::apply::Apply { files, dry_run: true, workspace, output: args.output };
+    super::apply::run(global, &apply).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -227,10 +243,9 @@ async fn submit_and_follow(
     };
 
     if let Some(job) = jobs.first()
-        && stderr_is_terminal()
+        && (stderr_is_terminal() || !(args.detach || args.quiet))
     {
-        let namespace = node_files::namespace_option(job);
-        print_message(format!("in a browser: muster web {namespace}{}", job.name));
+        show_link(&reconnect.global, job);
     }
 
     if args.detach {
@@ -301,6 +316,14 @@ async fn submit_and_follow(
     report(&jobs, &ended, &aborted, args.output.output)?;
     let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
+}
+
+fn show_link(global: &Global, job: &api::Ref) {
+    let command = format!("muster web {}{}", node_files::namespace_option(job), job.name);
+    print_message(match super::web::permanent_link(global, job) {
+        Some(link) => format!("view the job at {link} or with `{command}`"),
+        None => format!("view the job with `{command}`"),
+    });
 }
 
 /// Carries out `--rm`.

@@ -18,7 +18,7 @@ pub(crate) struct Scale {
     #[command(flatten)]
     pub(crate) job: NamedObject,
     /// The desired number of Workers. The job grows to it when there is capacity. For an array, how
-    /// many indexes may run at a time; those that run already go on.
+    /// many indexes may run at a time; running indexes continue.
     #[arg(long, visible_aliases = ["nodes", "parallelism"], value_name = "N")]
     pub(crate) replicas: u32,
 }

@@ -38,7 +38,7 @@ pub(crate) struct Ssh {
     /// A notebook, a job or a replica, such as train-worker-1. KIND/NAME works too.
     #[arg(value_name = "NAME")]
     name: String,
-    /// Options of ssh, and a command, after --.
+    /// Options for ssh, and a command, after --.
     #[arg(last = true, value_name = "SSH_ARGUMENTS")]
     arguments: Vec<String>,
 }

@@ -29,11 +29,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// `muster tensorboard`
 #[derive(Debug, Args)]
 pub(crate) struct Tensorboard {
-    /// A job, or tensorboard/NAME for one that exists. PATH is the folder with the event files.
+    /// A job, or tensorboard/NAME for one that exists. PATH is the directory with the event files.
     /// [default: the job's working directory]
     #[arg(value_name = "JOB[:PATH]")]
     source: String,
-    /// The name of the Tensorboard. [default: that of the job]
+    /// The name of the Tensorboard. [default: the job's name]
     #[arg(long)]
     name: Option<String>,
     /// Leave TensorBoard running when this command ends.

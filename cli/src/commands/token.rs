@@ -78,7 +78,7 @@ pub(crate) struct TokenCreate {
     /// Without it, the user has only the roles that teams and role bindings give.
     #[arg(long, value_name = "ROLE[:NAMESPACE]", requires = "user", conflicts_with = "role")]
     pub(crate) grant: Vec<String>,
-    /// A note that tells the token from the user's others.
+    /// A description of the token.
     #[arg(long, conflicts_with = "role", value_name = "TEXT")]
     pub(crate) description: Option<String>,
     /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever with

@@ -36,7 +36,7 @@ pub(crate) struct Up {
     /// Set when another muster process starts this one and waits for a message on standard output.
     #[arg(long, hide = true)]
     pub(crate) background: bool,
-    /// Take free ports if those of the APIs are in use, as by another user's Muster.
+    /// Take free ports if the default ports are in use, as by another user's Muster.
     #[arg(long)]
     pub(crate) or_free_ports: bool,
     #[command(flatten)]

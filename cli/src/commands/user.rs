@@ -62,7 +62,7 @@ pub(crate) enum UserCommand {
     },
     /// List the users.
     List {
-        /// Also list those who were removed.
+        /// Also list removed users.
         #[arg(long)]
         removed: bool,
         #[command(flatten)]
@@ -75,7 +75,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Print an invitation with which a user signs in once. The user is added if necessary.
+    /// Print a single-use invitation for a user. The user is added if necessary.
     Invite {
         /// The user's name.
         name: String,
@@ -85,7 +85,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a user with their tokens, sessions, roles and Unix mapping. Their jobs go on.
+    /// Remove a user with their tokens, sessions, roles and Unix mapping. Their jobs keep running.
     Remove {
         /// The user's name.
         name: String,

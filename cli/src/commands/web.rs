@@ -87,12 +87,29 @@ async fn page(client: &Client, global: &Global, args: &Web) -> Result<String, Fa
     let Target { kind, name } =
         resolve(client, global, Target::parse(job), Intent::Use, &families).await?;
     let request = get_request(&kind, &global.namespace, &name);
-    let api::Ref { kind, namespace, name, .. } =
-        client.get(request).await?.r#ref.unwrap_or_default();
-    Ok(match &*kind {
+    Ok(route(&client.get(request).await?.r#ref.unwrap_or_default()))
+}
+
+fn route(object: &api::Ref) -> String {
+    let api::Ref { kind, namespace, name, .. } = object;
+    match kind.as_str() {
         "Node" => format!("/nodes?filter={name}"),
         _ => format!("/{kind}/{namespace}/{name}"),
-    })
+    }
+}
+
+/// Returns the URL of an object's page, unless that needs the proxy. It signs nobody in, so it may
+/// appear in logs.
+pub(super) fn permanent_link(global: &Global, object: &api::Ref) -> Option<String> {
+    let origin = match active_login(global).ok()? {
+        Some(login) => login.public_url?,
+        None if global.token_file.is_some() => return None,
+        None => {
+            let address = local_page_address(&data_dir(global).ok()?, global.server.as_deref())?;
+            format!("http://{address}")
+        }
+    };
+    Some(format!("{}/#{}", origin.trim_end_matches('/'), route(object)))
 }
 
 /// Returns the address at which the data directory's coordinator serves the page, if it does and it

@@ -25,7 +25,12 @@ pub(crate) async fn print(
     mut request: api::LogsRequest,
     formatter: LogFormatter,
 ) -> Result<Printed, Failure> {
-    let mut reader = LogReader { formatter, has_output: false, printed: PrintedLines::default() };
+    let mut reader = LogReader {
+        formatter,
+        has_output: false,
+        generation: None,
+        printed: PrintedLines::default(),
+    };
     let mut last_error = String::new();
     loop {
         match reader.read(client, &request).await {
@@ -86,6 +91,8 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
 struct LogReader {
     formatter: LogFormatter,
     has_output: bool,
+    /// The latest one that a chunk has had.
+    generation: Option<u32>,
     printed: PrintedLines,
 }
 
@@ -99,6 +106,12 @@ impl LogReader {
                 _ = tokio::signal::ctrl_c() => return Ok(End::Reader),
             };
             let Some(mut chunk) = chunk else { return Ok(End::Logs) };
+            // The indexes of an array start independently of each other.
+            if chunk.index.is_none() && self.generation.is_some_and(|it| it < chunk.generation) {
+                print_message(format!("job \"{}\" has restarted", request.name));
+            }
+            self.generation = self.generation.max(Some(chunk.generation));
+
             self.printed.skip_printed(&mut chunk);
             self.has_output |= !chunk.lines.is_empty();
             if !write_stdout(&self.formatter.format_chunk(&chunk)) {

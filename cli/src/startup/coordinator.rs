@@ -40,21 +40,21 @@ pub(crate) struct Listeners {
     /// Use TLS on loopback too. It is always used on other addresses.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// The address at which other members, agents and clients reach the gRPC API. [default: that of
-    /// --listen]
+    /// The address at which other members, agents and clients reach the gRPC API. [default: the
+    /// --listen address]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
-    /// The URL at which people reach --http-listen, such as https://muster.example.org. It turns
-    /// TLS on.
+    /// The URL at which users reach --http-listen, such as https://muster.example.org. It turns TLS
+    /// on.
     #[arg(long, value_name = "URL")]
     #[expect(rustdoc::bare_urls, reason = "the comment is the flag's help")]
     pub(crate) public_url: Option<PublicUrl>,
-    /// The URL at which people reach --listen, if that is through a load balancer. [default: the
+    /// The URL at which users reach --listen, if that is through a load balancer. [default: the
     /// members' advertised addresses]
     #[arg(long, value_name = "URL")]
     pub(crate) public_grpc_url: Option<PublicUrl>,
-    /// A certificate of the site with its chain, in PEM, for the HTTP API, the web page and the
-    /// gateway. It is reloaded when it changes. Repeat it for several certificates.
+    /// A TLS certificate with its chain, in PEM, for the HTTP API, the web UI and the gateway. It
+    /// is reloaded when it changes. Repeat it for several certificates.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Vec<PathBuf>,
     /// The private key of the --tls-cert at the same position, in PEM.
@@ -67,7 +67,7 @@ pub(crate) struct Listeners {
     #[arg(long, value_name = "DIR")]
     pub(crate) pipeline_root: Option<PathBuf>,
     /// The size limit for pipeline artifacts, such as 200GB. The least recently used are deleted
-    /// first, and never those of unfinished runs. [default: no limit]
+    /// first, except for artifacts of unfinished runs. [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub(crate) artifact_limit: Option<u64>,
     /// Write backups of the coordinator's state to this directory, which should be on another disk,

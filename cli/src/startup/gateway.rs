@@ -19,8 +19,8 @@ pub(crate) struct Gateway {
     /// Private hosts or networks that the loggers and graphs of all users may call.
     #[arg(long, value_name = "HOST|CIDR,..", value_delimiter = ',')]
     gateway_allow: Vec<AllowedHost>,
-    /// A domain whose subdomains all lead to the gateway, so that people can open notebooks with
-    /// only a browser. [default port: that of the gateway's URL]
+    /// A domain whose subdomains all lead to the gateway, so that users can open notebooks with
+    /// only a browser. The port defaults to the gateway's port.
     #[arg(long, value_name = "DOMAIN[:PORT]")]
     notebook_domain: Option<NotebookDomain>,
 }

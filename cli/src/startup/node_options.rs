@@ -148,8 +148,8 @@ pub(crate) struct Node {
     /// image), or auto (from the image if there is no environment for it).
     #[arg(long, value_name = "RUNTIME", default_value = "auto", env = "MUSTER_RUNTIME")]
     pub(crate) runtime: RuntimeChoice,
-    /// The socket of the Docker or Podman daemon to run images with. [default: the first usual one
-    /// that responds]
+    /// The socket of the Docker or Podman daemon to run images with. [default: the first standard
+    /// socket that responds]
     #[arg(long, value_name = "SOCKET", env = "MUSTER_ENGINE")]
     pub(crate) engine: Option<PathBuf>,
     #[command(flatten)]
@@ -158,9 +158,9 @@ pub(crate) struct Node {
     /// them between nodes. [default: DATA_DIR/agent/claims]
     #[arg(long, value_name = "DIR", env = "MUSTER_CLAIMS_DIR")]
     pub(crate) claims_dir: Option<PathBuf>,
-    /// The limit for cached environments, images, folders and models together, such as 200GB. The
-    /// least recently used are deleted first, and never those in use. [default: 70 % of the file
-    /// system]
+    /// The limit for cached environments, images, directories and models together, such as 200GB.
+    /// The least recently used are deleted first, unless they are in use. [default: 70 % of the
+    /// file system]
     #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
     pub(crate) disk_budget: Option<u64>,
     /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first

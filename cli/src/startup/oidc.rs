@@ -11,7 +11,7 @@ use crate::args::duration::seconds;
 /// The settings of the identity provider.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Oidc {
-    /// Let people sign in with this OpenID Connect provider. Register PUBLIC_URL/sign-in there as
+    /// Let users sign in with this OpenID Connect provider. Register PUBLIC_URL/sign-in there as
     /// the redirect URL.
     #[arg(long = "oidc-issuer", value_name = "URL")]
     issuer: Option<String>,
@@ -21,13 +21,13 @@ pub(crate) struct Oidc {
     /// The file with the client's secret. A public client has none.
     #[arg(long = "oidc-client-secret-file", value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
-    /// Verify the provider with the authorities in this PEM file, instead of the system's.
+    /// Verify the provider with the CA certificates in this PEM file, instead of the system's.
     #[arg(long = "oidc-ca-file", value_name = "FILE")]
     provider_ca_file: Option<PathBuf>,
-    /// The claim with a person's name. [default: email, which must be verified]
+    /// The claim with a user's name. [default: email, which must be verified]
     #[arg(long = "oidc-name-claim", value_name = "CLAIM")]
     name_claim: Option<String>,
-    /// The claim with a person's groups. [default: groups]
+    /// The claim with a user's groups. [default: groups]
     #[arg(long = "oidc-groups-claim", value_name = "CLAIM")]
     groups_claim: Option<String>,
     /// The scopes to request besides openid. [default: email, profile and, if the provider has it,
@@ -37,14 +37,14 @@ pub(crate) struct Oidc {
     /// Admit only members of this group. Can be repeated.
     #[arg(long = "oidc-allowed-group", value_name = "GROUP")]
     allowed_groups: Vec<String>,
-    /// Admit only people with a verified e-mail address in this domain. Can be repeated.
+    /// Admit only users with a verified e-mail address in this domain. Can be repeated.
     #[arg(long = "oidc-allowed-domain", value_name = "DOMAIN")]
     allowed_domains: Vec<String>,
     /// How long a sign-in is valid, at most 30d. [default: 24h]
     #[arg(long = "oidc-login-ttl", value_name = "TIME", value_parser = seconds)]
     login_ttl: Option<Duration>,
-    /// For how long after a person's latest sign-in the provider's groups give them roles, also
-    /// with their tokens. [default: no limit]
+    /// For how long after a user's latest sign-in the provider's groups give them roles, also with
+    /// their tokens. [default: no limit]
     #[arg(long = "oidc-groups-ttl", value_name = "TIME", value_parser = seconds)]
     groups_ttl: Option<Duration>,
 }

@@ -55,7 +55,7 @@ fn a_corrected_program_continues_from_the_checkpoint_of_a_failed_run() {
     // A run without the option leaves the earlier one in place.
     let fresh = project.run(&[]);
     contains(&fresh.stderr, "`--resume train` continues from it");
-    contains(&fresh.stderr, "this run is train-2");
+    contains(&fresh.stderr, "the name \"train-2\"");
     contains(&fresh.stdout, "starts after 0.");
     instance.muster(&["checkpoints", "rm", "train-2", "--all"]).ok();
     contains(&project.run(&["--resume", "train-2"]).stderr, "train-2 has no checkpoint");
@@ -79,7 +79,7 @@ fn resume_continues_the_run_with_the_same_arguments_and_refuses_to_guess() {
 
     // Both failed runs stay, although the run that succeeds has the newest checkpoint.
     project.remove("bug");
-    contains(&project.run_with(&[], &["small"]).ok().stderr, "this run is train-3");
+    contains(&project.run_with(&[], &["small"]).ok().stderr, "the name \"train-3\"");
     let of_small = checkpoints("train-3");
     assert_eq!(of_small.lines().count(), 3, "{of_small}");
 

@@ -119,7 +119,7 @@ fn a_pinned_checkpoint_starts_a_new_job_beside_its_own() {
 
     // The new job needs that checkpoint again if it fails before its first own one.
     project.write("fail-b", "5");
-    contains(&project.train("--resume train:good", "b 8").stderr, "this run is train-2");
+    contains(&project.train("--resume train:good", "b 8").stderr, "the name \"train-2\"");
     project.remove("fail-b");
     let resumed = project.train("--resume", "b 8").ok();
     assert_eq!(progress(&resumed), ["b starts after 4 from [a]", "b ends with 4 of 8 steps"]);
@@ -196,7 +196,7 @@ fn a_failed_run_with_checkpoints_stays_however_many_runs_follow() {
     for _ in 0..2 {
         let short = project.train("", "a 8").ok();
         contains(&short.stderr, "train has a checkpoint of step 4");
-        contains(&short.stderr, "this run is train-2");
+        contains(&short.stderr, "the name \"train-2\"");
     }
     assert_eq!(
         progress(&project.train("--resume train", "a 8").ok())[0],
@@ -255,7 +255,7 @@ fn a_run_without_checkpoints_is_replaced_after_ctrl_c_but_not_after_a_later_susp
     instance.muster(&["resume", "wait"]).ok();
     instance.wait_for_logs("wait", "waits in 2", 1);
     instance.muster(&["suspend", "wait"]).ok();
-    contains(&project.run("", "sh wait.sh 0").ok().stderr, "this run is wait-2");
+    contains(&project.run("", "sh wait.sh 0").ok().stderr, "the name \"wait-2\"");
 }
 
 #[test]

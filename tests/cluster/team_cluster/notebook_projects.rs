@@ -60,9 +60,14 @@ fn files_are_copied_into_a_notebook_and_back() {
     cluster.write("data/a/text", "text");
 
     let script = "head -c 5000000 /dev/urandom >data/large; ln -s a/text data/link
-        muster cp data lab:
+        muster cp -r data lab:
         muster cp lab:data back
         diff -r --no-dereference data back
+        muster cp data/a data/large lab:
+        muster cp lab:a lab:large back/a
+        cmp data/large back/a/large
+        cmp data/a/text back/a/a/text
+        muster cp data/a/text data/large lab:new && exit 1
         muster cp lab-0:/home/jovyan/data/a/../link one
         cat one";
     assert_eq!(shell(&cluster, script).ok().stdout, "text");

@@ -8,7 +8,7 @@ const MAX_CANDIDATES: usize = 1000;
 
 /// Returns the closest of `known`, if it differs only in case or by about one edit per three
 /// letters. An edit is a wrong, missing, extra or swapped letter.
-pub(crate) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+pub fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let letters = fold(word);
     let length = letters.chars().count();
     if length == 0 || length > MAX_WORD_LEN {

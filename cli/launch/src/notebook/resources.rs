@@ -5,8 +5,9 @@ use muster_model::annotations::GPU_FRACTION;
 use muster_model::{GpuVendor, Quantity, show_gpu_millis};
 use serde_json::Value;
 
+use crate::bytes::{self, Units};
 use crate::options::Program;
-use crate::size::{self, Size};
+use crate::size::Size;
 
 /// The value of `--memory-limit` that removes the limit.
 const NO_LIMIT: &str = "none";
@@ -16,19 +17,19 @@ const MIN_PLAUSIBLE_BYTES: u64 = 1 << 20;
 /// The options for the size of a notebook.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct ResourceOptions {
-    /// The number of GPUs, or a fraction of a shared one, such as 0.5. `start` keeps the previous
+    /// The number of GPUs, or a fraction of a shared GPU, such as 0.5. `start` keeps the previous
     /// value. [default: 0]
     #[arg(long, value_name = "N")]
     pub gpus: Option<String>,
-    /// The cores to reserve. The notebook may use more if they are free. `start` keeps the previous
-    /// value. [default: 500m]
+    /// The CPU request, in cores. The notebook may use more if they are free. `start` keeps the
+    /// previous value. [default: 500m]
     #[arg(long, value_name = "N")]
     pub cpus: Option<String>,
-    /// The memory to reserve, as in Kubernetes: 8Gi is binary, 8G is decimal, and 8 is bytes.
-    /// `start` keeps the previous value. [default: 1Gi]
+    /// The memory request, as in Kubernetes: 8Gi is binary, 8G is decimal, and 8 is bytes. `start`
+    /// keeps the previous value. [default: 1Gi]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
-    /// The most memory that the notebook may use, or `none`. A kernel that needs more is killed.
+    /// The memory limit, or `none`. A kernel that needs more is killed.
     #[arg(long, value_name = "SIZE")]
     pub memory_limit: Option<String>,
 }
@@ -76,10 +77,11 @@ impl Resources {
             problems.push(format!("--cpus {cpus}: write a number of cores, such as 4 or 0.5"));
         }
 
-        let memory = options.memory.as_deref().and_then(|text| bytes("--memory", text, problems));
+        let mut size = |option, text| bytes::read(option, text, Units::Kubernetes, problems);
+        let memory = options.memory.as_deref().and_then(|text| size("--memory", text));
         let memory_limit = match options.memory_limit.as_deref() {
             Some(NO_LIMIT) => Some(NO_LIMIT.to_owned()),
-            text => text.and_then(|text| bytes("--memory-limit", text, problems)),
+            text => text.and_then(|text| size("--memory-limit", text)),
         };
         if let (Some(memory), Some(limit)) = (&memory, &memory_limit)
             && is_less(limit, memory)
@@ -150,18 +152,6 @@ fn amount(text: &str) -> Option<u64> {
 /// Whether both are quantities, and the first is the smaller one.
 fn is_less(first: &str, second: &str) -> bool {
     amount(first).zip(amount(second)).is_some_and(|(first, second)| first < second)
-}
-
-/// Reads a size as Kubernetes writes it, or else as `muster run` does.
-fn bytes(option: &str, text: &str, problems: &mut Vec<String>) -> Option<String> {
-    if amount(text).is_some() {
-        return Some(text.to_owned());
-    }
-    let size = size::memory(text, &mut Vec::new());
-    if size.is_none() {
-        problems.push(format!("{option} {text}: write a number with its unit, such as 8Gi"));
-    }
-    size
 }
 
 /// Returns the text of a quantity, which is empty if there is none.

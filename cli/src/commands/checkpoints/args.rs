@@ -18,7 +18,6 @@ pub(crate) enum CheckpointsCommand {
     /// acknowledged.
     Verify(CheckpointSelection),
     /// Remove checkpoints, so that the job does not resume from them.
-    #[command(alias = "remove")]
     Rm {
         #[command(flatten)]
         selection: CheckpointSelection,
@@ -58,7 +57,8 @@ pub(crate) struct CheckpointSelection {
     /// The names or steps of the checkpoints.
     #[arg(value_name = "CHECKPOINT")]
     pub(crate) names: Vec<String>,
-    /// The path of the job's checkpoint folder on this machine. [default: where the job does]
+    /// The path of the job's checkpoint directory on this machine. [default: the path that the job
+    /// uses]
     #[arg(long, value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
     #[command(flatten)]

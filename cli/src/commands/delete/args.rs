@@ -19,7 +19,7 @@ pub(crate) struct Delete {
     #[arg(long = "filename", short = 'f', value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
     /// Delete all objects of the type in the namespace, including running ones. Like the filters,
-    /// this leaves out steps and trials, which go with their run or experiment.
+    /// this leaves out steps and trials, which are deleted with their run or experiment.
     #[arg(long, group = "filter")]
     pub(crate) all: bool,
     /// Delete the objects with these labels: app=x,tier in (a,b).

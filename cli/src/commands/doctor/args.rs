@@ -12,7 +12,7 @@ use crate::args::{Output, duration};
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
     /// Instead of the checks, run a small training on two GPUs, kill a rank, and compare the result
-    /// with that of an undisturbed run.
+    /// with an uninterrupted run.
     #[arg(long)]
     pub(crate) gpu_test: bool,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub(crate) enum Backend {
     /// Train on GPUs.
     #[default]
     Nccl,
-    /// Train on the cores, which tests everything but CUDA and NCCL.
+    /// Train on CPUs, which tests everything but CUDA and NCCL.
     Gloo,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct GpuTestOptions {
     /// Use only nodes with this label. [default: this machine if it is a node with GPUs, else any]
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub(crate) node_selector: Vec<String>,
-    /// The queue to wait in.
+    /// The queue to submit to.
     #[arg(long, value_name = "QUEUE")]
     pub(crate) queue: Option<String>,
     /// The image to run in. [default: as for `muster run`]
@@ -58,7 +58,7 @@ pub(crate) struct GpuTestOptions {
     /// Packages to install, such as torch==2.10.0.
     #[arg(long, value_name = "PACKAGES")]
     pub(crate) packages: Vec<String>,
-    /// An environment variable for the ranks; NAME alone passes on its value from this shell.
+    /// An environment variable for the ranks; NAME alone forwards its value from this shell.
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<String>,
     /// Where to write the report.

@@ -7,8 +7,8 @@ use crate::discovery::TrustArgs;
 /// `muster login`
 #[derive(Debug, Args)]
 pub(crate) struct Login {
-    /// The cluster's URL, those of several members separated by commas, or an invitation link.
-    /// [default: that of the last login]
+    /// The cluster's URL, several members' URLs separated by commas, or an invitation link.
+    /// [default: the URL of the last login]
     #[arg(value_name = "URL")]
     pub(crate) url: Option<String>,
     /// Print an address to open on any machine, instead of starting a browser.

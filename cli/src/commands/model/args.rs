@@ -8,17 +8,16 @@ use crate::args::Output;
 /// The subcommands of `muster model`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ModelCommand {
-    /// Store a copy of a file, folder, checkpoint or artifact as the next version of a model.
+    /// Store a copy of a file, directory, checkpoint or artifact as the next version of a model.
     Add(AddVersion),
     /// List the versions of all models, or of one.
-    #[command(alias = "ls")]
     List {
         /// The model.
         name: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Show a version, and what made it.
+    /// Show a version and its lineage.
     Show {
         /// NAME@NUMBER or NAME@ALIAS. NAME alone is the newest version.
         #[arg(value_name = "NAME[@VERSION]")]
@@ -29,7 +28,6 @@ pub(crate) enum ModelCommand {
     /// Point an alias to a version. Services that name the alias roll out that version.
     Alias(SetAlias),
     /// Remove versions that no service uses.
-    #[command(alias = "remove")]
     Rm(RemoveVersions),
 }
 
@@ -38,7 +36,7 @@ pub(crate) enum ModelCommand {
 pub(crate) struct AddVersion {
     /// The model. Its first version creates it.
     pub(crate) name: String,
-    /// A file or folder, JOB for its latest checkpoint, JOB:PATH for what it has written,
+    /// A file or directory, JOB for its latest checkpoint, JOB:PATH for what it has written,
     /// checkpoint://JOB:PIN_OR_STEP[/PATH], or run://RUN/TASK/OUTPUT.
     pub(crate) source: String,
     /// Point this alias to the new version. Can be repeated.
@@ -74,7 +72,7 @@ pub(crate) struct RemoveVersions {
     /// Versions of one model or data set, or with --all its name.
     #[arg(value_name = "NAME@NUMBER", required = true)]
     pub(crate) versions: Vec<String>,
-    /// Remove all versions and aliases. Their numbers stay used.
+    /// Remove all versions and aliases. Their numbers are not reused.
     #[arg(long)]
     pub(crate) all: bool,
     /// Also remove the record of the name, so that its numbers start at 1 again.

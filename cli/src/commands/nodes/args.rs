@@ -35,7 +35,7 @@ pub(crate) enum NodesCommand {
     /// scheduled again, which does not count as a failure. Returns when nothing runs on the nodes
     /// any more.
     Drain(Drain),
-    /// Plan a maintenance window, before which only jobs start that will end in time. `muster get
+    /// Plan a maintenance window, and start only jobs that will finish before it. `muster get
     /// maintenancewindows` lists the windows, and `muster delete maintenancewindow NAME` ends one.
     Maintenance(Maintenance),
     /// Run an all-reduce across nodes, with NCCL on their free GPUs or otherwise over TCP, and find
@@ -61,7 +61,7 @@ pub(crate) struct Add {
     pub(crate) no_sudo: bool,
     #[command(flatten)]
     pub(crate) output: Output,
-    /// Options of `muster agent`. [default: those that a node already has]
+    /// Options of `muster agent`. [default: the node's current options]
     #[arg(last = true, value_name = "AGENT OPTION")]
     pub(crate) agent_options: Vec<String>,
 }
@@ -131,8 +131,8 @@ pub(crate) struct Drain {
     /// The names of the nodes.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
-    /// The time between SIGTERM and SIGKILL: seconds, or with units, such as 2m. [default: that of
-    /// each pod template]
+    /// The time between SIGTERM and SIGKILL: seconds, or with units, such as 2m. [default: each
+    /// pod's terminationGracePeriodSeconds]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) grace_period: Option<Duration>,
     /// Give up after this time: seconds, or with units, such as 1h30m. The nodes stay cordoned.

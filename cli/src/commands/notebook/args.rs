@@ -18,20 +18,20 @@ pub(crate) struct Notebook {
 /// The subcommands of `muster notebook`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotebookCommand {
-    /// Create a notebook with this folder and its environment, and open it in the browser.
+    /// Create a notebook with this directory and its environment, and open it in the browser.
     Create(Box<CreateNotebook>),
     /// Open a notebook in the browser.
     Open(OpenNotebook),
-    /// Print a URL with which editors and other clients of Jupyter connect to a notebook. Unless
-    /// the coordinator is your own on this machine, the command runs until Ctrl-C, as its proxy.
+    /// Print a URL that connects editors and other Jupyter clients to a notebook. On a remote
+    /// cluster, the command runs until Ctrl-C, as its proxy.
     Url(NotebookName),
     /// Stop a notebook and free its GPUs. Its home directory and installed packages are kept.
     Stop(NotebookName),
-    /// Start a stopped notebook, with other resources if you name any, and open it in the browser.
+    /// Start a stopped notebook, optionally with different resources, and open it in the browser.
     Start(StartNotebook),
     /// List the notebooks.
     List(Output),
-    /// Delete a notebook. The claim with its home directory is kept.
+    /// Delete a notebook. The volume with its home directory is kept.
     Delete(NotebookName),
     /// Stop the notebooks of the namespace, or of a queue, when they have been idle for some time.
     IdleTimeout {
@@ -59,8 +59,8 @@ pub(crate) struct NotebookName {
 pub(crate) struct OpenNotebook {
     #[command(flatten)]
     pub(crate) notebook: NotebookName,
-    /// Print the link without opening it. Unless the coordinator is your own on this machine, the
-    /// command still runs until Ctrl-C, because it is the link's proxy.
+    /// Print the link without opening it. On a remote cluster, the command still runs until Ctrl-C,
+    /// because it is the link's proxy.
     #[arg(long)]
     pub(crate) no_open: bool,
 }
@@ -71,7 +71,7 @@ pub(crate) struct StartNotebook {
     pub(crate) open: OpenNotebook,
     #[command(flatten)]
     pub(crate) resources: ResourceOptions,
-    /// Return at once, without waiting for the notebook or opening it.
+    /// Return immediately, without waiting for the notebook or opening it.
     #[arg(short, long)]
     pub(crate) detach: bool,
 }
@@ -82,10 +82,10 @@ pub(crate) struct CreateNotebook {
     pub(crate) open: OpenNotebook,
     #[command(flatten)]
     pub(crate) resources: ResourceOptions,
-    /// The folder to copy into the notebook's home. [default: the current one]
+    /// The directory to copy into the notebook's home. [default: the current directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,
-    /// Copy no folder.
+    /// Do not copy a directory.
     #[arg(long, conflicts_with_all = ["workdir", "requirements"])]
     pub(crate) no_folder: bool,
     /// The image whose environment JupyterLab runs in. [default: your virtual environment or uv
@@ -96,27 +96,28 @@ pub(crate) struct CreateNotebook {
     /// A Python version, such as 3.12, or the path of an interpreter or a virtual environment.
     #[arg(long, value_name = "VERSION|PATH")]
     pub(crate) python: Option<String>,
-    /// Packages to install in addition to those of the image, such as "transformers, pandas==2.2".
+    /// Packages to install in addition to the image's packages, such as "transformers,
+    /// pandas==2.2".
     #[arg(long, value_name = "LIST")]
     pub(crate) packages: Vec<String>,
     /// A file with packages to install, as for pip.
     #[arg(long, value_name = "FILE")]
     pub(crate) requirements: Vec<PathBuf>,
-    /// An environment variable; NAME alone passes on its value from this shell.
+    /// An environment variable; NAME alone forwards its value from this shell.
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<String>,
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Which variables of this shell the notebook gets. Secrets, and variables that describe this
-    /// machine, stay behind.
+    /// Which environment variables to forward to the notebook. Secrets and machine-specific
+    /// variables are not forwarded.
     #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
     pub(crate) export: Export,
-    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the
+    /// An environment variable, such as HF_TOKEN, to forward in a Secret that is deleted with the
     /// notebook. A lower-case name is an existing Secret, whose keys become variables.
     #[arg(long, value_name = "VARIABLE|SECRET")]
     pub(crate) secret: Vec<String>,
-    /// Mount a path of the nodes, or a claim, which is created if it is missing:
+    /// Mount a host path, or a PersistentVolumeClaim, which is created if it is missing:
     /// /mnt/sets:/data:ro, results:/out. A data set is mounted read-only: digits@3:/data.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub(crate) volume: Vec<String>,
@@ -126,19 +127,19 @@ pub(crate) struct CreateNotebook {
     /// Use only nodes with this label.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub(crate) node_selector: Vec<String>,
-    /// The queue to wait in.
+    /// The queue to submit to.
     #[arg(long, value_name = "NAME")]
     pub(crate) queue: Option<String>,
     /// The name of a priority class.
     #[arg(long, value_name = "CLASS")]
     pub(crate) priority: Option<String>,
-    /// Use any idle resources, and give way when a job needs them.
+    /// Run on idle resources, and allow preemption when a job needs them.
     #[arg(long)]
     pub(crate) preemptible: bool,
     /// Stop the notebook when it has been idle for this long, such as 2h.
     #[arg(long, value_name = "DURATION", value_parser = idle_timeout)]
     pub(crate) idle_timeout: Option<String>,
-    /// Return at once, without waiting for the notebook or opening it.
+    /// Return immediately, without waiting for the notebook or opening it.
     #[arg(short, long)]
     pub(crate) detach: bool,
 }

@@ -89,7 +89,7 @@ pub(crate) struct NamedQueue {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) options: QueueOptions,
-    /// Print the objects instead of writing them. With `create`, they are those of a new queue.
+    /// Print the objects instead of writing them. With `create`, they describe a new queue.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

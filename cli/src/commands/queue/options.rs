@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use muster_kinds::queues::{GpuQuotas, QueueChange, Setting};
+use muster_launch::bytes::{Units, quantity};
 use muster_model::annotations::{
     DEFAULT_RUN_TIME, MAX_GPUS_PER_USER, MAX_RUN_TIME, MAX_RUNNING_JOBS_PER_USER,
     MAX_WAITING_JOBS_PER_USER, ValueType, duration,
@@ -13,14 +14,14 @@ use crate::exit::Failure;
 /// The settings of a queue. Those that are not given stay as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct QueueOptions {
-    /// The GPUs that the team can always get: a number, or one for each model, as in
-    /// H100=8,A100=4. MODEL=none removes a model, and any=N replaces all models.
+    /// The team's guaranteed GPU quota: a number, or one per model, as in H100=8,A100=4. MODEL=none
+    /// removes a model, and any=N replaces all models.
     #[arg(long, value_name = "N|MODEL=N,...", value_parser = gpus)]
     pub(crate) gpus: Option<Gpus>,
-    /// The CPU cores that the team can always get. [default: not limited]
+    /// The team's guaranteed CPU quota, in cores. [default: unlimited]
     #[arg(long, value_name = "N", value_parser = cores)]
     cpus: Option<u64>,
-    /// The memory that the team can always get, such as 512Gi. [default: not limited]
+    /// The team's guaranteed memory quota, such as 512Gi. [default: unlimited]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory: Option<u64>,
     /// The group of queues that lend each other their unused quota. A new team has none. For
@@ -36,7 +37,8 @@ pub(crate) struct QueueOptions {
     /// Lend at most this many GPUs of each model. [default: all that are unused]
     #[arg(long, value_name = "N")]
     lend: Option<u64>,
-    /// The team's part of what the cohort has to lend, relative to the other teams. [default: 1]
+    /// The team's fair share of the cohort's unused quota, relative to the other teams. [default:
+    /// 1]
     #[arg(long, value_name = "NUMBER")]
     weight: Option<String>,
     /// Which borrowers, and which jobs outside all queues, a job within the quota may preempt.
@@ -58,7 +60,7 @@ pub(crate) struct QueueOptions {
     /// How many jobs of one user may wait in the queue.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_waiting_jobs_per_user: Option<u32>,
-    /// Return these options to their defaults.
+    /// Reset these options to their defaults.
     #[arg(long, value_name = "OPTION,...", value_enum, value_delimiter = ',')]
     unset: Vec<Optional>,
 }
@@ -202,7 +204,8 @@ fn cores(text: &str) -> Result<u64, String> {
 }
 
 fn bytes(text: &str) -> Result<u64, String> {
-    amount(&ResourceName::memory(), text)
+    let text = quantity(text, Units::Kubernetes).map_err(|error| error.to_string())?;
+    amount(&ResourceName::memory(), &text)
 }
 
 fn amount(resource: &ResourceName, text: &str) -> Result<u64, String> {

@@ -25,26 +25,27 @@ pub(crate) struct Run {
     /// Do not print the ranks' output.
     #[arg(long, short)]
     pub(crate) quiet: bool,
-    /// Delete the jobs when they have ended.
+    /// Delete the jobs when they finish.
     #[arg(long)]
     pub(crate) rm: bool,
     /// If a program fails, exit with its exit code instead of 1; 128 + N after signal N.
     #[arg(long, conflicts_with = "detach")]
     pub(crate) exit_code: bool,
-    /// When the jobs have ended, copy the files that the ranks wrote into this directory. Applies
-    /// to a private workspace.
+    /// When the jobs finish, copy the files that the ranks wrote into this directory. Applies to a
+    /// private workspace.
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
     pub(crate) fetch: Option<PathBuf>,
-    /// Continue an earlier run from its latest checkpoint, with the present files and options.
-    /// RUN is a name or a checkpoint folder, and RUN:PIN or RUN:STEP selects a checkpoint.
-    /// [default: the run of this program with the same arguments; the jobs of the manifests]
+    /// Continue an earlier run from its latest checkpoint, with the current files and options. RUN
+    /// is a name or a checkpoint directory, and RUN:PIN or RUN:STEP selects a checkpoint. [default:
+    /// the run of this program with the same arguments; the jobs of the manifests]
     #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
     pub(crate) resume: Option<Option<String>>,
     /// Repeat a run, such as train@1, in a private workspace, with its recorded code, command,
     /// variables, packages and data.
     #[arg(long, value_name = "RUN")]
     pub(crate) from: Option<String>,
-    /// The working directory of ranks. [default: the current one; that of the manifest]
+    /// The job's working directory. [default: the current directory, or the manifest's directory
+    /// when you run a manifest]
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,
     #[command(flatten)]

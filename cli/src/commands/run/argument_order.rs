@@ -139,18 +139,27 @@ pub(crate) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
         return Some(clap::Error::raw(ErrorKind::UnknownArgument, message));
     }
 
-    let suggestion = match error.get(ContextKind::SuggestedArg) {
-        Some(ContextValue::String(other)) => format!(" (there is {other})"),
-        _ => String::new(),
-    };
     let command = if is_search { "search" } else { "run" };
-    let message = format!(
-        "{option} is not an option of `muster {command}`{suggestion}; options of your program come \
-         after it: {}\n",
-        reorder(&arguments)
-    );
+    let advice = match misspelled_option(&arguments, option) {
+        Some(meant) => format!("did you mean --{meant}? Options for your program go at the end"),
+        None => format!("options of your program come after it: {}", reorder(&arguments)),
+    };
+    let message = format!("{option} is not an option of `muster {command}`; {advice}\n");
 
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
+}
+
+/// Returns the option of Muster that an unknown one before the program closely resembles.
+fn misspelled_option(arguments: &[String], unknown: &str) -> Option<String> {
+    let unknown = unknown.split('=').next()?;
+    let mut before_program = arguments.iter().take_while(|word| !is_program(word));
+    before_program.find(|word| word.split('=').next() == Some(unknown))?;
+
+    let run = run_command();
+    let known = run.get_arguments().filter_map(Arg::get_long);
+    // `muster search` lacks some options of `muster run`.
+    let meant = muster_kinds::nearest(unknown, known);
+    meant.filter(|meant| unknown.strip_prefix("--") != Some(*meant)).map(str::to_owned)
 }
 
 /// Returns the `muster search` command for the arguments of `muster run`.
@@ -237,7 +246,8 @@ fn first_program_option(arguments: &[String]) -> Option<&String> {
     arguments.iter().find(|word| {
         option(&run, word).is_some_and(|option| {
             let headings = [options::PROGRAM_OPTIONS_HEADING, options::SEARCH_OPTIONS_HEADING];
-            option.get_help_heading().is_some_and(|heading| headings.contains(&heading))
+            option.get_id() != "dry_run"
+                && option.get_help_heading().is_some_and(|heading| headings.contains(&heading))
         })
     })
 }

@@ -200,8 +200,8 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
         Known::Listed(_) | Known::Unknown => None,
     };
 
-    let mut files = format!("any files that {name} wrote");
-    let mut place = "are only on its nodes".to_owned();
+    let mut files = format!("any output files of job \"{name}\"");
+    let mut place = "are on its nodes".to_owned();
     let mut arguments = format!("job://{name} {name}-outputs");
     let mut names = String::new();
     if let Some(listing) = &listing {
@@ -209,7 +209,7 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
         let hint = Box::pin(explain_missing_file(client, job, listing));
         let _ = tokio::time::timeout(HINT_TIMEOUT, hint).await;
 
-        files = format!("the files that {name} wrote");
+        files = format!("the output files of job \"{name}\"");
         names = format!(": {}", listing.summary());
         if listing.files().all(|output| output.location.area == Area::Tmp) {
             place += ", where it had a private /tmp";
@@ -222,7 +222,7 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     print_message(if is_deleted {
         format!("warning: --rm deletes {files}{names}; add `--fetch DIR` to keep them next time")
     } else {
-        format!("{files} {place}{names}; copy them with `muster cp {option}{arguments}`")
+        format!("{files} {place}{names}; download them with `muster cp {option}{arguments}`")
     });
 }
 
@@ -231,7 +231,7 @@ pub(super) fn report_kept(object: &api::Ref, job: &api::Ref) {
     let name = &object.name;
     let option = namespace_option(job);
     print_message(format!(
-        "warning: --rm keeps {name}, because a node that does not answer may have further files. \
+        "warning: --rm keeps {name}, because a node that does not answer may have more files. \
          When it is back, run `muster cp {option}job://{} DIRECTORY`, then `muster delete \
          {option}{name}`",
         job.name

@@ -78,14 +78,13 @@ pub(super) async fn create_as(
             if matches!(start, Start::Beginning) {
                 mention_checkpoint(kept, &training);
             }
+            let using = format!("using the name \"{}\"", training.name);
             if let Some(running) = running {
-                let name = &training.name;
-                print_message(format!("{running} is still running, so this run is {name}"));
+                print_message(format!("job \"{running}\" is still running; {using}"));
             } else if let Some(other) = other {
-                let name = &training.name;
-                print_message(format!("{other} is another program's job, so this run is {name}"));
+                print_message(format!("job \"{other}\" belongs to another program; {using}"));
             } else if number > 1 {
-                print_message(format!("this run is {}", training.name));
+                print_message(using);
             }
             mention_awaited_files(client, global, &training).await;
             reply.applied.iter().for_each(show_warnings);

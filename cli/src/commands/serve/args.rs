@@ -14,7 +14,7 @@ use crate::args::Output;
                       PREDICTOR.py [MODEL] [-- ARG...]"
 )]
 pub(crate) struct Serve {
-    /// A file or folder; an address such as hf://OWNER/MODEL, s3://BUCKET/PATH or
+    /// A file or directory; an address such as hf://OWNER/MODEL, s3://BUCKET/PATH or
     /// run://RUN/TASK/OUTPUT; NAME@VERSION for a stored version; JOB for its latest checkpoint;
     /// JOB:PATH for a file that it wrote; or a predictor: a Python file with load() and predict().
     pub(crate) model: String,
@@ -24,11 +24,11 @@ pub(crate) struct Serve {
     /// Arguments for the model's server or the predictor, after --.
     #[arg(last = true, value_name = "ARG")]
     pub(crate) server_arguments: Vec<String>,
-    /// The service's name. A service of this name gets the model as its new version. [default: that
-    /// of the model]
+    /// The service's name. A service of this name gets the model as its new version. [default: the
+    /// model's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// The model's format. [default: found from its files]
+    /// The model's format. [default: detected from its files]
     #[arg(
         long,
         value_parser = [
@@ -43,22 +43,23 @@ pub(crate) struct Serve {
         ],
     )]
     pub(crate) format: Option<String>,
-    /// The fewest replicas. With 0, none runs while there are no requests.
+    /// The minimum number of replicas. With 0, the service scales to zero when idle.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) min_replicas: u32,
-    /// The most replicas that load may start. [default: --min-replicas, and at least 1]
+    /// The maximum number of replicas for autoscaling. [default: --min-replicas, and at least 1]
     #[arg(long, value_name = "N")]
     pub(crate) max_replicas: Option<u32>,
-    /// Send only this share of the requests to the new version, and the rest to the present one.
+    /// Send only this percentage of the traffic to the new version, and the rest to the current
+    /// one.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) canary: Option<u8>,
-    /// GPUs for each replica.
+    /// GPUs per replica.
     #[arg(long, value_name = "N")]
     pub(crate) gpus: Option<u32>,
-    /// Cores for each replica.
+    /// CPU cores per replica.
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,
-    /// Memory for each replica, such as 16G. A replica that uses more is restarted.
+    /// Memory limit per replica, such as 16G. A replica that uses more is restarted.
     #[arg(long, visible_alias = "mem", value_name = "SIZE")]
     pub(crate) memory: Option<String>,
     /// Packages to install besides the model's library, or other versions: "my-features,
@@ -75,13 +76,13 @@ pub(crate) struct Serve {
     /// For a predictor: a Python version, or the path of an interpreter or a virtual environment.
     #[arg(long, value_name = "VERSION|PATH")]
     pub(crate) python: Option<String>,
-    /// An environment variable for the server; NAME alone passes on its value from this shell.
+    /// An environment variable for the server; NAME alone forwards its value from this shell.
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<String>,
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// A variable of this shell, such as HF_TOKEN or AWS_ENDPOINT_URL, with which the model is
+    /// An environment variable, such as HF_TOKEN or AWS_ENDPOINT_URL, with which the model is
     /// fetched, or any other for the server. It is kept in a Secret that is deleted with the
     /// service. A lower-case name is an existing Secret for fetching. A predictor gets them all.
     #[arg(long, value_name = "VARIABLE|SECRET", value_delimiter = ',')]

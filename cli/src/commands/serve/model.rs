@@ -141,6 +141,13 @@ impl Model {
                 );
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
             }
+            if error.is_not_found() && ["list", "ls", "status"].contains(&job) {
+                let text = format!(
+                    "there is no job \"{job}\" to serve; to list the services, \
+                     run `muster get inferenceservices`"
+                );
+                return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
+            }
             return Err(error.into());
         }
         self.version(client, global).await.map(drop)

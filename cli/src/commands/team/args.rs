@@ -63,7 +63,8 @@ pub(crate) enum TeamCommand {
         #[arg(long, value_parser = ["viewer", "editor", "admin"], default_value = "editor")]
         role: String,
     },
-    /// Remove users or groups from a team. Their connections and schedules stop; their jobs go on.
+    /// Remove users or groups from a team. Their connections and schedules stop; their jobs keep
+    /// running.
     Remove(TeamMembers),
 }
 

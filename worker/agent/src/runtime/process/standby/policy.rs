@@ -41,7 +41,7 @@ pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis
         (role.restart == RestartPolicy::Never, "its restartPolicy is Never"),
         // A service has other replicas, and a standby for each would double its memory.
         (pod.is_service() || pod.has_private_ports(), "it is a service"),
-        (launch.spec.metrics.is_some(), "it reports the metrics of a trial"),
+        (launch.spec.metrics.is_some(), "it is a trial or a pipeline step"),
         (plan.engine.is_some() || plan.image.is_some(), "it runs from an image"),
         (!pod.init_containers.is_empty(), "its init containers have to run before its imports"),
     ];
