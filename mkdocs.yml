@@ -66,6 +66,7 @@ nav:
       - getting-started/tutorial.md
   - Guides:
       - guides/training.md
+      - guides/launchers.md
       - guides/data-sets.md
       - guides/checkpoints.md
       - guides/monitoring.md

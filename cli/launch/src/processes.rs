@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use muster_kinds::{MPI_LAUNCHERS, single_node_launch};
+
 use crate::hints;
 use crate::options::Program;
 use crate::size::Size;
-
-/// Programs that start processes, and need none of torchrun's variables to do so.
-const MPI_LAUNCHERS: [&str; 4] = ["horovodrun", "mpiexec", "mpirun", "prterun"];
 
 /// Says how many processes run `command`.
 pub(crate) fn announce(
@@ -25,13 +24,24 @@ pub(crate) fn announce(
     if !flags.pty {
         notify(&describe(flags, size, calls_launcher(command, directory)));
     }
+
+    // The coordinator warns about the command itself, but cannot read its scripts.
+    if size.nodes > 1
+        && let Some(cause) = scripts(command, directory).find_map(|it| single_node_launch(&it))
+    {
+        notify(&format!("warning: {cause}"));
+    }
+}
+
+/// Returns the shell scripts that a command names, each as a command.
+fn scripts(command: &[String], directory: &Path) -> impl Iterator<Item = Vec<String>> {
+    let texts = command.iter().filter_map(move |word| shell_script(&directory.join(word)));
+    texts.map(|text| vec!["sh".to_owned(), "-c".to_owned(), text])
 }
 
 /// Whether a command, or the shell script that it runs in `directory`, calls a launcher.
 fn calls_launcher(command: &[String], directory: &Path) -> bool {
-    let scripts = command.iter().filter_map(|word| shell_script(&directory.join(word)));
-    let scripts = scripts.map(|text| vec!["sh".to_owned(), "-c".to_owned(), text]);
-    let mut commands = scripts.chain([command.to_vec()]);
+    let mut commands = scripts(command, directory).chain([command.to_vec()]);
     commands.any(|command| muster_kinds::is_launcher(&command) || mentions_mpi(&command))
 }
 

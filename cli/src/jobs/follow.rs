@@ -8,7 +8,7 @@ use muster_client::api::watch_event::Type;
 use muster_client::{
     Client, Error as ClientError, GangStage, JobPhase, JobPhases, LogStream, WatchStream, api,
 };
-use muster_kinds::{CommonStatus, ResourceStatus};
+use muster_kinds::{CommonStatus, ResourceStatus, timestamp};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use crate::connect::Reconnect;
 use crate::exit::Failure;
 use crate::interrupts::Interrupts;
 use crate::json::decode;
-use crate::output::{LogFormatter, StatusBar, elapsed};
+use crate::output::{LogFormatter, StatusBar, elapsed, printable};
 use crate::target::Target;
 
 /// Without a terminal, minor changes of the status are printed at most this often.
@@ -177,7 +177,8 @@ impl Follower {
                         logs = None;
                     }
                 },
-                event = next_event(&mut warnings) => match event {
+                // The job's start time tells which warnings are current.
+                event = next_event(&mut warnings), if !self.summary.phase.is_empty() => match event {
                     Ok(Some(event)) => self.warn(event).await.map_err(WatchError::Failure)?,
                     _ => warnings = None,
                 },
@@ -256,7 +257,8 @@ impl Follower {
         self.status_bar.lock().await.print_message(&warning);
     }
 
-    /// Prints a warning event, unless the status already conveys it.
+    /// Prints a warning event, unless the status already conveys it or it dates from before the
+    /// job was resumed.
     async fn warn(&mut self, event: api::WatchEvent) -> Result<(), Failure> {
         let (Type::Added | Type::Modified, Some(object)) = (event.r#type(), event.object) else {
             return Ok(());
@@ -267,7 +269,10 @@ impl Follower {
             .iter()
             .any(|r| text("reason").ends_with(r));
         let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
+        let is_outdated = timestamp(text("lastTimestamp"))
+            .is_some_and(|last| last.0 / 1000 < self.summary.started_ms / 1000);
         if is_ours
+            && !is_outdated
             && text("type") == "Warning"
             && !is_in_status
             && self.warned.insert(text("message").to_owned())
@@ -539,7 +544,12 @@ impl Ended {
         let name = format!("{} {}", job.kind, job.name);
         match self {
             Self::Succeeded(summary) => {
-                format!("{name} succeeded{}", format_duration_and_restarts(summary))
+                let outcome = format!("{name} succeeded{}", format_duration_and_restarts(summary));
+                // The first line of the detail only says that the job has succeeded.
+                match summary.detail.split_once('\n') {
+                    Some((_, message)) => format!("{outcome}; {}", printable(message)),
+                    None => outcome,
+                }
             }
             Self::Failed(summary) => {
                 format!(

@@ -24,6 +24,9 @@ fn a_script_with_its_own_checkpoint_resumes_with_restart_arguments_or_has_it_set
     let told = run(&cluster, &format!("run {options} -- python train.py"));
     assert!(told.stdout.contains("starting at step 51\n"), "{told:?}");
     assert!(!told.stderr.contains("Muster knows no checkpoint"), "{told:?}");
+
+    let resumed = run(&cluster, "run --resume plain --image python -- python train.py --continue");
+    assert!(!resumed.stderr.contains("before-2"), "an earlier warning is repeated: {resumed:?}");
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) struct Program {
     pub(super) directory: String,
     /// The user to run as, if not the shim's.
     pub(super) user: Option<User>,
-    /// A remark for the job's events.
+    /// A remark for the job's events, in case the program fails.
     pub(super) notice: Option<String>,
 }
 

@@ -12,13 +12,19 @@ use std::time::{Duration, Instant};
 use muster_rendezvous::{Access, Error, Event, Options, Reservation, Server, ServerHandle};
 use rustix::event::{EventfdFlags, eventfd};
 
+use crate::machine::inspection::TorchUse;
 use crate::store_access::OPEN_STORE_VARIABLE;
 
 /// How many notices are queued between two reads. Further notices are dropped.
 const MAX_NOTICES: usize = 16;
 
-/// If no rank connects within this time, the job's owner gets a notice.
+/// If no rank connects this long after torch was loaded, the job's owner gets a notice.
 const NO_CONNECTION_WARNING_DELAY: Duration = Duration::from_secs(60);
+/// The shortest time between two inspections of processes that have not connected.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+const CONNECTION_ADVICE: &str = "to train together, call torch.distributed.init_process_group(), \
+    or give Lightning's Trainer strategy=\"ddp\" and num_nodes (docs/guides/launchers.md)";
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -28,8 +34,17 @@ pub(super) struct Store {
     ready: Arc<OwnedFd>,
     notices: Receiver<String>,
     sender: SyncSender<String>,
-    /// When to check whether any rank has connected.
-    check_at: Option<Instant>,
+    /// Set while ranks are expected, and none is known to have connected.
+    awaited: Option<AwaitedRanks>,
+}
+
+#[derive(Debug)]
+struct AwaitedRanks {
+    since: Instant,
+    /// When a process was first seen with torch. Other programs have no reason to connect.
+    torch_since: Option<Instant>,
+    check_at: Instant,
+    has_warned: bool,
 }
 
 #[derive(Debug)]
@@ -56,7 +71,7 @@ impl Store {
             ready: Arc::new(ready),
             notices,
             sender,
-            check_at: None,
+            awaited: None,
         })
     }
 
@@ -80,12 +95,17 @@ impl Store {
                     ..Options::default()
                 };
                 self.state = State::Serving(Server::start(reservation, options)?);
-                self.check_at =
-                    (world_size > 1).then(|| Instant::now() + NO_CONNECTION_WARNING_DELAY);
             }
             other => self.state = other,
         }
         Ok(())
+    }
+
+    /// Starts to watch whether the ranks connect.
+    pub(super) fn await_ranks(&mut self, now: Instant) {
+        let check_at = now + MIN_CHECK_INTERVAL;
+        self.awaited =
+            Some(AwaitedRanks { since: now, torch_since: None, check_at, has_warned: false });
     }
 
     /// Returns a descriptor that is readable while notices are queued.
@@ -95,26 +115,59 @@ impl Store {
 
     /// Returns when [`Self::take_notices`] must be called even if the descriptor is not readable.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.check_at
+        Some(self.awaited.as_ref()?.check_at)
     }
 
-    /// Takes the notices for the job's events.
-    pub(super) fn take_notices(&mut self, now: Instant) -> Vec<String> {
+    /// Takes the notices for the job's events. `inspect` looks at the replica's processes.
+    pub(super) fn take_notices(
+        &mut self,
+        now: Instant,
+        inspect: impl FnOnce() -> TorchUse,
+    ) -> Vec<String> {
         let mut count = [0; 8];
         let _: Result<usize, _> = rustix::io::read(&*self.ready, &mut count);
         let mut notices: Vec<String> = self.notices.try_iter().collect();
-        if self.check_at.take_if(|at| now >= *at).is_some()
-            && let State::Serving(server) = &self.state
-            && server.stats().accepted == 0
-        {
-            notices.push(format!(
-                "no rank has connected to the rendezvous store (MASTER_ADDR and MASTER_PORT) for \
-                 {} s; ranks that are to train together call \
-                 torch.distributed.init_process_group()",
-                NO_CONNECTION_WARNING_DELAY.as_secs()
-            ));
+        if self.deadline().is_some_and(|at| now >= at) {
+            let torch = if self.has_accepted() { TorchUse::InGroup } else { inspect() };
+            notices.extend(self.check_ranks(now, torch));
         }
         notices
+    }
+
+    fn has_accepted(&self) -> bool {
+        matches!(&self.state, State::Serving(server) if server.stats().accepted > 0)
+    }
+
+    fn check_ranks(&mut self, now: Instant, torch: TorchUse) -> Option<String> {
+        if torch == TorchUse::InGroup {
+            self.awaited = None;
+        }
+        let awaited = self.awaited.as_mut()?;
+        if torch == TorchUse::Loaded {
+            awaited.torch_since.get_or_insert(now);
+        }
+
+        awaited.check_at = now + MIN_CHECK_INTERVAL.max((now - awaited.since) / 10);
+        if awaited.has_warned || now < awaited.torch_since? + NO_CONNECTION_WARNING_DELAY {
+            return None;
+        }
+        awaited.has_warned = true;
+        Some(format!(
+            "no rank has connected to MASTER_ADDR and MASTER_PORT {} s after loading torch; \
+             {CONNECTION_ADVICE}",
+            NO_CONNECTION_WARNING_DELAY.as_secs()
+        ))
+    }
+
+    /// Returns the termination message for a program that has used torch without connecting.
+    pub(super) fn unconnected_message(&self) -> Option<String> {
+        if self.awaited.as_ref()?.torch_since.is_none() || self.has_accepted() {
+            return None;
+        }
+        Some(format!(
+            "the ranks never connected to MASTER_ADDR and MASTER_PORT, so each may have run \
+             alone; {CONNECTION_ADVICE}"
+        ))
     }
 
     /// Stops the store and closes its connections.
@@ -147,21 +200,30 @@ mod tests {
 
     #[test]
     fn a_gang_whose_ranks_do_not_meet_is_told_once() {
-        let later = Instant::now() + 2 * NO_CONNECTION_WARNING_DELAY;
-        for (world_size, connects, expected) in [(2, false, 1), (2, true, 0), (1, false, 0)] {
+        let start = Instant::now();
+        for (torch, connects, is_told) in [
+            (TorchUse::Loaded, false, true),
+            (TorchUse::Loaded, true, false),
+            (TorchUse::InGroup, false, false),
+            (TorchUse::NotLoaded, false, false),
+        ] {
             let mut store = Store::reserve("127.0.0.1", None).unwrap();
-            store.start(world_size, None).unwrap();
-            assert!(store.take_notices(Instant::now()).is_empty());
+            store.start(2, None).unwrap();
+            store.await_ranks(start);
             let _connection = connects.then(|| {
                 let connection = TcpStream::connect(("127.0.0.1", store.port())).unwrap();
-                let State::Serving(server) = &store.state else { unreachable!() };
-                while server.stats().accepted == 0 {
+                while !store.has_accepted() {
                     std::thread::yield_now();
                 }
                 connection
             });
-            assert_eq!(store.take_notices(later).len(), expected);
-            assert!(store.take_notices(later).is_empty());
+
+            // The time before torch is loaded does not count.
+            let notices = [2_u32, 4, 6].map(|delays| {
+                store.take_notices(start + delays * NO_CONNECTION_WARNING_DELAY, || torch).len()
+            });
+            assert_eq!(notices, [0, usize::from(is_told), 0]);
+            assert_eq!(store.unconnected_message().is_some(), is_told);
             store.close();
         }
     }

@@ -57,6 +57,7 @@ use crate::keeper::KeeperLink;
 use crate::lease::{LeaseAction, LeaseTimer};
 use crate::leases::CacheLeases;
 use crate::log_error;
+use crate::machine::inspection::TorchUse;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
 use crate::network::Network;
@@ -142,6 +143,8 @@ pub(super) struct Supervisor {
     keeper: Option<KeeperLink>,
     namespaces: Namespaces,
     free_port: Option<FreePort>,
+    /// A notice that calls for an action only if the replica fails.
+    failure_notice: Option<String>,
     store: Option<Store>,
     /// Set while the replica runs, if another replica holds the gang's store.
     store_verifier: Option<muster_rendezvous::Verifier>,
@@ -218,6 +221,7 @@ impl Supervisor {
             keeper: parts.keeper,
             namespaces: Namespaces::default(),
             free_port: None,
+            failure_notice: None,
             store: None,
             store_verifier: None,
             phase: Phase::Preparing { started: 0 },
@@ -324,7 +328,8 @@ impl Supervisor {
         }
 
         drop(watched);
-        let notices = self.store.as_mut().map(|store| store.take_notices(Instant::now()));
+        let inspect = || TorchUse::of(&self.children.main_processes());
+        let notices = self.store.as_mut().map(|store| store.take_notices(Instant::now(), inspect));
         for notice in notices.unwrap_or_default() {
             self.control.notice(notice);
         }

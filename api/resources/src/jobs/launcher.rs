@@ -10,6 +10,9 @@ mod shell;
 #[cfg(test)]
 mod tests;
 
+use crate::jobs::roles::{self, ReplicaSpec};
+use crate::parse::findings::Findings;
+
 /// A program that starts ranks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Launcher {
@@ -32,6 +35,35 @@ impl Launcher {
     }
 }
 
+/// Why a command that runs in several replicas does not join them into one group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SingleNodeLaunch {
+    /// torchrun has this option.
+    #[error("torchrun {0} does not connect the job's nodes; remove that option")]
+    Torchrun(&'static str),
+    /// `accelerate launch` is not told its node's rank.
+    #[error(
+        "accelerate launch has no --machine_rank, so it cannot tell the job's nodes apart; run \
+         the script with python instead, or add the options in docs/guides/launchers.md"
+    )]
+    Accelerate,
+    /// `deepspeed` is not told its node's rank.
+    #[error(
+        "deepspeed has no --no_ssh and --node_rank, so each node starts a separate training; run \
+         the script with python instead, or add the options in docs/guides/launchers.md"
+    )]
+    DeepSpeed,
+    /// The launcher of MPI expects to be started once.
+    #[error(
+        "each node runs its own MPI launcher, and so a separate copy of the program; to span \
+         nodes, submit an MPIJob as in docs/guides/launchers.md"
+    )]
+    Mpi,
+}
+
+/// Programs that start processes, and need none of torchrun's variables to do so.
+pub const MPI_LAUNCHERS: [&str; 4] = ["horovodrun", "mpiexec", "mpirun", "prterun"];
+
 /// The result of inspecting a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Inspection {
@@ -42,6 +74,7 @@ pub(crate) struct Inspection {
     pub(crate) own_rendezvous: bool,
     /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
+    pub(crate) single_node: Option<SingleNodeLaunch>,
 }
 
 /// Maximum nesting of wrappers and shells that is followed.
@@ -98,6 +131,31 @@ pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }
 
+/// Returns why a command cannot span several nodes, if its words show that.
+pub fn single_node_launch(command: &[String]) -> Option<SingleNodeLaunch> {
+    inspect(command).single_node
+}
+
+/// Warns about a gang of several replicas whose command would not connect them.
+pub(crate) fn warn_about_single_node(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+    // Under torchft, each replica is a group of its own.
+    let has_lighthouse =
+        |role: &ReplicaSpec<'_>| matches!(role.pod.options().lighthouse(), Ok(Some(_)));
+    if findings.is_on_kubernetes()
+        || roles::total(replica_specs) < 2
+        || replica_specs.iter().any(has_lighthouse)
+    {
+        return;
+    }
+
+    for role in replica_specs {
+        let Some(main) = role.pod.containers.get(role.pod.main) else { continue };
+        if let Some(cause) = single_node_launch(&[&main.command[..], &main.args[..]].concat()) {
+            return findings.note(role.node.path(), cause.to_string());
+        }
+    }
+}
+
 /// Whether the program of a command is the Python interpreter.
 pub(crate) fn starts_python(command: &[String]) -> bool {
     command.first().is_some_and(|program| is_python(base_name(program)))
@@ -145,6 +203,7 @@ impl Inspection {
                 }
             }
             name if is_python(name) => self.python(rest, levels),
+            name if MPI_LAUNCHERS.contains(&name) => self.single_node = Some(SingleNodeLaunch::Mpi),
             name if WRAPPERS.contains(&name) => self.wrapped(rest, levels),
             // `$PYTHON -m torch.distributed.run`
             name if name.starts_with('$') => self.python(rest, levels),
@@ -159,6 +218,9 @@ impl Inspection {
             is_launcher_name(name) || is_shell(name) || is_python(name) || WRAPPERS.contains(&name)
         });
         let (before, command) = rest.split_at(program.unwrap_or(rest.len()));
+        if before.iter().any(|word| MPI_LAUNCHERS.contains(&base_name(word))) {
+            self.single_node = Some(SingleNodeLaunch::Mpi);
+        }
         self.assignments(before);
         self.command(command, levels);
     }
@@ -215,19 +277,32 @@ impl Inspection {
         // Arguments after the training script belong to the script.
         let end = arguments.iter().position(|word| word.ends_with(".py"));
         let launcher_args = &arguments[..end.unwrap_or(arguments.len())];
-        let is_port = |word: &&&str| word.replace('_', "-").starts_with("--master-port");
-        self.own_port |= launcher_args.iter().any(|word| is_port(&word));
-        self.own_rendezvous |= launcher_args.iter().enumerate().any(|(index, word)| {
-            let (option, value) = match word.split_once('=') {
-                Some((option, value)) => (option, Some(value)),
-                None => (*word, launcher_args.get(index + 1).copied()),
-            };
-            match option.replace('_', "-").as_str() {
-                "--standalone" | "--rdzv-endpoint" | "--rdzv-conf" => true,
-                "--rdzv-backend" => value != Some("c10d"),
-                _ => false,
+        let values = |name: &str| option_values(launcher_args, name);
+        let has = |name: &str| !values(name).is_empty();
+        let backends = values("--rdzv-backend");
+
+        self.own_port |= has("--master-port");
+        self.own_rendezvous |= has("--standalone")
+            || has("--rdzv-endpoint")
+            || has("--rdzv-conf")
+            || backends.iter().any(|backend| *backend != "c10d");
+
+        // A variable may hold the options that seem to be missing.
+        let is_literal = !launcher_args.iter().any(|word| word.starts_with('$'));
+        let cause = match launcher {
+            Launcher::Torchrun if has("--standalone") => SingleNodeLaunch::Torchrun("--standalone"),
+            Launcher::Torchrun if values("--nnodes") == ["1"] => {
+                SingleNodeLaunch::Torchrun("--nnodes 1")
             }
-        });
+            Launcher::Accelerate
+                if is_literal && !has("--machine-rank") && backends != ["c10d"] =>
+            {
+                SingleNodeLaunch::Accelerate
+            }
+            Launcher::DeepSpeed if is_literal && !has("--node-rank") => SingleNodeLaunch::DeepSpeed,
+            _ => return,
+        };
+        self.single_node.get_or_insert(cause);
     }
 
     fn assignments(&mut self, words: &[&str]) {
@@ -235,6 +310,20 @@ impl Inspection {
             self.own_rendezvous |= chooses_rendezvous(name, Some(value));
         }
     }
+}
+
+/// Returns the value of each occurrence of an option, which may be spelled with underscores. For a
+/// flag, that is the next word or an empty text.
+fn option_values<'w>(words: &[&'w str], name: &str) -> Vec<&'w str> {
+    let mut values = Vec::new();
+    for (index, &word) in words.iter().enumerate() {
+        let next = words.get(index + 1).copied().unwrap_or_default();
+        let (option, value) = word.split_once('=').unwrap_or((word, next));
+        if option.replace('_', "-") == name {
+            values.push(value);
+        }
+    }
+    values
 }
 
 /// Parses a `NAME=value` prefix of a command.

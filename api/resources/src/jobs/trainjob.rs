@@ -40,7 +40,7 @@ use self::environment::Sizes;
 pub use self::runtimes::Runtimes;
 use crate::jobs::injection::Injection;
 use crate::jobs::kind::{Job, Kind, KindInfo};
-use crate::jobs::launcher::inspect;
+use crate::jobs::launcher::{inspect, warn_about_single_node};
 use crate::jobs::mpi;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
@@ -300,13 +300,17 @@ fn warn_about_coordinator(blueprint: &Blueprint, findings: &mut Findings) {
     }
 }
 
-/// Warns if `numProcPerNode` has no effect because the command is not a launcher.
+/// Warns if the command does not start the group that `numNodes` and `numProcPerNode` describe.
 fn warn_about_missing_processes(
     trainer: &JsonCursor<'_>,
     policy: &Policy,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) {
+    if matches!(policy, Policy::Torch { .. }) {
+        warn_about_single_node(replica_specs, findings);
+    }
+
     let field = trainer.field("numProcPerNode");
     let wanted = field.int().filter(|wanted| *wanted > 1);
     let main = replica_specs

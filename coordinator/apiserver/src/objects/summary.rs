@@ -1,6 +1,9 @@
 //! Short summaries of jobs and their replicas, for clients that follow a job.
 
-use muster_model::{ConditionType, GangPhase, JobId, JobPhase, Pending, ReplicaPhase, Wait};
+use muster_model::{
+    ConditionType, GangPhase, JobId, JobPhase, Pending, Rank, Rendezvous, ReplicaId, ReplicaPhase,
+    Wait,
+};
 use muster_proto::v1 as wire;
 use muster_sessions::PreparationProgress;
 use muster_state::{Gang, Job, JobStatus, State};
@@ -86,6 +89,18 @@ pub fn gang_phase(phase: GangPhase) -> &'static str {
     phase.stage().as_str()
 }
 
+/// Returns the termination message of the replica with a job's rendezvous store, which says so if
+/// the ranks never connected. Trials and steps use that message for their output.
+fn closing_message<'s>(state: &'s State, job: &Job) -> Option<&'s str> {
+    if job.gang.rendezvous != Rendezvous::TorchStore || job.gang.metrics.is_some() {
+        return None;
+    }
+    match &state.replica(ReplicaId { job: job.id, rank: Rank(0) })?.phase {
+        ReplicaPhase::Exited { exit, .. } => exit.message.as_deref()?.lines().next(),
+        _ => None,
+    }
+}
+
 fn detail(
     state: &State,
     leader: LeaderView<'_>,
@@ -113,7 +128,10 @@ fn detail(
 
     match (status.phase, gang.phase) {
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
-        (JobPhase::Succeeded, _) => message_of(ConditionType::Succeeded),
+        (JobPhase::Succeeded, _) => match closing_message(state, job) {
+            Some(message) => format!("{}\n{message}", message_of(ConditionType::Succeeded)),
+            None => message_of(ConditionType::Succeeded),
+        },
         (JobPhase::Suspended, GangPhase::Released) => {
             format!("it does not start until `muster resume {}`", job.key.name)
         }

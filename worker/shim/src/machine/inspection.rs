@@ -35,6 +35,30 @@ pub(crate) fn is_in_torch_group(process: &Process) -> bool {
     })
 }
 
+/// How far any of a replica's processes has come with torch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TorchUse {
+    NotLoaded,
+    Loaded,
+    InGroup,
+}
+
+impl TorchUse {
+    pub(crate) fn of(processes: &[Process]) -> Self {
+        let has_torch = |process: &Process| {
+            let maps = fs::read(format!("/proc/{}/maps", process.pid.as_raw_pid()));
+            maps.is_ok_and(|maps| String::from_utf8_lossy(&maps).contains("/libtorch"))
+        };
+        if processes.iter().any(is_in_torch_group) {
+            Self::InGroup
+        } else if processes.iter().any(has_torch) {
+            Self::Loaded
+        } else {
+            Self::NotLoaded
+        }
+    }
+}
+
 /// Whether a process has a handler for a signal, or blocks it to receive it in another way.
 pub(crate) fn handles(process: &Process, signal: Signal) -> bool {
     is_in_mask(process, signal, &["SigCgt:", "SigBlk:"])

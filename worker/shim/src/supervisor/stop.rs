@@ -220,7 +220,9 @@ impl Supervisor {
         let curves = self.finish_curves();
         let outputs = self.collect_outputs();
         self.execs.finish();
+        let mut unconnected = None;
         if let Some(store) = self.store.take() {
+            unconnected = store.unconnected_message();
             store.close();
         }
 
@@ -228,6 +230,10 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.stop_requested;
+        if has_failed && let Some(notice) = self.failure_notice.take() {
+            self.control.notice(notice);
+        }
+
         let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or_else(|| {
@@ -238,6 +244,9 @@ impl Supervisor {
             })
             .or(if has_failed { exception } else { None })
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
+        // A trial's message is reserved for the line that came closest to a metric.
+        let has_trained = status.is_success() && !self.stop_requested && self.metrics.is_none();
+        let message = message.or(if has_trained { unconnected } else { None });
 
         let exit = Exit { status, after_stop: self.stop_requested, message };
         let software = self.finish_software().map(Box::new);

@@ -153,3 +153,25 @@ fn hostile_commands_end_quickly() {
     assert_eq!(in_shell(&"<<a ".repeat(100_000)), None);
     assert_eq!(in_shell(&"((((".repeat(100_000)), None);
 }
+
+#[test]
+fn commands_that_cannot_span_nodes_are_recognized() {
+    use SingleNodeLaunch::{Accelerate, DeepSpeed, Mpi, Torchrun};
+
+    for (script, expected) in [
+        ("torchrun --standalone x.py", Some(Torchrun("--standalone"))),
+        ("torchrun --nnodes=1 x.py", Some(Torchrun("--nnodes 1"))),
+        ("torchrun --nnodes 1:4 x.py --standalone", None),
+        ("accelerate launch --config_file two.yaml x.py", Some(Accelerate)),
+        ("accelerate launch --machine_rank=$RANK x.py", None),
+        ("accelerate launch --rdzv_backend c10d x.py", None),
+        ("accelerate launch $OPTIONS x.py", None),
+        ("deepspeed x.py", Some(DeepSpeed)),
+        ("deepspeed --no_ssh --node_rank 1 x.py", None),
+        ("mpirun -np 2 python x.py", Some(Mpi)),
+        ("uv run mpiexec python x.py", Some(Mpi)),
+        ("python x.py --launcher mpirun", None),
+    ] {
+        assert_eq!(argv(&["sh", "-c", script]).single_node, expected, "{script}");
+    }
+}
