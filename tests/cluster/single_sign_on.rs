@@ -318,8 +318,7 @@ fn an_address_names_one_person_in_any_case() {
     // An editor reads what `TrainerClient` reads, and nothing else in that namespace.
     laptop.muster(&["get", "clustertrainingruntimes"]).ok();
     let get = |name: &str| laptop.muster(&["get", "configmap", name, "-n", "kubeflow-system"]);
-    let missing = get("kubeflow-trainer-public");
-    assert!(missing.code != 0 && !missing.stderr.contains("M1014"), "{missing:?}");
+    get("kubeflow-trainer-public").ok();
     assert_fails(&get("other"), "M1014");
 
     instance.muster(&["team", "remove", "vision", "CY.LEE@example.org"]).ok();

@@ -32,6 +32,8 @@ def trainer() -> None:
     from kubeflow.trainer import CustomTrainer, TrainerClient
 
     client = TrainerClient()
+    read = client.backend.core_api.read_namespaced_config_map
+    assert read("kubeflow-trainer-public", "kubeflow-system").data["kubeflow_trainer_version"]
     assert client.list_runtimes()
     assert client.list_jobs() == []
 

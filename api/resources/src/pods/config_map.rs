@@ -1,6 +1,7 @@
 //! ConfigMap (`v1`): texts and files that jobs refer to.
 
 use muster_apimachinery::{Column, ResourceInfo};
+use serde_json::{Value, json};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
@@ -11,6 +12,11 @@ use crate::schema::{
     Type::{Any, Flag},
     used,
 };
+
+/// The name of the ConfigMap that every `TrainerClient` of Kubeflow's SDK reads.
+pub const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
+/// The namespace of that ConfigMap.
+pub const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
 
 pub(crate) struct ConfigMap;
 
@@ -32,6 +38,15 @@ impl Definition for ConfigMap {
 
     fn fields(&self) -> &'static [Field] {
         const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
+    }
+
+    fn shipped(&self) -> Vec<Value> {
+        vec![json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": TRAINER_INFO_NAME, "namespace": TRAINER_INFO_NAMESPACE},
+            "data": {"kubeflow_trainer_version": concat!("muster-", env!("CARGO_PKG_VERSION"))},
+        })]
     }
 
     fn check(&self, map: &JsonCursor<'_>, findings: &mut Findings) {

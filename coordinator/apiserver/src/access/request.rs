@@ -1,16 +1,12 @@
 //! Authorizes operations on resources, in the same way for every API.
 
-use muster_kinds::{Access, Resource, Source};
+use muster_kinds::{Access, Resource, Source, TRAINER_INFO_NAME, TRAINER_INFO_NAMESPACE};
 use muster_model::{AccessRole, Namespace};
 use tonic::Status;
 
 use super::caller::Caller;
 use super::rbac::Action;
 use crate::audit;
-
-/// The namespace and the name of the ConfigMap that every `TrainerClient` of Kubeflow's SDK reads.
-const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
-const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
 
 /// An operation for which a caller needs permission.
 #[derive(Debug, Clone, Copy)]

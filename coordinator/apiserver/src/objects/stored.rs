@@ -78,19 +78,21 @@ fn owned_objects<'s>(state: &'s State, owner: &Uid) -> Vec<OwnedObject<'s>> {
     owned.filter_map(to_owned_object).collect()
 }
 
-/// Returns the built-in object with this name.
-pub(crate) fn shipped_object(resource: Resource, name: &str) -> Option<Value> {
-    shipped_objects(resource).into_iter().find(|object| object["metadata"]["name"] == name)
+/// Returns the built-in object with this key.
+pub(crate) fn shipped_object(resource: Resource, key: &ObjectKey) -> Option<Value> {
+    shipped_objects(resource).remove(&(key.namespace.clone(), key.name.clone()))
 }
 
-/// Returns the built-in objects of a resource.
-pub(crate) fn shipped_objects(resource: Resource) -> Vec<Value> {
-    let mut objects = resource.shipped();
-    for object in &mut objects {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+/// Returns the built-in objects of a resource, by namespace and name.
+pub(crate) fn shipped_objects(resource: Resource) -> BTreeMap<(String, String), Value> {
+    let mut objects = BTreeMap::new();
+    for mut object in resource.shipped() {
+        let [namespace, name] = ["namespace", "name"]
+            .map(|field| object["metadata"][field].as_str().unwrap_or_default().to_owned());
         object["metadata"]["uid"] = format!("shipped-{name}").into();
         object["metadata"]["generation"] = 1.into();
-        set_version(object, 1);
+        set_version(&mut object, 1);
+        objects.insert((namespace, name), object);
     }
     objects
 }
@@ -137,11 +139,9 @@ pub fn objects_of(
         }
         _ => state.objects_of(&qualified).collect(),
     };
-    let mut objects_by_name: BTreeMap<(String, String), Value> = BTreeMap::new();
-    for object in shipped_objects(resource) {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        objects_by_name.insert((String::new(), name), object);
-    }
+    let mut objects_by_name = shipped_objects(resource);
+    objects_by_name
+        .retain(|(own, _), _| own.is_empty() || namespace.is_none_or(|it| it == own.as_str()));
 
     if resource.source() == Source::Namespaces {
         let tables = state.tables();

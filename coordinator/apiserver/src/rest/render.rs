@@ -147,24 +147,20 @@ pub(super) fn object(state: &State, key: &ObjectKey) -> Option<RenderedObject> {
 /// Renders a built-in object, which reappears when a stored object of the same name is deleted.
 pub(super) fn shipped(key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
-    let object = shipped_object(resource, &key.name)?;
-    if !key.namespace.is_empty() {
-        return None;
-    }
+    let object = shipped_object(resource, key)?;
     Some(RenderedObject {
-        key: (resource, String::new(), key.name.clone()),
+        key: (resource, key.namespace.clone(), key.name.clone()),
         object: object.into(),
         replica: None,
     })
 }
 
-/// Renders all built-in objects: the runtimes for TrainJobs and the roles for bindings.
+/// Renders all built-in objects, such as the runtimes for TrainJobs and the roles for bindings.
 pub(super) fn all_shipped() -> impl Iterator<Item = RenderedObject> {
     Resource::all().flat_map(|resource| {
-        shipped_objects(resource).into_iter().map(move |object| {
-            let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        shipped_objects(resource).into_iter().map(move |((namespace, name), object)| {
             RenderedObject {
-                key: (resource, String::new(), name),
+                key: (resource, namespace, name),
                 object: object.into(),
                 replica: None,
             }

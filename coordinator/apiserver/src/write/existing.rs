@@ -86,7 +86,7 @@ pub(super) fn find(
     let rendered = if is_implied {
         implied_namespace(resource, name, cluster)
     } else {
-        shipped_object(resource, name)?
+        shipped_object(resource, &key)?
     };
 
     Some(Existing {
