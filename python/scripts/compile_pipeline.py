@@ -1,5 +1,7 @@
 """Compiles the pipeline of a Python file: `python3 -c THIS FILE OUTPUT [FUNCTION]`."""
 
+import ast
+import contextlib
 import importlib
 import importlib.util
 import os
@@ -8,6 +10,19 @@ import traceback
 from typing import Any
 
 EXIT_NO_SDK = 99
+# Names that only Kubeflow Pipelines 1 has, and what replaces them.
+REPLACEMENTS = {
+    "ContainerOp": "@dsl.container_component",
+    "create_component_from_func": "@dsl.component",
+    "func_to_container_op": "@dsl.component",
+    "VolumeOp": "kubernetes.CreatePVC",
+    "PipelineVolume": "kubernetes.mount_pvc",
+    "add_pvolumes": "kubernetes.mount_pvc",
+    "onprem": "kubernetes.mount_pvc",
+    "add_env_variable": "set_env_variable",
+    "execution_options": "set_caching_options",
+    "ResourceOp": "a step with the pod annotation muster.dev/api-access",
+}
 
 file, output, *wanted = sys.argv[1:]
 sys.argv[:] = [file]
@@ -64,6 +79,23 @@ def choose(components: dict[str, Any]) -> Any:
     return next(iter(candidates.values()))
 
 
+def explain_version_1() -> None:
+    """Lists all uses of Kubeflow Pipelines 1 in the file; a traceback shows only the first."""
+    uses = set()
+    # The traceback already explains a file that cannot be parsed.
+    with contextlib.suppress(OSError, SyntaxError, ValueError), open(file, "rb") as source:
+        for node in ast.walk(ast.parse(source.read())):
+            if isinstance(node, (ast.Attribute, ast.Name)):
+                name = node.attr if isinstance(node, ast.Attribute) else node.id
+                if name in REPLACEMENTS:
+                    uses.add((node.lineno, name))
+
+    if uses:
+        print(f"{file} uses Kubeflow Pipelines 1 (KFP 1); port it to kfp 2:", file=sys.stderr)
+    for line, name in sorted(uses):
+        print(f"  line {line}: replace {name} with {REPLACEMENTS[name]}", file=sys.stderr)
+
+
 sdk_compiler.compile = record_call
 try:
     pipeline = choose(load())
@@ -74,4 +106,5 @@ except Exception as error:
     while frames and frames.tb_frame.f_code.co_filename.startswith("<"):
         frames = frames.tb_next
     traceback.print_exception(type(error), error, frames)
+    explain_version_1()
     sys.exit(1)

@@ -61,7 +61,33 @@ fn a_trial_that_names_a_path_in_the_machines_tmp_is_warned() {
         let trial = run.stdout.split(':').next().expect("the best trial");
         let events = instance.muster(&["describe", trial]).ok().stdout;
         assert_eq!(events.contains(&format!("{path} is on node")), is_warned, "{events}");
+        let warnings = run.stderr.matches(&format!("{path} is on node")).count();
+        assert_eq!(warnings, usize::from(is_warned), "{run:#?}");
     }
+}
+
+#[test]
+#[ignore = "verify: waits until an experiment polls its jobs"]
+fn an_experiment_says_why_its_trials_are_queued() {
+    let instance = Instance::up_with(&["--node-name", "one"]);
+    let selector = "nodeSelector: {pool: compute}\n            restartPolicy";
+    let file = write(&instance, &EXPERIMENT.replace("restartPolicy", selector));
+    instance.muster(&["apply", "-f", &file]).ok();
+    let status =
+        || instance.muster(&["get", "experiment/rate", "-o", "json"]).ok().json()["status"].take();
+
+    let reason = until("it has a reason", || status()["waitingFor"].as_str().map(str::to_owned));
+    let trial = status()["runningTrialList"][0].take();
+    let of_job = instance.muster(&["explain", trial.as_str().unwrap(), "-o", "json"]).ok().json();
+    assert_eq!(of_job["wait"], reason);
+    for command in ["explain", "describe"] {
+        let text = instance.muster(&[command, "rate"]).ok().stdout;
+        assert!(text.contains(&reason), "{text}");
+    }
+
+    instance.muster(&["nodes", "label", "one", "pool=compute"]).ok();
+    instance.muster(&["wait", "experiment/rate"]).ok();
+    assert!(status()["waitingFor"].is_null());
 }
 
 #[test]

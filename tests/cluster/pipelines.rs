@@ -1,6 +1,7 @@
 //! Pipelines, compiled and started by the real SDK of Kubeflow Pipelines.
 
 mod missing_inputs;
+mod porting;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -85,15 +86,20 @@ def nightly() -> str:
     for (name, text) in [
         ("flows/steps.py", STEPS),
         ("flows/nightly.py", PIPELINE),
+        ("old.py", "from kfp import dsl\ndsl.VolumeOp()\ndsl.ContainerOp()"),
         ("kfp.py", "raise RuntimeError('the project hides the SDK')"),
     ] {
         std::fs::write(project.path().join(name), text).unwrap();
     }
 
     let mut command = instance.command(&["pipeline", "run", "flows/nightly.py"]);
-    let done = command.current_dir(project.path()).env("PATH", bin).output().unwrap();
+    let done = command.current_dir(project.path()).env("PATH", &bin).output().unwrap();
 
     assert_eq!(Outcome::of(done).ok().stdout, "Output=1.16.0\n");
+
+    let mut command = instance.command(&["pipeline", "run", "--dry-run", "old.py"]);
+    let old = Outcome::of(command.current_dir(project.path()).env("PATH", bin).output().unwrap());
+    assert!(old.stderr.contains("line 3: replace ContainerOp"), "{old:#?}");
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn a_notebook_trains_and_serves_a_model_and_rolls_out_a_canary() {
         panic!("{outputs:#?}")
     };
     assert!(first.contains("deploy: succeeded") && !first.contains("warning:"), "{first}");
-    assert!(second.contains("prepare: taken from an earlier run"), "{second}");
+    assert!(second.contains("prepare: cached"), "{second}");
     let accuracies = comparison.lines().find_map(|line| line.split_once("train.accuracy"));
     let accuracies = accuracies.expect(comparison).1.split_whitespace();
     let is_accurate = accuracies.map(|text| text.parse::<f64>().is_ok_and(|value| value > 0.9));

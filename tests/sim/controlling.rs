@@ -109,7 +109,7 @@ impl Controllers {
             Box::new(crate::replica_sets::Services),
             Box::new(Namespaces),
             Box::new(Series),
-            Box::new(Experiments),
+            Box::new(Experiments::default()),
             Box::new(Trials),
             Box::new(Runs::new("/artifacts".into())),
         ];

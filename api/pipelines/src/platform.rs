@@ -7,6 +7,8 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 use crate::error::TaskError;
+use crate::pipeline::Parameters;
+use crate::problem::Problem;
 use crate::run::Program;
 use crate::spec::{ParameterInput, Passthrough, number};
 
@@ -58,6 +60,26 @@ impl Platform {
     /// Returns the time limit of a run, in seconds.
     pub fn deadline(&self) -> Option<u64> {
         seconds(&self.config["activeDeadlineSeconds"])
+    }
+
+    /// Returns the settings of an executor that are known before a run: constants and the run's own
+    /// `parameters`.
+    ///
+    /// # Errors
+    /// A setting is malformed.
+    pub fn known_settings(
+        &self,
+        executor: &str,
+        parameters: &Parameters,
+    ) -> Result<PodSettings, Problem> {
+        let resolve = |input: &ParameterInput| -> Result<Option<Value>, TaskError> {
+            let value = match &input.component_input_parameter {
+                Some(name) => parameters.get(name),
+                None => input.runtime_value.as_ref().and_then(|value| value.constant()),
+            };
+            Ok(value.filter(|value| !value.to_string().contains("{{$")).cloned())
+        };
+        self.settings(executor, &resolve).map_err(|error| Problem::new(executor, error))
     }
 
     /// Returns the settings of an executor, with parameters resolved.

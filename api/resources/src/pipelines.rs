@@ -6,6 +6,7 @@ pub(crate) mod pipeline;
 pub(crate) mod pipeline_experiment;
 pub(crate) mod pipeline_run;
 pub(crate) mod pipeline_version;
+mod porting;
 pub(crate) mod recurring_run;
 pub(crate) mod schema;
 pub(crate) mod step_result;
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 
 use crate::status::ResourceStatus;
 pub use package::{Package, PackageError};
+pub use porting::porting_warnings;
 
 /// The qualified resource name of pipeline runs.
 pub const RUNS: &str = "pipelineruns.muster.dev";

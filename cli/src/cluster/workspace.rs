@@ -45,7 +45,7 @@ pub(crate) fn choose(
 }
 
 /// The options with which the user chooses a workspace.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct WorkspaceOptions {
     /// private: run in a copy of the working directory as it is now. shared: run in the directory
     /// itself. [default: shared if all nodes see the directory]

@@ -7,6 +7,7 @@ use clap::Args;
 use muster_client::api::applied::Outcome;
 use serde_json::{Value, json};
 
+use super::pipeline::{dry_run, start};
 use crate::args::{Format, Global, Output};
 use crate::cluster::recording::Recording;
 use crate::cluster::submit::{
@@ -37,6 +38,13 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
     let client = connect(global)?;
     let mut results: Vec<Value> = Vec::new();
     let mut manifests = files::read_all(&args.files)?;
+    if let [manifest] = &manifests[..]
+        && args.dry_run
+        && start::is_pipeline(manifest)
+    {
+        return dry_run::run_file(&client, global, manifest, args.output).await;
+    }
+
     check_all(&client, &global.namespace, &manifests).await?;
     let mut recording = Recording::default();
     if !args.dry_run {

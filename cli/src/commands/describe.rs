@@ -111,8 +111,11 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             inference::describe(&client, global, &object).await?;
         }
         None if object["kind"] == "Experiment" => {
-            print_conditions(&object)?;
             let status = ExperimentStatus::of(&object)?;
+            for warning in &status.warnings {
+                print_field("Warning:", warning);
+            }
+            print_conditions(&object)?;
             if let Some(failure) = &status.first_failure {
                 line(format!("\nFirst trial without a result: {failure}"));
             }

@@ -1,13 +1,16 @@
 //! `muster explain`: why a job is waiting, or what an error code means.
 
+mod owners;
+
 use std::process::ExitCode;
 
 use clap::Args;
 use muster_apimachinery::{age, rfc3339};
-use muster_client::{JobPhases as _, api};
+use muster_client::{Client, JobPhases as _, api};
 use muster_model::ErrorCode;
 use serde_json::json;
 
+use self::owners::Explanation;
 use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -20,7 +23,7 @@ use crate::target::Target;
 /// `muster explain`
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// A job, notebook or service, or an error code such as M1001.
+    /// A job, experiment, pipeline run, notebook or service, or an error code such as M1001.
     #[arg(value_name = "NAME|CODE")]
     pub(crate) what: String,
     #[command(flatten)]
@@ -57,14 +60,37 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     }
 
     let client = connect(global)?;
-    let families = [Family::Job, Family::Service, Family::Notebook, Family::Replica];
+    let families = [
+        Family::Job,
+        Family::Service,
+        Family::Notebook,
+        Family::Replica,
+        Family::Experiment,
+        Family::Run,
+    ];
     let target =
         resolve(&client, global, Target::parse(&args.what), Intent::Show, &families).await?;
     if inference::can_explain(&target.kind) {
         return inference::explain(&client, global, &target, args.output.output).await;
     }
+    let format = args.output.output;
+    if Family::Experiment.includes(&target) {
+        return Explanation::of_experiment(&client, global, &target.name).await?.print(format);
+    }
+    if Family::Run.includes(&target) {
+        return Explanation::of_run(&client, global, &target.name).await?.print(format);
+    }
 
-    let target = replica_of(&client, global, target).await?.job;
+    let job = replica_of(&client, global, target).await?.job;
+    explain_job(&client, global, job, format).await
+}
+
+async fn explain_job(
+    client: &Client,
+    global: &Global,
+    target: Target,
+    format: Format,
+) -> Result<ExitCode, Failure> {
     let request = api::ExplainRequest {
         kind: target.kind,
         namespace: global.namespace.clone(),
@@ -74,7 +100,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     let reply = client.explain(request).await?;
     let summary = reply.summary.unwrap_or_default();
     let reference = reply.r#ref.unwrap_or_default();
-    if matches!(args.output.output, Format::Json | Format::Yaml) {
+    if matches!(format, Format::Json | Format::Yaml) {
         let replicas: Vec<_> = reply.replicas.iter().map(replica_json).collect();
 
         let ahead = reply.ahead.iter().map(|ahead| {
@@ -115,7 +141,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
                 .collect::<Vec<_>>(),
             "estimatedStart": summary.estimated_start_ms.map(|at| rfc3339(at.div_ceil(1000))),
         });
-        print_value(&value, args.output.output)?;
+        print_value(&value, format)?;
         return Ok(ExitCode::SUCCESS);
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_controllers::WaitReasons;
 use muster_kinds::{Resource, rfc3339};
 use muster_model::{GpuVendor, JobId, Namespace, Pending, Timestamp, Wait};
 use muster_state::{Job, Node, State};
@@ -44,6 +45,13 @@ impl PendingReasons {
             .collect();
         *by_job = new;
         changed
+    }
+}
+
+impl WaitReasons for PendingReasons {
+    fn of_job(&self, state: &State, job: JobId) -> Option<String> {
+        let pending = self.get(job).filter(|pending| pending.cause != Wait::NotTriedYet)?;
+        Some(wait_text(state, &pending.cause, Reader::Namespace(&state.job(job)?.key.namespace)))
     }
 }
 

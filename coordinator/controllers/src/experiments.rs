@@ -6,6 +6,7 @@
 mod error;
 mod history;
 mod jobs;
+mod observation;
 mod pareto;
 mod service;
 mod status;
@@ -13,6 +14,8 @@ mod suggestion;
 mod suspension;
 mod trial;
 mod warm_start;
+
+use std::sync::Arc;
 
 use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{
@@ -29,6 +32,7 @@ use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
 use error::StartError;
+pub use observation::WaitReasons;
 use status::Tally;
 
 /// The phase of an experiment that has ended.
@@ -39,10 +43,17 @@ const RETRY_INTERVAL: Millis = Millis(2_000);
 const MAX_TRIALS_PER_STEP: usize = 500;
 
 /// The controller of experiments.
-#[derive(Debug)]
-pub struct Experiments;
+#[derive(Debug, Clone, Default)]
+pub struct Experiments {
+    waits: Option<Arc<dyn WaitReasons>>,
+}
 
 impl Experiments {
+    /// Creates a controller that reports why the jobs of trials are queued.
+    pub fn with_waits(waits: Arc<dyn WaitReasons>) -> Self {
+        Self { waits: Some(waits) }
+    }
+
     /// Returns the folders in which unfinished experiments start their trials.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
         let experiments = state.objects_of(EXPERIMENTS);
@@ -61,6 +72,7 @@ struct Experiment<'v> {
     /// The stored manifest.
     object: &'v Value,
     spec: &'v ExperimentSpec,
+    waits: Option<&'v Arc<dyn WaitReasons>>,
 }
 
 impl Controller for Experiments {
@@ -72,7 +84,8 @@ impl Controller for Experiments {
         match (view.manifest(), view.spec()) {
             _ if view.object.deleting.is_some() => Outcome::finished(),
             (Ok(manifest), Ok(spec)) => {
-                let experiment = Experiment { view, object: &manifest.0, spec: &spec };
+                let waits = self.waits.as_ref();
+                let experiment = Experiment { view, object: &manifest.0, spec: &spec, waits };
                 experiment.reconcile().unwrap_or_else(|error| view.report_unreadable(&error))
             }
             (Err(error), _) | (_, Err(error)) => view.report_unreadable(&error),
@@ -128,6 +141,7 @@ impl Experiment<'_> {
             self.advance(&mut status, &tally, &mut outcome)?;
         }
         if !was_completed {
+            self.collect_warnings(&mut status);
             outcome.step.events.extend(status::final_event(&status));
         }
 
@@ -146,6 +160,9 @@ impl Experiment<'_> {
             }
         }
 
+        if let Some(at) = self.next_poll(&status) {
+            outcome.wake_by(at);
+        }
         Ok(outcome)
     }
 
@@ -307,6 +324,7 @@ impl Experiment<'_> {
             }
         }
 
+        let wait_reason = wait_reason.or_else(|| self.queue_reason(status));
         status.mark_running(wait_reason.as_deref(), now);
         Ok(())
     }

@@ -43,10 +43,11 @@ mod tensorboards;
 mod trials;
 mod versions;
 mod wakes;
+mod warnings;
 
 pub use controller::{Controller, Outcome, View, owner_reference};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
-pub use experiments::Experiments;
+pub use experiments::{Experiments, WaitReasons};
 pub use jobs::{
     creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes,
     shown_job,

@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 use crate::admission::admit;
 use crate::controller::{Controller, Outcome, View};
 use crate::question::Question;
+use crate::warnings::{self, MAX_WARNINGS};
 use parsed::ParsedRun;
 use placement::Placement;
 pub use progress::{EarlierAttempt, RunProgress, run_progress, run_spec};
@@ -46,8 +47,6 @@ pub(crate) const API_VERSION: &str = "muster.dev/v1";
 const MAX_STEPS_PER_COMMAND: usize = 200;
 /// The maximum number of metrics in a run's status.
 const MAX_STATUS_METRICS: usize = 20;
-/// The maximum number of warnings in a run's status.
-const MAX_WARNINGS: usize = 10;
 /// How often a run past its deadline checks whether its stopped steps have exited.
 const STOP_POLL_INTERVAL: Millis = Millis(200);
 /// How often a run checks whether the first step that uses its workspace has a node.
@@ -338,10 +337,7 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
             }
             step.delete.extend(claims::to_delete(view, &started));
             for warning in &job.warnings {
-                let warning = format!("{}: {warning}", started.task);
-                if status.warnings.len() < MAX_WARNINGS && !status.warnings.contains(&warning) {
-                    status.warnings.push(warning);
-                }
+                warnings::add(&mut status.warnings, format!("{}: {warning}", started.task));
             }
             step.create.push(job);
         }

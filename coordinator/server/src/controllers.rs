@@ -31,11 +31,16 @@ const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns all controllers.
-fn controllers(runs: Runs, recurring: Recurring, notebooks: Notebooks) -> Vec<Box<dyn Controller>> {
+fn controllers(
+    experiments: Experiments,
+    runs: Runs,
+    recurring: Recurring,
+    notebooks: Notebooks,
+) -> Vec<Box<dyn Controller>> {
     vec![
         Box::new(Namespaces),
         Box::new(Profiles),
-        Box::new(Experiments),
+        Box::new(experiments),
         Box::new(Trials),
         Box::new(runs),
         Box::new(recurring),
@@ -53,13 +58,19 @@ pub(crate) async fn run(
     driver: Driver,
     agents: Arc<AgentCalls>,
     tunnels: Tunnels,
+    experiments: Experiments,
     runs: Runs,
     recurring: Recurring,
     notebooks: Notebooks,
 ) -> Result<Infallible, DriverError> {
     loop {
         driver.leads().await?;
-        let manager = Manager::new(controllers(runs.clone(), recurring.clone(), notebooks.clone()));
+        let manager = Manager::new(controllers(
+            experiments.clone(),
+            runs.clone(),
+            recurring.clone(),
+            notebooks.clone(),
+        ));
         let ended = tokio::select! {
             ended = lead(&driver, &agents, &tunnels, manager) => ended,
             Err(error) = run_preflights(&driver, &agents) => Err(error),

@@ -178,15 +178,16 @@ impl Build<'_> {
         if let Some(installer) = &self.installer {
             installer.publish(&self.interpreter.program)?;
         }
-        for notice in notice.into_iter().chain(self.wanted.notice(&packages)) {
+        let notices: Vec<String> =
+            notice.into_iter().chain(self.wanted.notice(&packages)).collect();
+        for notice in &notices {
             reporter.phase(Phase::Notice(notice.clone()));
-            self.notices.push(notice);
         }
 
         reporter.phase(Phase::Syncing);
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let took = reporter.elapsed().saturating_sub(start);
-        let marker = Marker {
+        let mut marker = Marker {
             key: self.recipe.key(),
             recipe: self.recipe.clone(),
             interpreter: self.interpreter.clone(),
@@ -195,12 +196,15 @@ impl Build<'_> {
             size: muster_disk::usage(folder),
             created: now.map_or(0, |d| d.as_secs()),
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-            notices: self.notices.clone(),
+            notices,
             needs_bytecode: true,
         };
 
         self.store_context.cancel.check()?;
         marker.write(folder)?;
+
+        // The caller's notices are not stored, because they do not concern later jobs.
+        marker.notices.splice(..0, std::mem::take(&mut self.notices));
         Ok(marker)
     }
 

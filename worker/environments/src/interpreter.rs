@@ -109,6 +109,21 @@ impl InterpreterFinder {
     }
 }
 
+/// Says that a job does not get the Python that it wants, and how it can.
+fn fallback_notice(wanted: &PythonConstraint, used: &Interpreter) -> String {
+    let (cause, remedy) = match wanted {
+        PythonConstraint::Exactly(minor) if *minor < PythonMinor::OLDEST => {
+            ("is too old for Muster's environments", "use an image with a newer Python")
+        }
+        _ => ("is not installed on this node", "install it"),
+    };
+    format!(
+        "Python {wanted} {cause}, so {} is used instead; {remedy}, or run the image itself with \
+         the pod annotation muster.dev/runtime: container",
+        used.version
+    )
+}
+
 struct Search<'a> {
     machine: &'a Machine,
     cancel: &'a Cancel,
@@ -135,12 +150,7 @@ impl Search<'_> {
         };
         match (usable, constraint) {
             (Some(interpreter), Some(constraint)) => Ok(SelectedPython {
-                notice: Some(format!(
-                    "Python {constraint} is wanted but not on this machine; {} ({}) is used \
-                     instead",
-                    interpreter.version,
-                    interpreter.program.display()
-                )),
+                notice: Some(fallback_notice(constraint, &interpreter)),
                 interpreter,
             }),
             (Some(interpreter), None) => Ok(SelectedPython { interpreter, notice: None }),

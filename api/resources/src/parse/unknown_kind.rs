@@ -49,6 +49,10 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
             "the pods of a job are always placed together; remove the PodGroup, and name the queue \
              and the priority class in the job"
         }
+        ("argoproj.io", "Workflow") | ("tekton.dev", "PipelineRun") => {
+            "if Kubeflow Pipelines 1 compiled it, port its Python source to kfp 2 \
+             (docs/guides/from-kubeflow.md)"
+        }
         ("ray.io", "RayService") => {
             "Ray Serve is not managed; serve the model with an InferenceService \
              (docs/reference/serving/inference-service.md)"

@@ -28,6 +28,13 @@ pub enum PackageError {
          compile it with kfp 2"
     )]
     UnknownDocument,
+    /// It is a workflow of Argo or Tekton.
+    #[error(
+        "this is an Argo or Tekton workflow, the format of Kubeflow Pipelines 1 (KFP 1), which \
+         Muster does not run. Port its Python source to kfp 2; `muster pipeline run --dry-run \
+         SOURCE.py` lists the calls to replace"
+    )]
+    Version1,
     /// It has two pipelines, or two platform specs.
     #[error("this is not a compiled pipeline: there are two documents for the {0}")]
     Duplicate(&'static str),
@@ -62,6 +69,8 @@ impl Package {
                 (&mut package.pipeline, "pipeline")
             } else if value["platforms"].is_object() {
                 (&mut package.platform, "platform")
+            } else if is_workflow(&value) {
+                return Err(PackageError::Version1);
             } else {
                 return Err(PackageError::UnknownDocument);
             };
@@ -81,6 +90,11 @@ impl Package {
     pub fn respelled(&self) -> Self {
         schema::respell_package(self)
     }
+}
+
+fn is_workflow(document: &Value) -> bool {
+    let version = document["apiVersion"].as_str().and_then(|version| version.split_once('/'));
+    matches!(version, Some(("argoproj.io" | "tekton.dev", _)))
 }
 
 #[cfg(test)]

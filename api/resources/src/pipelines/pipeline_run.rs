@@ -10,8 +10,8 @@ use crate::annotations::check_pipeline_steps;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::document::shorten;
 use crate::parse::findings::Findings;
-use crate::pipelines::RunStatus;
 use crate::pipelines::schema::check_fields;
+use crate::pipelines::{RunStatus, porting_warnings};
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
@@ -165,6 +165,9 @@ pub(crate) fn check_pipeline(parent: &JsonCursor<'_>, findings: &mut Findings) -
         findings.required(spec.path(), "set it to the pipeline that the KFP SDK compiles");
         return None;
     };
+    for warning in porting_warnings(value) {
+        findings.note(spec.path(), warning);
+    }
     match Pipeline::read(value) {
         Ok(pipeline) => Some(pipeline),
         Err(problems) => {

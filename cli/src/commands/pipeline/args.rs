@@ -12,25 +12,25 @@ use crate::commands::get::Get;
 /// `muster pipeline`
 #[derive(Debug, Subcommand)]
 pub(crate) enum PipelineCommand {
-    /// Run a pipeline of the KFP SDK, and follow it until it ends.
+    /// Run a KFP pipeline, and follow it until it ends.
     Run(RunPipeline),
     /// List pipeline runs, oldest first.
     #[command(visible_alias = "runs")]
     List(Get),
     /// Show the parameters, outputs and metrics of runs side by side.
     Compare(ComparePipelineRuns),
-    /// Run a pipeline regularly, or replace the schedule of that name.
+    /// Create or replace a recurring run.
     #[command(after_help = "`muster suspend`, `resume` and `delete` take recurringrun/NAME.")]
     Schedule(SchedulePipeline),
     /// Upload a pipeline or a component, or add a version to the pipeline of that name.
     Upload(UploadPipeline),
-    /// List schedules.
+    /// List recurring runs.
     Schedules(Get),
     /// Follow a run until it ends.
     Follow(PipelineRun),
     /// Print the logs of a run's steps.
     Logs(PipelineLogs),
-    /// Run the failed steps of a run again, and all steps after them.
+    /// Retry a run's failed steps and their downstream steps.
     Retry(PipelineRun),
     /// Stop a run and its steps.
     Stop(PipelineRun),
@@ -45,7 +45,8 @@ pub(crate) enum PipelineCommand {
 /// A pipeline, and how to run it.
 #[derive(Debug, Default, Args)]
 pub(crate) struct PipelineFile {
-    /// The pipeline: a Python file, or what the SDK has compiled (YAML, zip or tar.gz).
+    /// A Python file, a compiled pipeline (YAML, zip or tar.gz), or an uploaded pipeline as
+    /// pipeline/NAME or pipeline/NAME@VERSION.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// The pipeline or component to run, if the Python file has several.
@@ -54,23 +55,25 @@ pub(crate) struct PipelineFile {
     /// A parameter. Lists and objects are written in JSON.
     #[arg(long = "parameter", short = 'p', value_name = "NAME=VALUE")]
     pub(crate) parameters: Vec<String>,
-    /// Where to store artifacts: s3://BUCKET/PREFIX, or a directory on the nodes. [default:
-    /// that of the pipeline or the coordinator]
+    /// The pipeline root, where artifacts are stored: s3://BUCKET/PREFIX, or a directory on the
+    /// nodes. [default: the pipeline's root, or else the cluster's]
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<String>,
     /// Mount a data set or remote files in every step, read-only: digits@3:/data, s3://sets/a:/in.
     #[arg(long, value_name = "SOURCE:TARGET")]
     pub(crate) volume: Vec<String>,
-    /// Run all steps, instead of reusing the results of earlier runs. Later runs reuse the new
-    /// results.
+    /// Run all steps, instead of using cached results. Later runs reuse the new results.
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Reuse only results that are younger than this, such as 12h or 7d.
+    /// Use only cached results that are newer than this, such as 12h or 7d.
     #[arg(long, value_name = "AGE", value_parser = seconds, conflicts_with = "no_cache")]
     pub(crate) max_cache_age: Option<Duration>,
     /// After a failure, still start the tasks and iterations that do not depend on it.
     #[arg(long, short)]
     pub(crate) keep_going: bool,
+    /// The queue for all steps; `muster queue` lists the queues.
+    #[arg(long, value_name = "QUEUE")]
+    pub(crate) queue: Option<String>,
 }
 
 /// `muster pipeline schedule`
@@ -85,13 +88,13 @@ pub(crate) struct SchedulePipeline {
     /// The time between runs, such as 30m or 1d. The first starts after this time.
     #[arg(long, value_name = "INTERVAL", value_parser = seconds, conflicts_with = "cron")]
     pub(crate) every: Option<Duration>,
-    /// The name of the schedule. [default: that of the pipeline]
+    /// The name of the schedule. [default: the pipeline's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// How many of the runs that have ended to keep, with their logs and artifacts.
+    /// How many finished runs to keep, with their logs and artifacts.
     #[arg(long, value_name = "RUNS", default_value_t = 100)]
     pub(crate) history: u32,
-    /// How many runs may be in progress at once.
+    /// The maximum number of concurrent runs.
     #[arg(
         long,
         value_name = "RUNS",
@@ -99,7 +102,7 @@ pub(crate) struct SchedulePipeline {
         value_parser = clap::value_parser!(u32).range(1..=10),
     )]
     pub(crate) max_concurrency: u32,
-    /// Make up for every time that was missed, instead of only for the last.
+    /// Backfill every missed run, instead of only the latest.
     #[arg(long)]
     pub(crate) catch_up: bool,
     #[command(flatten)]
@@ -109,14 +112,14 @@ pub(crate) struct SchedulePipeline {
 /// `muster pipeline upload`
 #[derive(Debug, Args)]
 pub(crate) struct UploadPipeline {
-    /// A Python file, what the SDK has compiled (YAML, zip or tar.gz), or a component.yaml of
-    /// Kubeflow Pipelines 1.
+    /// A Python file, a compiled pipeline (YAML, zip or tar.gz), or a component.yaml of Kubeflow
+    /// Pipelines 1.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// The pipeline or component to upload, if the Python file has several.
     #[arg(long, value_name = "NAME")]
     pub(crate) function: Option<String>,
-    /// The name of the uploaded pipeline. [default: that of the pipeline in the file]
+    /// The name of the uploaded pipeline. [default: the pipeline's name in the file]
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// The name of the version. [default: v1, v2 and so on]
@@ -144,12 +147,15 @@ pub(crate) struct ComparePipelineRuns {
 pub(crate) struct RunPipeline {
     #[command(flatten)]
     pub(crate) pipeline: PipelineFile,
-    /// The name of the run. [default: that of the pipeline, with a suffix]
+    /// The name of the run. [default: the pipeline's name, with a suffix]
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// Do not wait for the run to end.
     #[arg(long, short)]
     pub(crate) detach: bool,
+    /// List the pipeline's errors and what its steps need from the cluster, without running it.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) output: Output,
 }
@@ -214,6 +220,14 @@ pub(crate) struct PipelineArtifacts {
 }
 
 impl PipelineFile {
+    /// Returns `NAME[@VERSION]` if the argument names an uploaded pipeline. Neither an existing
+    /// file nor a mistyped one does.
+    pub(crate) fn uploaded(&self) -> Option<&str> {
+        let reference = self.file.to_str()?.strip_prefix("pipeline/")?;
+        let is_name = !reference.split('@').next()?.contains(['.', '/']);
+        (is_name && !self.file.exists()).then_some(reference)
+    }
+
     pub(crate) fn is_python(&self) -> bool {
         self.file.extension().is_some_and(|extension| extension == "py")
     }

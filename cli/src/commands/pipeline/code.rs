@@ -157,7 +157,7 @@ impl Project {
     }
 }
 
-fn step_name(executor: &str) -> &str {
+pub(super) fn step_name(executor: &str) -> &str {
     executor.strip_prefix("exec-").unwrap_or(executor)
 }
 

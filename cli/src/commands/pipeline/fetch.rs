@@ -12,7 +12,7 @@ use crate::target::get_request;
 pub(super) const KIND: &str = "pipelineruns.muster.dev";
 
 /// Fetches the current progress of a run.
-pub(super) async fn progress(
+pub(crate) async fn progress(
     client: &Client,
     global: &Global,
     run: &str,

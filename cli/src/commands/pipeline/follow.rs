@@ -71,8 +71,8 @@ pub(super) async fn follow(
             next = updates.next() => next?,
             _ = tokio::signal::ctrl_c() => {
                 drop(view);
-                print_message(format!("{run} is still running; muster pipeline follow {run} shows \
-                    it, muster pipeline stop {run} stops it"));
+                print_message(format!("run {run:?} is still running; follow it with `muster \
+                    pipeline follow {run}`, or stop it with `muster pipeline stop {run}`"));
                 return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };
@@ -147,7 +147,7 @@ fn report_outcome(
         }
         _ => {
             print_message(format!(
-                "{run} failed: {}\nmuster pipeline retry {run} retries the failed steps",
+                "{run} failed: {}\nto retry the failed steps: muster pipeline retry {run}",
                 last.error
             ));
             Ok(ExitCode::from(EXIT_JOB_FAILED))

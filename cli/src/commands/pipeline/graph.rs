@@ -24,7 +24,7 @@ pub(super) fn lines(run: &str, progress: &api::PipelineRunProgress, height: usiz
         })
         .count();
     let head = format!(
-        "{run}: {}, {ended} of {} tasks have ended",
+        "{run}: {}, {ended} of {} tasks finished",
         progress.state.to_lowercase(),
         tasks.len()
     );
@@ -85,11 +85,11 @@ fn describe_state(task: &api::PipelineTask) -> String {
     let state = task.state.to_lowercase();
     let first_line = task.error.lines().next().unwrap_or_default();
     match (TaskState::named(&task.state), task.started_ms) {
-        (Some(TaskState::Cached), _) => "taken from an earlier run".into(),
+        (Some(TaskState::Cached), _) => "cached".into(),
         (Some(TaskState::Failed | TaskState::Skipped), _) if !first_line.is_empty() => {
             format!("{state}: {first_line}")
         }
-        (Some(TaskState::Running), _) if !first_line.is_empty() => format!("waits: {first_line}"),
+        (Some(TaskState::Running), _) if !first_line.is_empty() => format!("waiting: {first_line}"),
         (_, 0) => state,
         (_, started) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(
             drawn,
             [
-                "a-1: running, 1 of 2 tasks have ended",
+                "a-1: running, 1 of 2 tasks finished",
                 "  ● loop       running, 2.5s",
                 "  ✓     train  succeeded, 2.5s"
             ]

@@ -103,7 +103,7 @@ async fn activity(client: &Client, run: &Listed) -> Option<String> {
         |task: &&api::PipelineTask| TaskState::named(&task.state) == Some(TaskState::Running);
     let running = || progress.tasks.iter().filter(is_running);
     if let Some(task) = running().find(|task| !task.error.is_empty()) {
-        return Some(format!("{} waits: {}", task.path, task.error.lines().next()?));
+        return Some(format!("{} is waiting: {}", task.path, task.error.lines().next()?));
     }
     let mut steps = running().filter(|task| !task.job.is_empty());
     Some(match (steps.next(), steps.count()) {

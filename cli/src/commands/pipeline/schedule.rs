@@ -7,8 +7,8 @@ use muster_pipelines::Schedule;
 use serde_json::json;
 
 use super::args::SchedulePipeline;
-use super::code;
 use super::start::{self, Prepared};
+use super::{code, dry_run};
 use crate::args::Global;
 use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
@@ -25,6 +25,7 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
     }
 
     let client = start::connect(global).await?;
+    Box::pin(dry_run::warn_about_queue(&client, global, &args.pipeline)).await?;
     Box::pin(code::attach(&client, global, &args.pipeline, &mut spec)).await?;
 
     spec["historyLimit"] = args.history.into();
@@ -34,7 +35,7 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
     let object = json!({
         "apiVersion": "muster.dev/v1",
         "kind": "RecurringRun",
-        "metadata": {"name": name},
+        "metadata": start::with_queue(json!({"name": name}), &args.pipeline),
         "spec": spec,
     });
 
@@ -44,8 +45,8 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
 
     if !args.pipeline.no_cache && args.pipeline.max_cache_age.is_none() {
         print_message(
-            "steps whose inputs have not changed are taken from earlier runs; --no-cache or \
-             --max-cache-age prevents that",
+            "steps whose inputs have not changed are cached; to run them again, use --no-cache or \
+             --max-cache-age",
         );
     }
 

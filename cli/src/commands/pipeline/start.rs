@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kinds::parse_documents;
 use muster_kinds::pipelines::{Package, RunSpec};
+use muster_kinds::{QUEUE_LABEL, parse_documents};
 use muster_model::ErrorCode;
 use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};
 
 use super::args::{PipelineFile, RunPipeline};
 use super::compile::compile;
-use super::{code, follow, volumes};
+use super::{code, dry_run, follow, upload, volumes};
 use crate::args::{Format, Global};
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
@@ -28,8 +28,14 @@ pub(crate) fn is_pipeline(manifest: &Manifest) -> bool {
 
 pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode, Failure> {
     let manifest = read(global, &args.pipeline).await?;
+    if args.dry_run {
+        let client = connect(global).await?;
+        return Box::pin(dry_run::run(&client, global, args, &manifest)).await;
+    }
+
     let mut prepared = prepare(&manifest, &args.pipeline)?;
     let client = connect(global).await?;
+    Box::pin(dry_run::warn_about_queue(&client, global, &args.pipeline)).await?;
     Box::pin(code::attach(&client, global, &args.pipeline, &mut prepared.spec)).await?;
     start(&client, global, args, &manifest, prepared).await
 }
@@ -55,6 +61,10 @@ pub(crate) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifes
     if args.function.is_some() {
         return Err(Failure::usage(format!("--function applies to Python files, not to {name}")));
     }
+    if let Some(reference) = args.uploaded() {
+        let bytes = Box::pin(upload::download(global, reference)).await?;
+        return Ok(Manifest { name, bytes, directory: PathBuf::new(), folder: None });
+    }
     let Ok([manifest]) =
         <[Manifest; 1]>::try_from(files::read_all(std::slice::from_ref(&args.file))?)
     else {
@@ -74,7 +84,13 @@ pub(crate) async fn run_file(
     detach: bool,
     output: crate::args::Output,
 ) -> Result<ExitCode, Failure> {
-    let args = RunPipeline { pipeline: PipelineFile::default(), name: None, detach, output };
+    let args = RunPipeline {
+        pipeline: PipelineFile::default(),
+        name: None,
+        detach,
+        dry_run: false,
+        output,
+    };
     start(client, global, &args, manifest, prepare(manifest, &args.pipeline)?).await
 }
 
@@ -86,13 +102,24 @@ pub(crate) struct Prepared {
 }
 
 pub(crate) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepared, Failure> {
-    let invalid = |reason: String| {
-        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", manifest.name))
-    };
-    let Package { pipeline: mut pipeline_spec, platform } =
-        Package::read(&manifest.bytes).map_err(|error| invalid(error.to_string()))?;
+    let package = Package::read(&manifest.bytes).map_err(|error| unreadable(manifest, &error))?;
     let pipeline =
-        Pipeline::read(&pipeline_spec).map_err(|problems| invalid(problems.to_string()))?;
+        Pipeline::read(&package.pipeline).map_err(|problems| unreadable(manifest, &problems))?;
+    let spec = run_spec(package, parameters(&pipeline, &args.parameters)?, args)?;
+    Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec })
+}
+
+pub(super) fn unreadable(file: &Manifest, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", file.name))
+}
+
+/// Returns the `spec` of a run or a schedule.
+pub(super) fn run_spec(
+    package: Package,
+    parameters: Map<String, Value>,
+    args: &PipelineFile,
+) -> Result<Value, Failure> {
+    let Package { pipeline: mut pipeline_spec, platform } = package;
     if args.no_cache {
         disable_caching(&mut pipeline_spec);
     }
@@ -104,7 +131,7 @@ pub(crate) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepar
     let spec = RunSpec {
         pipeline_spec,
         platform_spec: platform,
-        parameters: parameters(&pipeline, &args.parameters)?,
+        parameters,
         pipeline_root,
         keep_going: args.keep_going,
         max_cache_age_seconds: args.max_cache_age.map(|age| age.as_secs()),
@@ -112,10 +139,19 @@ pub(crate) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepar
     };
     let mut spec = json!(spec);
     volumes::attach(&args.volume, &mut spec)?;
-    Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec })
+    Ok(spec)
 }
 
-/// Applies the object that was made from a pipeline's file, and prints its warnings.
+/// Adds the label of `--queue`, which runs and steps inherit.
+pub(super) fn with_queue(mut metadata: Value, args: &PipelineFile) -> Value {
+    if let Some(queue) = &args.queue {
+        metadata["labels"][QUEUE_LABEL] = queue.as_str().into();
+    }
+    metadata
+}
+
+/// Applies the object that was made from a pipeline's file. Prints its warnings, except in a dry
+/// run.
 pub(crate) async fn apply(
     client: &Client,
     global: &Global,
@@ -134,8 +170,23 @@ pub(crate) async fn apply(
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &reply.refused));
     }
-    reply.applied.iter().for_each(show_warnings);
+    if !options.dry_run {
+        reply.applied.iter().for_each(show_warnings);
+    }
     Ok(reply.applied.into_iter().next().unwrap_or_default())
+}
+
+pub(super) fn run_object(args: &RunPipeline, Prepared { name, spec }: Prepared) -> Value {
+    let metadata = match &args.name {
+        Some(name) => json!({"name": name}),
+        None => json!({"generateName": format!("{name}-")}),
+    };
+    json!({
+        "apiVersion": "muster.dev/v1",
+        "kind": "PipelineRun",
+        "metadata": with_queue(metadata, &args.pipeline),
+        "spec": spec,
+    })
 }
 
 async fn start(
@@ -143,19 +194,9 @@ async fn start(
     global: &Global,
     args: &RunPipeline,
     manifest: &Manifest,
-    Prepared { name, spec }: Prepared,
+    prepared: Prepared,
 ) -> Result<ExitCode, Failure> {
-    let metadata = match &args.name {
-        Some(name) => json!({"name": name}),
-        None => json!({"generateName": format!("{name}-")}),
-    };
-    let object = json!({
-        "apiVersion": "muster.dev/v1",
-        "kind": "PipelineRun",
-        "metadata": metadata,
-        "spec": spec,
-    });
-
+    let object = run_object(args, prepared);
     let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
     let applied = apply(client, global, manifest, &object, options).await?;
     let run = applied.r#ref.unwrap_or_default().name;
@@ -178,9 +219,12 @@ fn object_name(pipeline_name: &str) -> String {
     name.trim_matches('-').to_owned()
 }
 
-/// Parses NAME=VALUE arguments with the types of the pipeline's inputs. Reports all mistakes at
-/// once.
-fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value>, Failure> {
+/// Parses NAME=VALUE arguments with the types of the pipeline's inputs. Returns the valid ones,
+/// and the mistakes in the others.
+pub(super) fn parse_parameters(
+    pipeline: &Pipeline,
+    given: &[String],
+) -> (Map<String, Value>, Vec<String>) {
     let inputs = pipeline.inputs();
     let mut parameters = Map::new();
     let mut problems = Vec::new();
@@ -204,7 +248,12 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
             Err(reason) => problems.push(format!("-p {name}: {reason}")),
         }
     }
+    (parameters, problems)
+}
 
+/// Returns the parameters of a run, or all mistakes in them at once.
+fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value>, Failure> {
+    let (parameters, problems) = parse_parameters(pipeline, given);
     if problems.is_empty()
         && let Err(found) = pipeline.parameters(&parameters)
     {

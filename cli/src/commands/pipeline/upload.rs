@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::args::{PipelineFile, UploadPipeline};
 use super::start;
 use crate::args::{Format, Global};
+use crate::cluster::objects;
 use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
-use crate::json::decode;
 use crate::output::{line, print_value};
 
 const PIPELINES: &str = "pipelines.pipelines.kubeflow.org";
@@ -28,12 +28,9 @@ pub(super) async fn run(global: &Global, args: &UploadPipeline) -> Result<ExitCo
         ..PipelineFile::default()
     };
     let file = start::read(global, &source).await?;
-    let invalid = |reason: String| {
-        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", file.name))
-    };
-    let package = Package::read(&file.bytes).map_err(|error| invalid(error.to_string()))?;
-    let compiled =
-        Pipeline::read(&package.pipeline).map_err(|problems| invalid(problems.to_string()))?;
+    let package = Package::read(&file.bytes).map_err(|error| start::unreadable(&file, &error))?;
+    let compiled = Pipeline::read(&package.pipeline)
+        .map_err(|problems| start::unreadable(&file, &problems))?;
 
     let display_name = args.name.as_ref().unwrap_or(&compiled.spec().pipeline_info.name);
     check_name("--name", display_name)?;
@@ -44,7 +41,8 @@ pub(super) async fn run(global: &Global, args: &UploadPipeline) -> Result<ExitCo
     let client = start::connect(global).await?;
     let existing = find_pipeline(&client, global, display_name).await?;
     let name = existing.as_ref().map_or_else(|| object_name(display_name), |it| it.name.clone());
-    let names = version_names(&client, global, &name).await?;
+    let existing_versions = versions(&client, global, &name).await?;
+    let names: Vec<String> = existing_versions.iter().map(|it| version_name(it).into()).collect();
 
     let version = args.version_name.clone().unwrap_or_else(|| next_version_name(&names));
     if names.contains(&version) {
@@ -123,27 +121,47 @@ async fn find_pipeline(
     Ok(named(display_name).or_else(|| named(&object_name(display_name))))
 }
 
-/// Returns the names that users see of the versions of a pipeline.
-async fn version_names(
-    client: &Client,
-    global: &Global,
-    pipeline: &str,
-) -> Result<Vec<String>, Failure> {
-    let request = api::ListRequest {
-        kind: VERSIONS.into(),
-        namespace: global.namespace.clone(),
-        ..api::ListRequest::default()
+/// Returns the package of `NAME@VERSION`, or of the newest version of `NAME`.
+pub(super) async fn download(global: &Global, reference: &str) -> Result<Vec<u8>, Failure> {
+    let (name, wanted) = reference.split_once('@').unwrap_or((reference, ""));
+    let client = start::connect(global).await?;
+    let Some(pipeline) = find_pipeline(&client, global, name).await? else {
+        let message = format!("pipeline {name:?} not found; `muster get pipeline` lists them");
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     };
 
-    let mut names = Vec::new();
-    for item in client.list(request).await?.items {
-        let version: Value = decode(&item.json)?;
-        let spec = &version["spec"];
-        if spec["pipelineName"] == pipeline {
-            names.push(spec["displayName"].as_str().unwrap_or_default().to_owned());
-        }
+    let versions = versions(&client, global, &pipeline.name).await?;
+    let matching = versions.iter().filter(|it| wanted.is_empty() || version_name(it) == wanted);
+    let newest = matching.max_by_key(|&version| {
+        // Creation times are in whole seconds.
+        let metadata = &version["metadata"];
+        let order = metadata["resourceVersion"].as_str().and_then(|it| it.parse::<u64>().ok());
+        (metadata["creationTimestamp"].as_str(), order)
+    });
+    let Some(version) = newest else {
+        let names: Vec<&str> = versions.iter().map(version_name).collect();
+        let message = format!("pipeline {name:?} has no such version; its versions are {names:?}");
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    };
+
+    let spec = &version["spec"];
+    let mut package = spec["pipelineSpec"].to_string();
+    if spec["platformSpec"]["platforms"].is_object() {
+        package += &format!("\n{}", spec["platformSpec"]);
     }
-    Ok(names)
+    Ok(package.into_bytes())
+}
+
+/// Returns the name that users see of a version.
+fn version_name(version: &Value) -> &str {
+    version["spec"]["displayName"].as_str().unwrap_or_default()
+}
+
+async fn versions(client: &Client, global: &Global, pipeline: &str) -> Result<Vec<Value>, Failure> {
+    let listed = objects::list(client, VERSIONS, &global.namespace).await?;
+    let mut versions = objects::parse_all(&listed)?;
+    versions.retain(|version| version["spec"]["pipelineName"] == pipeline);
+    Ok(versions)
 }
 
 #[cfg(test)]

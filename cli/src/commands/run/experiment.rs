@@ -301,6 +301,8 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
     let mut last_progress = String::new();
     let mut last_printed = None::<Instant>;
     let mut has_shown_failure = false;
+    let mut shown_warnings = 0;
+    let mut was_waiting = false;
 
     let mut events = client.watch(request.clone()).await?;
     loop {
@@ -321,6 +323,11 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         let Some(object) = event.object else { continue };
         let object: Value = decode(&object.json)?;
         let status = ExperimentStatus::of(&object)?;
+        for warning in status.warnings.iter().skip(shown_warnings) {
+            spinner.println(&format!("warning: {}: {warning}", experiment.name));
+        }
+        shown_warnings = status.warnings.len();
+
         if let Some(failure) = &status.first_failure
             && !has_shown_failure
         {
@@ -336,13 +343,16 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         }
 
         let current = progress(&object["spec"], &status);
-        // Without a terminal, avoid printing a line for every trial.
+        // Without a terminal, avoid printing a line for every trial. A wait is printed at once,
+        // because no further change may follow it.
         let is_due = stderr_is_terminal()
+            || was_waiting != status.waiting_for.is_some()
             || last_printed.is_none_or(|last_printed| last_printed.elapsed() >= PROGRESS_INTERVAL);
         if current != last_progress && is_due {
             last_printed = Some(Instant::now());
             spinner.set_message(&format!("{}: {current}", experiment.name));
             last_progress = current;
+            was_waiting = status.waiting_for.is_some();
         }
     }
 }
@@ -360,7 +370,7 @@ fn progress(spec: &Value, status: &ExperimentStatus) -> String {
         text += "; suspended";
     }
     if let Some(reason) = &status.waiting_for {
-        text += &format!("; waits: {reason}");
+        text += &format!("; waiting: {reason}");
     }
     text
 }

@@ -38,8 +38,11 @@ pub(super) async fn run(
     let shared = in_place.map(SharedFolder::new);
     if let Some(shared) = &shared {
         print_message(shared_trials_warning(&shared.search_command));
-    } else if training.folder.is_some() && args.submitter() == Submitter::Run {
-        print_message("only the best trial keeps its files and log; with `muster search`, all do");
+    }
+    if args.submitter() == Submitter::Run {
+        print_message(
+            "only the best trial keeps its log, curves and outputs; with `muster search`, all do",
+        );
     }
 
     let lock = rerun::lock_names(global).await?;

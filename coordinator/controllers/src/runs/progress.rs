@@ -1,5 +1,7 @@
 //! The progress of a run, for the API and the command line.
 
+use std::collections::BTreeSet;
+
 use muster_kinds::pipelines::{RunSpec, RunStatus};
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{JobId, ObjectKey, Uid};
@@ -8,6 +10,7 @@ use muster_state::State;
 
 use super::parsed::ParsedRun;
 use super::{describe_run, records};
+use crate::warnings;
 
 /// A run's spec and progress.
 #[derive(Debug, Clone)]
@@ -32,6 +35,27 @@ pub struct EarlierAttempt {
 }
 
 impl RunProgress {
+    /// Returns the warnings of the run and of the current attempts of its steps. One that several
+    /// steps have names the step that had it first.
+    pub fn warnings(&self, state: &State) -> Vec<String> {
+        let mut found = Vec::new();
+        for task in self.progress.tasks.iter().filter(|task| task.state != TaskState::Cached) {
+            let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
+            let Some(job) = job else { continue };
+            found.extend(warnings::of_job(state, job).map(|(id, text)| (id, text, &task.path)));
+        }
+        found.sort();
+
+        let mut all = self.status.warnings.clone();
+        let mut seen = BTreeSet::new();
+        for (_, text, path) in found {
+            if seen.insert(text) {
+                warnings::add(&mut all, format!("{path}: {text}"));
+            }
+        }
+        all
+    }
+
     /// Returns the attempts of a task other than its current one, oldest first.
     pub fn earlier_attempts(&self, state: &State, task: &TaskProgress) -> Vec<EarlierAttempt> {
         let run = &*self.uid.0;

@@ -20,7 +20,7 @@ struct World {
 }
 
 fn controllers() -> Vec<Box<dyn muster_controllers::Controller>> {
-    vec![Box::new(Experiments), Box::new(Trials)]
+    vec![Box::new(Experiments::default()), Box::new(Trials)]
 }
 
 fn experiment() -> Value {

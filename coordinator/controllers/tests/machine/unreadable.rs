@@ -21,7 +21,7 @@ const FROM_THE_FUTURE: &str = r#"{"conditions":7,"state":7,"runs":"many"}"#;
 
 fn controllers() -> Vec<Box<dyn Controller>> {
     vec![
-        Box::new(Experiments),
+        Box::new(Experiments::default()),
         Box::new(Trials),
         Box::new(Runs::new("/artifacts".into())),
         Box::new(Recurring::default()),

@@ -7,7 +7,7 @@ use muster_apiserver::audit::AuditLog;
 use muster_apiserver::{
     Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Uploads, Writer,
 };
-use muster_controllers::{Notebooks, Recurring, Runs};
+use muster_controllers::{Experiments, Notebooks, Recurring, Runs};
 use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
 use muster_folders::{Arrivals, Store as FolderStore};
 use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler, Traffic};
@@ -28,6 +28,7 @@ use crate::backup::Storage;
 use crate::commits::CommitSubscriber;
 use crate::config::{Error as ConfigError, JoinCredential};
 use crate::data::{DataContext, keep_records, run_moves};
+use crate::data_sets::relay;
 use crate::encryption::{self, KeyKeeper};
 use crate::grpc::ApiContext;
 use crate::http::HttpContext;
@@ -339,6 +340,7 @@ impl Coordinator {
                 driver.clone(),
                 Arc::clone(&calls),
                 tunnels.clone(),
+                Experiments::with_waits(Arc::<PendingReasons>::clone(&pending_reasons)),
                 runs,
                 Recurring::with_roles(Arc::new(member.authorities.clone())),
                 Notebooks { page_url: Some(self.page_url()) },
@@ -543,6 +545,7 @@ impl Coordinator {
         let web = WebService {
             context: context.clone(),
             folders: folders.clone(),
+            read_data_set: |calls, state, request| Box::pin(relay::read(calls, state, request)),
             browsers,
             streams,
             notebook_links: links,

@@ -1,12 +1,10 @@
 //! The `Apply` call: writes all objects of a manifest atomically.
 
-use std::collections::BTreeMap;
-
 use muster_apiserver::{
     AccessRequest, Caller, Change, MUSTER_MANAGER, Outcome, Refusal, UnknownFields, Write,
     WriteError, WriteOptions, Writer, WrittenObject, audit, status_of, with_code,
 };
-use muster_kinds::{Document, Rejection, Resource, parse_documents};
+use muster_kinds::{Document, Hint, Rejection, Resource, parse_documents};
 use muster_model::{
     ErrorCode, FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, Problem, Reason,
     RequestId,
@@ -50,11 +48,11 @@ pub(super) async fn apply(
     // `sources[i]` is the document that `writes[i]` comes from.
     let mut writes = Vec::new();
     let mut sources = Vec::new();
-    let mut refused = BTreeMap::new();
+    let mut refused = Vec::new();
     for (index, document) in documents.iter().enumerate() {
         match Resource::of_manifest(&document.value) {
             Ok(resource) => {
-                let write = write(resource, document, &namespace, &request);
+                let write = write(resource, document.value.clone(), &namespace, &request);
                 // Authorize before any lookup, so that a refusal does not reveal which
                 // objects exist.
                 authorize_write(caller, &write, document)?;
@@ -62,8 +60,20 @@ pub(super) async fn apply(
                 sources.push(document);
             }
             Err(kind) => {
+                // Also report what would be refused once the version is corrected.
+                if let Hint::Version(resource) = kind.hint
+                    && kind.api_version.split('/').next() == Some(resource.info().group)
+                {
+                    let mut corrected = document.value.clone();
+                    corrected["apiVersion"] = resource.info().api_version().into();
+                    let write = write(resource, corrected, &namespace, &request);
+                    if authorize_write(caller, &write, document).is_ok() {
+                        writes.push(write);
+                        sources.push(document);
+                    }
+                }
                 let refusal = Refusal::from(Rejection::from(kind));
-                refused.insert(index, refusal_of(document, None, &refusal, &sources));
+                refused.push((index, refusal_of(document, None, &refusal, &sources)));
             }
         }
     }
@@ -84,7 +94,7 @@ pub(super) async fn apply(
                 let order =
                     documents.iter().position(|candidate| std::ptr::eq(candidate, document));
                 let refusal = refusal_of(document, Some(write), refusal, &sources);
-                refused.insert(order.unwrap_or(*index), refusal);
+                refused.push((order.unwrap_or(*index), refusal));
             }
         }
         Err(WriteError::Driver(error)) => return Err(status_of(&error)),
@@ -94,17 +104,18 @@ pub(super) async fn apply(
         }
     }
 
-    audit::refused(refused.values().next().map_or("", |first| first.code.as_str()));
-    Ok(wire::ApplyReply { applied: Vec::new(), refused: refused.into_values().collect() })
+    refused.sort_by_key(|(index, _)| *index);
+    let refused: Vec<_> = refused.into_iter().map(|(_, refusal)| refusal).collect();
+    audit::refused(refused.first().map_or("", |first| first.code.as_str()));
+    Ok(wire::ApplyReply { applied: Vec::new(), refused })
 }
 
 fn write(
     resource: Resource,
-    document: &Document,
+    object: serde_json::Value,
     namespace: &Namespace,
     request: &wire::ApplyRequest,
 ) -> Write {
-    let object = document.value.clone();
     let change = if request.create_only {
         Change::Create(object)
     } else if request.replace {

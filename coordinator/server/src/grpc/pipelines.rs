@@ -147,7 +147,7 @@ fn progress(state: &State, leader: LeaderView<'_>, key: &ObjectKey) -> ProgressR
         error: status.error.clone(),
         tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, &run, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
-        warnings: status.warnings.clone(),
+        warnings: run.warnings(state),
     })
 }
 

@@ -361,7 +361,12 @@ impl MappedImages {
                     skips_failing_build: true,
                 };
 
+                // A notice, such as that of another Python, may explain a failure.
+                let mut notes = String::new();
                 let mut report_progress = |update: muster_environments::Progress| {
+                    if let Phase::Notice(notice) = &update.phase {
+                        notes.push_str(&format!("\nnote: {notice}"));
+                    }
                     if !matches!(update.phase, Phase::Done) {
                         progress(format!("environment of {image}: {}", update.phase));
                     }
@@ -370,7 +375,7 @@ impl MappedImages {
                 let built =
                     self.store.ensure(&spec, &context, &mut report_progress).map_err(|error| {
                         let reason = format!(
-                            "the environment of image {image} could not be built: {}",
+                            "the environment of image {image} could not be built: {}{notes}",
                             error.describe(origin)
                         );
                         ImageError { reason, permanent: error.is_permanent(), cause: None }

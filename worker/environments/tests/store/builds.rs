@@ -198,6 +198,9 @@ fn a_missing_python_version_is_a_notice_and_not_an_error() {
     }
     let reports: Vec<_> = reports.iter().filter(|p| matches!(p, Phase::Notice(_))).collect();
     assert_eq!(reports.len(), 1, "only the build tells it: {reports:?}");
+
+    let plain = fixture.ensure("").expect("the same environment");
+    assert!(plain.notices.is_empty(), "{:?}", plain.notices);
 }
 
 #[test]

@@ -24,6 +24,9 @@ pub struct ExperimentStatus {
     /// The first trial that ended without a result, and why. Katib has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_failure: Option<String>,
+    /// The warnings of the trials' jobs. Katib has no such field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     pub current_optimal_trial: Optimal,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pareto_front: Vec<ParetoTrial>,
