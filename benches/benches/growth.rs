@@ -175,7 +175,7 @@ fn sorting(jobs: usize) {
     tab.go("/jobs");
     tab.wait_for_text("th", "seed");
     let first_rows = start.elapsed().as_secs_f64();
-    tab.wait_for_text("h1", &format!("There are {jobs} jobs"));
+    tab.wait_for_text("h1", &format!("Jobs {jobs} total"));
     let all_rows = start.elapsed().as_secs_f64();
     println!("{jobs} earlier runs in the web page");
     println!("  the first visit has rows after {first_rows:.1} s, and all after {all_rows:.1} s");

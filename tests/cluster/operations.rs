@@ -153,7 +153,7 @@ fn archived_jobs_are_served_like_others() {
     if let Some(browser) = Browser::start() {
         let tab = log_in(&browser, &clients.instance);
         tab.go("/jobs?sort=parameter:lr");
-        tab.wait_for_text("h1", &format!("There are {JOBS} jobs"));
+        tab.wait_for_text("h1", &format!("Jobs {JOBS} total"));
         tab.wait_for_text("tbody tr:first-child .name", "oldest");
         tab.wait_for_text("tbody tr:first-child .parameter", "0.5");
     }

@@ -10,6 +10,7 @@ mod browser;
 mod clocks;
 mod closed_network;
 mod curves;
+mod dashboard;
 mod data_sets;
 mod downloads;
 mod earlier_runs;

@@ -2,7 +2,7 @@
 
 mod guard;
 mod jobs;
-mod pages;
+pub(super) mod pages;
 mod pipeline_editor;
 mod proxy;
 mod results;

@@ -31,7 +31,7 @@ const TAR_BLOCK: usize = 512;
 const ARCHIVE_ROOT: &str = "artifact";
 const MAX_BUCKET_OBJECTS: usize = 10_000;
 
-type Chunks = BoxStream<'static, io::Result<Bytes>>;
+pub(super) type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
 /// The bytes of an artifact.
 pub enum Content {
@@ -116,7 +116,7 @@ pub async fn read(
     content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))
 }
 
-fn respond(content: Content) -> HttpResponse {
+pub(super) fn respond(content: Content) -> HttpResponse {
     match content {
         Content::File { size, chunks } => {
             let mut response = attachment("application/octet-stream", chunks);
@@ -201,7 +201,7 @@ fn read_node(context: &RestContext, state: &State, job: &Job, path: &str) -> Chu
 }
 
 /// Returns the file that an archive consists of, or else the archive itself.
-async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
+pub(super) async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
     let mut start: Vec<u8> = Vec::new();
     while start.len() < TAR_BLOCK {
         start.extend(archive.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?);

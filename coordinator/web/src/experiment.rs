@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::results::{Column, Entry, Order, Record, Table, Values};
 use super::subject::{Result, Subject, is_allowed};
-use super::training::{MAX_OVERLAID, metric_curves};
+use super::training::{MAX_OVERLAID, job_curves, metric_curves};
 use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
 use super::{jobs, log};
 
@@ -79,6 +79,8 @@ fn render_row(
         "ended": status.completion_time.as_deref().and_then(timestamp),
         "phase": status.conditions.state(),
         "detail": status.waiting_for.as_deref().or(status.conditions.message()).map(truncate_text),
+        "waitingFor": status.waiting_for.as_deref().map(truncate_text),
+        "warnings": status.warnings,
         "algorithm": spec["algorithm"]["algorithmName"],
         "metric": metric,
         "best": observed(objective, &status.current_optimal_trial.observation.metrics).get(metric),
@@ -208,8 +210,10 @@ pub(super) fn best_curves(view: View<'_>, key: &ObjectKey) -> Option<Value> {
     }
     let experiment = parse_object(subject.object(view.state).ok()?);
     let name = experiment["status"]["currentOptimalTrial"]["bestTrialName"].as_str()?;
-    let metrics = view.state.tables().metrics.get(&stored_trial(view, &subject, name)?.uid)?;
-    Some(json!({"name": name, "axis": "report", "curves": metric_curves(metrics)}))
+    let trial = stored_trial(view, &subject, name)?;
+    let mut source = recorded_curves(view, trial).unwrap_or_else(|| reported_curves(view, trial));
+    source["name"] = name.into();
+    Some(source)
 }
 
 fn stored_trial<'v>(view: View<'v>, experiment: &Subject, name: &str) -> Option<&'v Object> {
@@ -233,13 +237,36 @@ fn overlaid_curves(
         let running = rest.iter().filter(|one| one.trial.state == ConditionType::Running);
         chosen.extend(best.iter().chain(running));
     }
-    let curves = chosen.into_iter().take(MAX_OVERLAID).filter_map(|one| {
-        let object = stored_trial(view, experiment, &one.trial.name)?;
-        let metrics = view.state.tables().metrics.get(&object.uid);
-        let curves = metrics.map(|metrics| metric_curves(metrics)).unwrap_or_default();
-        Some(json!({"number": one.number, "axis": "report", "curves": curves}))
-    });
-    curves.collect()
+
+    let mut by_report = Vec::new();
+    let mut by_step = Vec::new();
+    for one in chosen.into_iter().take(MAX_OVERLAID) {
+        let Some(object) = stored_trial(view, experiment, &one.trial.name) else { continue };
+        let reported = reported_curves(view, object);
+        let has_reported = view.state.tables().metrics.get(&object.uid).is_some();
+        let recorded =
+            if has_reported { recorded_curves(view, object) } else { Some(reported.clone()) };
+        let numbered = |mut source: Value| {
+            source["number"] = one.number.into();
+            source
+        };
+        by_step.push(recorded.map(numbered));
+        by_report.push(numbered(reported));
+    }
+    // Steps and the numbers of reports cannot share an axis.
+    by_step.into_iter().collect::<Option<Vec<Value>>>().unwrap_or(by_report)
+}
+
+/// Returns the metrics that a trial keeps itself, which are numbered instead of having steps.
+fn reported_curves(view: View<'_>, trial: &Object) -> Value {
+    let metrics = view.state.tables().metrics.get(&trial.uid);
+    let curves = metrics.map(|metrics| metric_curves(metrics)).unwrap_or_default();
+    json!({"axis": "report", "curves": curves})
+}
+
+/// Returns the curves of a trial's job, with their steps, for as long as that exists.
+fn recorded_curves(view: View<'_>, trial: &Object) -> Option<Value> {
+    job_curves(view.state, job_of(view, trial)?)
 }
 
 fn job_of<'v>(view: View<'v>, trial: &Object) -> Option<&'v Job> {
@@ -278,7 +305,6 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let spec = &trial["spec"];
     let status: TrialStatus = status_of(&subject.key(), object)?;
     let times = Times::of(&status);
-    let metrics = view.state.tables().metrics.get(&object.uid);
     let job = job_of(view, object);
     Ok(json!({
         "trial": {
@@ -296,7 +322,7 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
             "verbs": subject.verbs(view.caller),
         },
         "owner": view.owner(Owned::Object(subject.key())).map(|owner| owner.reference()),
-        "curves": metrics.map(|metrics| metric_curves(metrics)),
+        "source": recorded_curves(view, object).unwrap_or_else(|| reported_curves(view, object)),
         "job": job.and_then(|job| jobs::row(view, job.id)),
         "log": job.and_then(|job| log::most_relevant(view, job)),
     }))

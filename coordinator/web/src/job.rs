@@ -2,6 +2,7 @@
 //! ended each generation.
 
 use muster_driver::Clock;
+use muster_model::annotations::EnvironmentChoice;
 use muster_model::{GangPhase, Millis, ReplicaId, Severity, Timestamp};
 use muster_state::{Job, Owned};
 use serde::Serialize;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::subject::{Result, Subject, is_allowed};
 use super::utilization::{MAX_CHARTED_RANKS, Meter};
 use super::view::{PAGE_ROWS, View, truncate_text};
-use super::{jobs, training};
+use super::{jobs, tensorboards, training};
 
 /// Ranks beyond this number are shown only if they have failed.
 const MAX_SHOWN_RANKS: u32 = 4096;
@@ -63,6 +64,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::meanwhile(view)),
         "owner": view.owner(Owned::Job(job.id)).map(|owner| owner.reference()),
         "programs": programs(job),
+        "tensorboard": tensorboards::of_job(view, subject),
         "training": training::summary(view.state, job),
         "curves": training::curves(view, job),
         "recordsCurves": records_curves(job),
@@ -135,7 +137,11 @@ fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
 fn programs(job: &Job) -> Vec<Value> {
     let programs = job.gang.roles.iter().map(|role| {
         let main = role.pod.main_container();
-        json!({"image": main.image, "command": truncate_text(&jobs::command_line(main))})
+        let options = role.pod.options();
+        let is_host = matches!(options.environment(), Some(EnvironmentChoice::Host));
+        let environment = is_host.then(|| options.virtual_environment().unwrap_or("host"));
+        let command = truncate_text(&jobs::command_line(main));
+        json!({"image": main.image, "environment": environment, "command": command})
     });
     let mut programs: Vec<Value> = programs.collect();
     programs.dedup();

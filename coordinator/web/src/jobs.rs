@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Subject, is_allowed, resource};
 use super::view::{PAGE_ROWS, View, milli_gpus, truncate_text};
-use super::{experiment, nodes, notebook, run, service, usage};
+use super::{experiment, nodes, notebook, run, service, tensorboards, usage};
 
 /// The length to which lists shorten a command.
 const MAX_COMMAND_CHARS: usize = 120;
@@ -33,7 +33,10 @@ pub(super) struct JobRow<'s> {
     phase: String,
     detail: String,
     gpus: f64,
+    /// The number of replicas.
     ranks: u32,
+    /// The processes that Muster starts in them. A launcher such as torchrun may start more.
+    processes: u64,
     restarts: u32,
     since: Timestamp,
     started: Option<Timestamp>,
@@ -89,6 +92,12 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         detail: truncate_text(&cause.unwrap_or(summary.detail)),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
+        processes: job
+            .gang
+            .roles
+            .iter()
+            .map(|role| u64::from(role.replicas) * u64::from(role.processes))
+            .sum(),
         restarts: summary.restarts,
         since: status.completed.unwrap_or(gang.since),
         started: if gang.opened.is_some() || status.completed.is_some() {
@@ -215,7 +224,10 @@ pub(super) fn cluster(view: View<'_>) -> Value {
 
 /// Whether lists show the jobs of an owner under it.
 pub(super) fn is_listed_owner(owner: &Subject) -> bool {
-    matches!(owner.kind(), "Experiment" | "PipelineRun" | "InferenceService" | "Notebook")
+    matches!(
+        owner.kind(),
+        "Experiment" | "PipelineRun" | "InferenceService" | "Notebook" | "Tensorboard"
+    )
 }
 
 pub(super) fn owner_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
@@ -224,6 +236,7 @@ pub(super) fn owner_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Opt
         "PipelineRun" => run::row(view, key, object),
         "InferenceService" => service::row(view, key, object),
         "Notebook" => notebook::row(view, key, object),
+        "Tensorboard" => tensorboards::row(view, key, object),
         _ => None,
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let foreign = histories.values().filter(|history| history.producer.is_none());
     let mut listed: Vec<&ArtifactHistory<'_>> = foreign.chain(made).collect();
 
-    let missing = || not_found(format!("The run {} has no such artifact.", subject.name));
+    let missing = || not_found(format!("Run {:?} has no such artifact.", subject.name));
     let shown = if let Some(id) = view.query.get("artifact") {
         Some(histories.get(id).ok_or_else(missing)?)
     } else if let Some(source) = view.query.get("source") {

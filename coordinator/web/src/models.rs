@@ -1,4 +1,4 @@
-//! The list of models, and the page of a model with its versions.
+//! The lists of models and data sets, and the page of one with its versions.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,15 @@ use muster_apiserver::Reader;
 use muster_controllers::model_uses;
 use muster_driver::Clock;
 use muster_kinds::UnreadableStatus;
-use muster_kinds::models::{Maker, ModelCopies, ModelSpec, ModelVersion};
+use muster_kinds::models::{DataSetStatus, Maker, ModelCopies, ModelSpec, ModelVersion};
 use muster_kinds::timestamp;
-use muster_model::{Namespace, ObjectKey, Uid};
+use muster_model::{ObjectKey, Uid};
 use muster_state::Object;
 use serde_json::{Value, json};
 
+use super::files;
 use super::results::{Column, Entry, Order, Record, Table, Values, parameters_of_command};
-use super::subject::{Result, Subject, is_allowed, not_found, resource};
+use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, status_of, truncate_text};
 
 const DEFAULT_COLUMNS: usize = 3;
@@ -23,19 +24,20 @@ pub(super) fn read_spec(key: &ObjectKey, object: &Object) -> Result<ModelSpec> {
     Ok(object.spec(key).map_err(UnreadableStatus::from)?)
 }
 
+/// The status of a data set has none of the fields of [`ModelCopies`], which is then empty.
 fn read(key: &ObjectKey, object: &Object) -> Result<(ModelSpec, ModelCopies)> {
     Ok((read_spec(key, object)?, status_of(key, object)?))
 }
 
-pub(super) fn list(view: View<'_>) -> Value {
-    let mut models = view.newest_first("Model");
+pub(super) fn list(view: View<'_>, kind: &'static str) -> Value {
+    let mut models = view.newest_first(kind);
     let matches = view.filter();
     models.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&models, |(key, object)| Some(row(key, object)))})
+    json!({"objects": view.rows(&models, |(key, object)| Some(row(kind, key, object)))})
 }
 
-fn row(key: &ObjectKey, object: &Object) -> Value {
-    let mut row = json!({"kind": "Model", "namespace": key.namespace, "name": key.name});
+fn row(kind: &str, key: &ObjectKey, object: &Object) -> Value {
+    let mut row = json!({"kind": kind, "namespace": key.namespace, "name": key.name});
     match read(key, object) {
         Ok((spec, copies)) => {
             let missing = spec.versions.iter().filter(|it| copies.missing.contains(&it.digest));
@@ -63,29 +65,23 @@ fn summary(spec: &ModelSpec, copies: &ModelCopies, version: &ModelVersion) -> Va
     })
 }
 
-/// Models are not among the kinds that [`Subject::new`] accepts, so that no action can change one.
-fn subject(view: View<'_>) -> Result<Subject> {
-    let namespace = view.text("namespace");
-    let subject = Subject {
-        resource: resource("Model").ok_or_else(ApiStatus::no_such_resource)?,
-        namespace: Namespace::new(namespace)
-            .map_err(|_| not_found(format!("There is no namespace {namespace:?}.")))?,
-        name: view.text("name").to_owned(),
-    };
-    subject.require(view.caller, "get")?;
-    Ok(subject)
+pub(super) fn find_version<'s>(
+    key: &ObjectKey,
+    spec: &'s ModelSpec,
+    version: &str,
+) -> Result<&'s ModelVersion> {
+    let missing = || not_found(format!("{:?} has no version or alias {version:?}.", key.name));
+    spec.find(version).ok_or_else(missing)
 }
 
-pub(super) fn page(view: View<'_>) -> Result {
-    let subject = subject(view)?;
+pub(super) fn page(view: View<'_>, kind: &str) -> Result {
+    let subject = Subject::for_reading(kind, view.caller, view.query)?;
     let key = subject.key();
     let object = subject.object(view.state)?;
     let (spec, copies) = read(&key, object)?;
 
     let shown = match view.query.get("version") {
-        Some(version) => Some(spec.find(version).ok_or_else(|| {
-            not_found(format!("The model {} has no version or alias {version}.", key.name))
-        })?),
+        Some(version) => Some(find_version(&key, &spec, version)?),
         None => spec.versions.last(),
     };
     let mut details = Value::Null;
@@ -93,11 +89,16 @@ pub(super) fn page(view: View<'_>) -> Result {
         details = summary(&spec, &copies, version);
         details["digest"] = version.digest.as_str().into();
         details["files"] = version.files.into();
-        details["copy"] = json!(copies.copies.get(&version.digest));
         details["origin"] = json!(version.origin);
         details["job"] = json!(version.origin.job.as_ref().and_then(|job| job_link(view, job)));
         details["run"] = json!(version.origin.run.as_ref().and_then(|run| run_link(view, run)));
-        details["services"] = services(view, &subject, &spec, version)?;
+        if kind == "DataSet" {
+            let status: DataSetStatus = status_of(&key, object)?;
+            details["copies"] = json!(status.nodes.get(&version.digest));
+        } else {
+            details["copies"] = json!(Vec::from_iter(copies.copies.get(&version.digest)));
+            details["services"] = services(view, &subject, &spec, version)?;
+        }
     }
 
     let entries: Vec<Entry> = spec.versions.iter().map(|it| record(&spec, it).into()).collect();
@@ -110,8 +111,9 @@ pub(super) fn page(view: View<'_>) -> Result {
         filters_children: false,
     };
     Ok(json!({
-        "model": row(&key, object),
+        "model": row(kind, &key, object),
         "version": details,
+        "seesFiles": files::require_access(view.caller, &subject.namespace).is_ok(),
         "table": table.render(|record| Some(summary(&spec, &copies, spec.find(&record.id)?))),
     }))
 }

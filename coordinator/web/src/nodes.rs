@@ -174,7 +174,7 @@ pub(super) fn node_page(view: View<'_>) -> Result {
     let name = view.text("name");
     require(view.caller, "get", name)?;
     let found = view.state.node_id(name).and_then(|id| Some((id, view.state.node(id)?)));
-    let (id, node) = found.ok_or_else(|| not_found(format!("There is no node {name}.")))?;
+    let (id, node) = found.ok_or_else(|| not_found(format!("Node {name:?} was not found.")))?;
     let readings = readings(view, id, usize::MAX);
     let row = row(view, id, node);
     let records = view.utilization.records();

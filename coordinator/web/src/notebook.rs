@@ -1,27 +1,26 @@
-//! The list of notebooks, the page of one, and the form that creates one.
+//! The list of notebooks, the page of one, and the links that open one.
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
-use muster_apiserver::{Caller, Reader, RestContext, audit, has_only_amd_gpus};
+use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
 use muster_gateway::NotebookLinks;
-use muster_kinds::notebooks::{
-    NotebookPhase, NotebookRequest, NotebookStatus, STOPPED_ANNOTATION, is_stopped,
-};
+use muster_kinds::notebooks::{NotebookPhase, NotebookStatus, STOPPED_ANNOTATION, is_stopped};
+use muster_kinds::tensorboards::ROUTE_PREFIX;
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::{GpuVendor, ObjectKey};
+use muster_model::ObjectKey;
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, not_found};
 use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
-use super::{jobs, log, submit};
+use super::{jobs, log, tensorboards};
 
 /// The response header with the loopback port at which the browser reaches notebooks. Must match
 /// `notebook.js`.
 const PORT_HEADER: &str = "muster-notebook-port";
 
-fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
+pub(super) fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
     let replica = view.state.service_replicas(&notebook.uid).last()?;
     Some(replica.job).filter(|job| Reader::Caller(view.caller).may_list(job))
 }
@@ -78,23 +77,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     }))
 }
 
-/// Creates a notebook from the form. Responds as [`submit::submit`] does.
-pub(super) async fn create(
-    context: &RestContext,
-    caller: &Caller,
-    query: &Query,
-    body: &[u8],
-) -> Result {
-    let request: NotebookRequest =
-        serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
-    let is_amd = context.driver.read_applied(has_only_amd_gpus);
-    let vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
-    let default = caller.default_namespace();
-    let manifest = request.manifest(query.get("namespace").unwrap_or(default.as_str()), vendor);
-    submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
-}
-
-/// Returns a single-use link to a notebook, without its port.
+/// Returns a single-use link to a notebook or a TensorBoard, without its port.
 pub(super) async fn link(
     context: &RestContext,
     links: &NotebookLinks,
@@ -103,11 +86,12 @@ pub(super) async fn link(
 ) -> Result {
     let subject = Subject::from_query(query)?;
     let namespace = subject.namespace.as_str();
-    let name = subject.name.as_str();
-    audit::object("notebooks", namespace, name);
+    let prefix = if subject.kind() == tensorboards::KIND { ROUTE_PREFIX } else { "" };
+    let name = format!("{prefix}{}", subject.name);
+    audit::object(subject.resource.info().plural, namespace, &subject.name);
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let link =
-        links.create(&state, caller, namespace, name).map_err(|status| match status.code() {
+        links.create(&state, caller, namespace, &name).map_err(|status| match status.code() {
             tonic::Code::NotFound => subject.missing(),
             _ => ApiStatus::new(StatusReason::Forbidden, status.message()),
         })?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext, require_own_account};
-use muster_folders::outputs::{self, JobNodes, Rivals, Row};
+use muster_folders::outputs::{self, JobNodes, Listing, Rivals, Row};
 use muster_model::AccessRole;
 use muster_state::Job;
 use serde_json::json;
@@ -17,7 +17,7 @@ use super::subject::{Result, Subject, not_found};
 /// The page shows this many files, and only the totals of a longer listing.
 const MAX_FILES_SHOWN: usize = 100;
 /// Limits the listings that are in memory at the same time.
-static LISTINGS: Semaphore = Semaphore::const_new(2);
+pub(super) static LISTINGS: Semaphore = Semaphore::const_new(2);
 
 /// Applies the rule of `muster cp`.
 pub(super) fn require_access(caller: &Caller, job: &Job) -> Result<()> {
@@ -87,12 +87,17 @@ pub(super) async fn open(
         Some(path) => nodes.list_path(path).await.map_err(failure)?,
         None => nodes.list().await,
     };
-    listing.require_complete().map_err(failure)?;
+    let name = path.and_then(Path::file_name).unwrap_or("outputs".as_ref());
+    respond(listing, Path::new(name))
+}
+
+/// Serves the one file of a listing, or else an archive with a directory of this name.
+pub(super) fn respond(listing: Listing, name: &Path) -> Result<HttpResponse> {
+    listing.require_complete().map_err(|error| not_found(error.to_string()))?;
 
     // The length is left out, because the file may grow before it is read.
-    if path.is_some() && listing.is_single_file() {
+    if listing.is_single_file() {
         return Ok(attachment("application/octet-stream", listing.into_content()));
     }
-    let name = path.and_then(Path::file_name).unwrap_or("outputs".as_ref());
     Ok(attachment("application/x-tar", listing.into_archive(name.into(), Rivals::Keep)))
 }

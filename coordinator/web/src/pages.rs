@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, truncate_text};
 use super::{
-    experiment, job, jobs, lineage, models, nodes, notebook, pipelines, results, run, service,
-    usage,
+    experiment, job, jobs, lineage, members, models, nodes, notebook, notebook_form, pipelines,
+    results, run, service, tensorboards, usage, volumes,
 };
 
 impl<'v> View<'v> {
@@ -56,16 +56,32 @@ impl<'v> View<'v> {
                 run.require(self.caller, "get")?;
                 lineage::page(self, &run)
             }
-            "models" => Ok(models::list(self)),
-            "model" => models::page(self),
+            "models" => Ok(models::list(self, "Model")),
+            "model" => models::page(self, "Model"),
+            "datasets" => Ok(models::list(self, "DataSet")),
+            "dataset" => models::page(self, "DataSet"),
+            "volumes" => Ok(volumes::list(self)),
+            "volume" => volumes::page(self),
+            "tensorboards" => Ok(tensorboards::list(self)),
+            "tensorboard" => tensorboards::page(self, &self.subject()?),
+            "members" => Ok(members::list(self)),
             "services" => Ok(service::list(self)),
             "service" => service::page(self, &self.subject()?),
-            "notebooks" => Ok(notebook::list(self)),
+            "notebooks" => Ok(self.notebooks()),
             "notebook" => notebook::page(self, &self.subject()?),
             "submit" | "diff" => Ok(json!({})),
             "editor" => Ok(json!({})),
             _ => Err(not_found("There is no such page. The link may be incomplete.")),
         }
+    }
+
+    fn notebooks(self) -> Value {
+        let choices = self.namespace_to_submit_to().map(|own| {
+            notebook_form::choices(self, self.query.get("namespace").unwrap_or(own.as_str()))
+        });
+        let mut page = notebook::list(self);
+        page["choices"] = json!(choices);
+        page
     }
 
     fn subject(self) -> Result<Subject> {

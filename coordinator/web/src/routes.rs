@@ -21,8 +21,8 @@ use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
 use super::{
-    actions, artifact, comparison, editor, log, notebook, outputs, pipelines, points, remote,
-    sign_in, site, submit,
+    actions, artifact, comparison, editor, files, log, notebook, notebook_form, outputs, pipelines,
+    points, remote, sign_in, site, submit,
 };
 
 /// Returns whether a request is for the page, its files or its calls.
@@ -51,8 +51,9 @@ pub fn is_call_path(path: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct WebService {
     pub context: RestContext,
-    /// Holds the code of runs.
+    /// Holds the code of runs, and the files of models.
     pub folders: muster_folders::Store,
+    pub read_data_set: files::DataSetReader,
     pub browsers: Arc<BrowserGuard>,
     pub streams: Arc<WebStreams>,
     pub notebook_links: NotebookLinks,
@@ -124,6 +125,8 @@ impl WebService {
             Call::Points => return points::open(context, &caller, &query).await,
             Call::Artifact => return artifact::open(context, &caller, &query).await,
             Call::Download => return outputs::open(context, &caller, &query).await,
+            Call::File => return files::open(self, &caller, &query).await,
+            Call::Files => files::list(self, &caller, &query).await,
             Call::Outputs => outputs::list(context, &caller, &query).await,
             Call::Diff => comparison::of_jobs(context, self.folders.clone(), caller, &query).await,
             Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
@@ -131,7 +134,7 @@ impl WebService {
             Call::Draft => editor::open(context, &caller, &query).await,
             Call::Components => editor::components(context, &caller, &query).await,
             Call::Editor => editor::perform(context, &caller, &query, &bytes).await,
-            Call::Notebook => notebook::create(context, &caller, &query, &bytes).await,
+            Call::Notebook => notebook_form::create(context, &caller, &query, &bytes).await,
             Call::Open => notebook::link(context, &self.notebook_links, &caller, &query).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,

@@ -6,7 +6,7 @@ use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
-use muster_model::{ObjectKey, Uid};
+use muster_model::{GangPhase, ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
 use muster_state::{Job, Object, Owned};
 use serde::Deserialize;
@@ -78,7 +78,6 @@ fn render_row(
         "ended": if phase.is_final() { timestamp(&status.completion_time) } else { None },
         "phase": phase,
         "detail": summarize_error(&status.error),
-        "warnings": status.warnings,
         "metrics": status.metrics,
         "retries": spec.retries,
         "verbs": Subject::new("PipelineRun", &key.namespace, &key.name).ok()?.verbs(view.caller),
@@ -160,6 +159,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let task_rows = view.rows(&tasks, |task| Some(task_row(view, &origins, task)));
     Ok(json!({
         "run": row(view, &key, object),
+        "warnings": run.warnings(view.state),
+        "queued": queued_steps(view, &run),
         "uploaded": uploaded_pipeline(view, &run.spec),
         "schedule": view.owner(Owned::Object(key.clone())).map(|owner| owner.reference()),
         "parameters": parameters_of(&pipeline, &run.spec.parameters),
@@ -176,6 +177,22 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "others": others.collect::<Vec<_>>(),
         "comparison": side_by_side(view, subject)?,
     }))
+}
+
+/// Returns the first steps whose jobs wait in the queue.
+fn queued_steps(view: View<'_>, run: &RunProgress) -> Vec<Value> {
+    const MAX_SHOWN: usize = 3;
+
+    let queued = run.progress.tasks.iter().filter_map(|task| {
+        let job = job_of(view, task).filter(|job| Reader::Caller(view.caller).may_list(job))?;
+        if view.state.gang(job.id)?.phase != GangPhase::Waiting {
+            return None;
+        }
+        // A job has no reason until the scheduler has looked at it.
+        view.leader.waits.get(job.id)?;
+        Some(json!({"label": task_label(task), "job": jobs::row(view, job.id)?}))
+    });
+    queued.take(MAX_SHOWN).collect()
 }
 
 /// Returns the uploaded pipeline that a run or schedule refers to, if the user may see it.

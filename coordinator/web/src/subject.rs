@@ -23,7 +23,7 @@ pub(super) fn resource(kind: &str) -> Option<Resource> {
 /// Returns whether a resource has a page. Calls are limited to these, so that no page can read
 /// Secrets or change roles.
 pub(super) fn has_page(resource: Resource) -> bool {
-    const KINDS: [&str; 7] = [
+    const KINDS: [&str; 8] = [
         "Experiment",
         "Trial",
         "PipelineRun",
@@ -31,6 +31,7 @@ pub(super) fn has_page(resource: Resource) -> bool {
         "RecurringRun",
         "InferenceService",
         "Notebook",
+        "Tensorboard",
     ];
     resource.is_job() || KINDS.contains(&resource.info().kind)
 }
@@ -67,6 +68,20 @@ impl Subject {
                 .map_err(|_| not_found(format!("There is no namespace {namespace:?}.")))?,
             name: name.to_owned(),
         })
+    }
+
+    /// Returns the object of a kind that the query names, if the caller may read it. This is for
+    /// the kinds that [`Self::new`] refuses so that no action can change them.
+    pub(super) fn for_reading(kind: &str, caller: &Caller, query: &Query) -> Result<Self> {
+        let namespace = query.get("namespace").unwrap_or_default();
+        let subject = Self {
+            resource: resource(kind).ok_or_else(ApiStatus::no_such_resource)?,
+            namespace: Namespace::new(namespace)
+                .map_err(|_| not_found(format!("There is no namespace {namespace:?}.")))?,
+            name: query.get("name").unwrap_or_default().to_owned(),
+        };
+        subject.require(caller, "get")?;
+        Ok(subject)
     }
 
     /// Returns `None` if the object's kind has no page.
@@ -136,9 +151,6 @@ impl Subject {
 
     pub(super) fn missing(&self) -> ApiStatus {
         let Self { name, namespace, .. } = self;
-        not_found(format!(
-            "{} {name} was deleted, or never was in namespace {namespace}.",
-            self.kind()
-        ))
+        not_found(format!("{} {name:?} was not found in namespace \"{namespace}\".", self.kind()))
     }
 }

@@ -61,7 +61,7 @@ export function signInPage() {
   if (!loading && !needsSession()) return null;
 
   loading ??= loadSignIn();
-  const failure = heading('The sign-in cannot be loaded', 'Reload this page to try again.');
+  const failure = heading('Loading error', 'Reload this page to try again.');
   return html`<main tabindex="-1">${hasLoadFailed ? failure : null}</main>`;
 }
 
@@ -77,7 +77,7 @@ function askToSignOut(name) {
   if (!drafts.length) return signOut([]);
   askToConfirm({
     title: 'Sign out and discard your drafts?',
-    text: 'The page Pipelines lists the drafts that you have not saved.',
+    text: 'Your unsaved drafts are listed on the Pipelines page.',
     label: 'Discard and sign out',
     act: () => signOut(drafts),
   });

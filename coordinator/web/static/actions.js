@@ -30,7 +30,7 @@ export async function perform(action, object, options) {
     await call('action', { action, kind, namespace, name, uid, ...options }, { method: 'POST' });
     if (action === 'delete' && `#${route().path}` === pageOf(object)) location.hash = '#/';
   } catch (error) {
-    showError(`Changing ${name} has failed`, error);
+    showError(`Cannot ${action === 'delete' ? 'delete' : 'update'} "${name}"`, error);
   }
 }
 
@@ -41,7 +41,7 @@ export async function perform(action, object, options) {
 export function button(label, object, { loss, findLoss, ...options } = {}) {
   const act = () => perform(label.toLowerCase(), object, options);
   const ask = async () => {
-    const question = { title: `${label} ${object.name}?`, text: loss, label, act };
+    const question = { title: `${label} "${object.name}"?`, text: loss, label, act };
     askToConfirm(question);
     if (!findLoss) return;
     question.text = `${loss} ${await findLoss(object)}`.trim();
@@ -57,21 +57,21 @@ export const deleteButton = (object, loss, findLoss) =>
 
 /** Names the files that only the nodes of a job have. */
 async function lostOutputs({ kind, namespace, name }) {
-  const unknown = 'Any files that it wrote on its nodes are deleted too.';
+  const unknown = 'Any output files on its nodes are deleted too.';
   try {
     const { count, summary, missing, warnings } = await (
       await call('outputs', { kind, namespace, name })
     ).json();
     const isPartial = missing || warnings.length;
     if (!count) return isPartial ? unknown : '';
-    const more = isPartial ? ', and any on nodes that do not answer' : '';
-    return `The files that it wrote are deleted too: ${summary}${more}.`;
+    const more = isPartial ? ', and any on unreachable nodes' : '';
+    return `Its output files are deleted too: ${summary}${more}.`;
   } catch {
     return unknown;
   }
 }
 
-export const againButton = (object, label = 'Submit again') =>
+export const againButton = (object, label = 'Clone') =>
   object.verbs.includes('create')
     ? html`<a class="button" href=${submitAgain(object)}>${label}</a>`
     : null;

@@ -35,6 +35,13 @@ const PAGES = {
   service: ['service.js'],
   notebooks: ['notebook.js'],
   notebook: ['notebook.js'],
+  tensorboards: ['tensorboards.js'],
+  tensorboard: ['tensorboards.js'],
+  volumes: ['volumes.js'],
+  volume: ['volumes.js'],
+  datasets: ['models.js', 'lineage.css'],
+  dataset: ['models.js', 'lineage.css'],
+  members: ['members.js'],
   editor: ['editor.js', 'graph.css', 'editor.css'],
   submit: ['submit.js'],
 };
@@ -56,18 +63,18 @@ function page(view) {
   const { module, hasFailed } = loadPage(name);
   if (!hasFailed) return module?.[name](view);
   const reload = html`<button @click=${() => location.reload()}>Reload</button>`;
-  return heading('This page cannot be loaded', 'One of its files did not arrive.', reload);
+  return heading('Loading error', 'A file of this page could not be loaded.', reload);
 }
 
 function content() {
   const { state, message, view } = connection;
-  if (state === 'refused') return heading('You are not logged in', sentence(message));
+  if (state === 'refused') return heading('Login required', sentence(message));
   if (!view) return null;
   if (!view.problem) return page(view);
-  const titles = { 403: 'You may not see this', 500: 'This cannot be shown' };
+  const titles = { 403: 'Access denied', 500: 'Server error' };
   return [
-    heading(titles[view.problem.code] ?? 'This is not here', view.problem.message),
-    html`<p><a href="#/">Back to the cluster</a></p>`,
+    heading(titles[view.problem.code] ?? 'Not found', view.problem.message),
+    html`<p><a href="#/">Back to overview</a></p>`,
   ];
 }
 
@@ -77,8 +84,8 @@ function draw() {
   const { state, message, view } = connection;
   user = view?.user ?? user;
   const banner = html`<p class="banner">
-    <span role="alert">${message}. Trying again.</span>
-    ${view && `This is how it was ${age(view.now)} ago.`}
+    <span role="alert">${message}. Reconnecting…</span>
+    ${view && `Last updated ${age(view.now)} ago.`}
   </p>`;
   const frame = html`<header>
       <a class="brand" href="#/"><b>muster</b></a>

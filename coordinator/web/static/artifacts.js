@@ -56,15 +56,15 @@ function sandboxedFrame(text, title) {
 }
 
 async function content(answer, artifact, signal) {
-  if (isArchive(answer)) return note('This is a folder. Download it as a tar archive.');
-  const [size, reader, chunks] = [sizeOf(answer), answer.body.getReader(), []];
+  if (isArchive(answer)) return note('This is a directory. Download it as a tar archive.');
+  const [size, reader, chunks] = [artifact.size ?? sizeOf(answer), answer.body.getReader(), []];
   if (!size) return note('This file is empty.');
   const start = (await readUpTo(reader, chunks, MAX_TEXT_BYTES)).slice(0, MAX_TEXT_BYTES);
   const magic = String.fromCharCode(...new Uint8Array(await start.slice(0, 12).arrayBuffer()));
   const type = Object.keys(IMAGE_TYPES).find((type) => IMAGE_TYPES[type].test(magic));
   if (type || artifact.type === 'HTML') {
     if (size > MAX_DOCUMENT_BYTES)
-      return note(`This file has ${bytes(size)}. Download it to see it.`);
+      return note(`This file is too large to preview (${bytes(size)}). Download it instead.`);
     const whole = await readUpTo(reader, chunks, size);
     if (!type) return sandboxedFrame(await whole.text(), artifact.output);
     const url = URL.createObjectURL(new Blob([whole], { type }));
@@ -80,14 +80,14 @@ async function content(answer, artifact, signal) {
     ${size > start.size ? html`<small>The first ${bytes(start.size)} of ${bytes(size)}.</small>` : null}`;
 }
 
-async function show(key, query, artifact) {
+async function show(key, query, artifact, name = 'artifact') {
   const view = { content: note('Loading…'), stop: new AbortController() };
   const request = new AbortController();
   views.set(key, view);
   redraw();
   try {
     const signal = AbortSignal.any([view.stop.signal, request.signal]);
-    const answer = await call('artifact', query, { signal });
+    const answer = await call(name, query, { signal });
     view.content = await content(answer, artifact, view.stop.signal);
   } catch (error) {
     view.content = html`<p class="phase Failed">${printable(error.message)}</p>`;
@@ -95,6 +95,17 @@ async function show(key, query, artifact) {
   // The rest of a large file is not needed.
   request.abort();
   redraw();
+}
+
+/**
+ * Shows a file of a volume, a model or a data set. It is loaded again when `key` changes.
+ * @param {number} key
+ * @param {Record<string, any>} query
+ * @param {{output: string, size: number}} file
+ */
+export function filePreview(key, query, file) {
+  if (!views.has(key)) show(key, query, file, 'file');
+  return html`<div class="artifact">${views.get(key).content}</div>`;
 }
 
 function fileName({ uri, output, type }, answer) {

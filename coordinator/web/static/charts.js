@@ -53,7 +53,7 @@ export function history({ points, records, started, objective }, width) {
   );
   const dot = ({ number, result }) =>
     svg`<circle cx=${x(number)} cy=${results.y(result)} r="3"><title>Trial ${number}: ${result}</title></circle>`;
-  return chart('The result of each trial, and the best until then', width, [
+  return chart('The result of each trial, and the best so far', width, [
     axis(LEFT, objective.metric, results),
     svg`<path class="best" d="${steps.join('')}H${x(started)}" />`,
     points.map(dot),

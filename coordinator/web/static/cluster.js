@@ -15,7 +15,7 @@ import {
   usedOf,
   quantity,
 } from './format.js';
-import { NAMESPACE_COLUMN, USER_COLUMN, jobTable, pager, table } from './lists.js';
+import { NAMESPACE_COLUMN, USER_COLUMN, actionsColumn, jobTable, pager, table } from './lists.js';
 import { legend } from './plot.js';
 import { pageOf } from './route.js';
 
@@ -99,14 +99,12 @@ export function outlook({ position, ahead, start }) {
 }
 
 function waitingList(rows, totals, buttons) {
-  const needs = (job) => (job.gpus ? count(job.gpus, 'GPU') : count(job.ranks, 'rank'));
-  const actions = (job) =>
-    buttons?.(job)?.some(Boolean) ? html`<div class="actions">${buttons(job)}</div>` : null;
+  const needs = (job) => (job.gpus ? count(job.gpus, 'GPU') : count(job.ranks, 'replica'));
   const columns = [
-    { title: 'No.', cell: (job) => job.position, look: 'number' },
+    { title: 'Position', cell: (job) => job.position, look: 'number' },
     { title: 'Job', cell: (job) => link(job) },
-    { title: 'Needs', cell: needs, look: 'wide' },
-    { title: 'Waiting for', cell: (job) => age(job.since), look: 'number wide' },
+    { title: 'Requests', cell: needs, look: 'wide' },
+    { title: 'Time in queue', cell: (job) => age(job.since), look: 'number wide' },
     {
       title: 'Starts within',
       cell: (job) => job.start && timeLeft(job.start),
@@ -116,8 +114,8 @@ function waitingList(rows, totals, buttons) {
     { title: 'Priority', cell: (job) => job.priority || null, look: 'number wide' },
     USER_COLUMN,
     NAMESPACE_COLUMN,
-    { title: 'Why', cell: (job) => whyItWaits(job, totals), look: 'long soft' },
-    { title: 'Actions', cell: actions },
+    { title: 'Reason', cell: (job) => whyItWaits(job, totals), look: 'long soft' },
+    actionsColumn(buttons),
   ];
   return table(columns, rows);
 }
@@ -140,30 +138,28 @@ export function nodeHealth({ nodes, unreachable, cordoned }) {
 
 export function cluster(view) {
   const { totals, busy, bars, allWaiting, waiting, running, suspended, ended, user } = view;
-  const use = totals.gpus
-    ? `${totals.used} of ${count(totals.gpus, 'GPU')} reserved`
-    : count(running.total, 'job runs', 'jobs run');
-  const waits = allWaiting ? count(allWaiting, 'job waits', 'jobs wait') : 'nobody waits';
+  const note = `${running.total} running, ${allWaiting} queued`;
+  const reserved = totals.gpus ? `, ${totals.used} of ${count(totals.gpus, 'GPU')} reserved` : '';
   const health = html`<span class=${totals.unreachable ? 'phase Unreachable' : ''}
     >${nodeHealth(totals)}.</span
   >`;
   const isEmpty = [waiting, running, suspended, ended].every((list) => !list.total);
   return [
-    heading(`${use}, ${waits}`, [
+    heading({ name: 'Overview', note: note + reserved }, [
       user.seesNodes ? html`<a href="#/nodes">${health}</a>` : health,
-      busy === null ? null : ` The GPUs are ${busy} % busy on average.`,
+      busy === null ? null : ` Average GPU utilization is ${busy} %.`,
     ]),
-    section('Who has the GPUs', totals.gpus, () => [
+    section('GPU allocation', totals.gpus, () => [
       html`<div class="nodes ${bars.length > 24 ? 'dense' : ''}">${bars.map(node)}</div>`,
       barLegend(bars),
     ]),
-    section('What waits, and why', waiting.total, () => [
+    section('Queued', waiting.total, () => [
       waitingList(waiting.rows.slice(0, FIRST_IN_QUEUE), totals),
       more(waiting.total, FIRST_IN_QUEUE, '#/queue'),
     ]),
-    jobSection('What runs', running, 'running'),
+    jobSection('Running', running, 'running'),
     jobSection('Suspended', suspended, 'suspended'),
-    jobSection('Ended', ended, 'ended'),
+    jobSection('Finished', ended, 'ended'),
     section(
       'No jobs yet',
       isEmpty && user.submitsTo,
@@ -200,25 +196,25 @@ const QUEUE_COLUMNS = [
   { title: 'Cohort', cell: (one) => one.cohort, look: 'wide' },
   { title: 'Share', cell: (one) => (one.cohort ? rounded(one.share) : null), look: 'number wide' },
   { title: 'Running', cell: (one) => one.running, look: 'number wide' },
-  { title: 'Waiting', cell: (one) => one.waiting, look: 'number amount' },
+  { title: 'Queued', cell: (one) => one.waiting, look: 'number amount' },
   { title: 'In use', cell: queueUse },
   { title: 'Problem', cell: (one) => sentence(one.problem || null), look: 'wraps' },
 ];
 
 const SHARE_COLUMNS = [
   { title: 'User', cell: (one) => one.user },
-  { title: 'GPUs now', cell: (one) => one.gpus || null, look: 'number amount' },
+  { title: 'GPUs in use', cell: (one) => one.gpus || null, look: 'number amount' },
   { title: 'Share of recent usage', cell: (one) => meter(one.percent, 100), look: 'long' },
 ];
 
 export function queue({ totals, allWaiting, waiting, quotas, queues, shares }) {
   const hidden = allWaiting - waiting.total;
-  const answer = allWaiting ? count(allWaiting, 'job waits', 'jobs wait') : 'Nobody waits';
+  const note = `${allWaiting} queued${hidden ? `, ${hidden} from other teams` : ''}`;
   const order = `${queues.length ? 'In each queue, higher' : 'Higher'} priorities go first,`;
   return [
     heading(
-      hidden ? `${answer}, ${hidden} of other teams` : answer,
-      `${freeGpus(totals)} ${order} then the users who have used the least lately.`,
+      { name: 'Queue', note },
+      `${freeGpus(totals)} ${order} then the users with the lowest recent usage.`,
     ),
     waitingList(waiting.rows, totals, jobButtons),
     pager(waiting),

@@ -53,7 +53,7 @@ export function differences(compared, { overall = [], hasSections = false }) {
 export function comparison(compared) {
   const { runs, plots } = compared;
   const overall = [
-    { name: 'State', values: runs.map((run) => phase(run.phase)) },
+    { name: 'Status', values: runs.map((run) => phase(run.phase)) },
     { name: 'Duration', values: runs.map(took) },
   ];
   return [

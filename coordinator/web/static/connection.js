@@ -45,7 +45,7 @@ export async function call(name, query, { bearer = localStorage.session, ...opti
   const url = `/web/${name}?${new URLSearchParams(query)}`;
   const headers = { authorization: `Bearer ${bearer}` };
   const answer = await fetch(url, { ...options, headers, credentials: 'omit' }).catch(() => {
-    throw new Error('Muster does not answer');
+    throw new Error('Muster is not responding');
   });
   if (answer.ok) return answer;
   const { message } = await answer.json().catch(() => ({ message: answer.statusText }));
@@ -99,7 +99,7 @@ export async function follow(query) {
       if (signal.aborted) return;
       if ([401, 403].includes(error.status)) return set('refused', error.message);
       pause = connection.state === 'lost' ? Math.min(pause + 250, 3000) : 250;
-      set('lost', error.status ? error.message : 'Muster does not answer');
+      set('lost', error.status ? error.message : 'Muster is not responding');
     }
     await new Promise((resolve) => setTimeout(resolve, pause));
   }

@@ -147,10 +147,10 @@ export async function saveCsv(sources, names, span) {
       gaps.push(...JSON.parse(list.slice(1)));
     }
   } catch (error) {
-    showError('The points were not saved', error);
+    showError('Cannot download the CSV file', error);
     return;
   }
   const name = sources.length === 1 ? `${sources[0].job.name}-curves.csv` : 'curves.csv';
   saveBlob(new Blob(parts, { type: 'text/csv' }), name);
-  if (gaps.length) showError('The file lacks some points', new Error(printable(gaps.join(' '))));
+  if (gaps.length) showError('Incomplete CSV file', new Error(printable(gaps.join(' '))));
 }

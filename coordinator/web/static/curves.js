@@ -112,8 +112,8 @@ function displayControls() {
   const setSmoothing = (/** @type {InputEvent} */ { target }) =>
     change(settings, { smoothing: target.valueAsNumber });
   return html`<label
-      ><input type="checkbox" .checked=${settings.isLogarithmic} @change=${setScale} />
-      Logarithmic</label
+      ><input type="checkbox" .checked=${settings.isLogarithmic} @change=${setScale} /> Log
+      scale</label
     >
     <label
       >Smoothing <input type="range" max="95" .value=${settings.smoothing} @input=${setSmoothing}
@@ -157,7 +157,9 @@ function chartsOf(sources, names, axis) {
 
   const charts = [...groups].map(([title, group]) => {
     const hasLegend = group.length > 1;
-    const drawn = group.flatMap((name) => sources.map((source, index) => ({ name, source, index })));
+    const drawn = group.flatMap((name) =>
+      sources.map((source, index) => ({ name, source, index })),
+    );
     const lines = drawn.map(({ name, index }) => fetched[index].curves.get(name) ?? []);
     const series = drawn.map(({ name, source, index }, place) => {
       const label = hasLegend ? name : source.name;
@@ -201,8 +203,8 @@ function filterBox() {
   return html`<input
     type="search"
     name="curves"
-    aria-label="Filter the curves"
-    placeholder="Filter the curves"
+    aria-label="Filter curves"
+    placeholder="Filter curves"
     .value=${choice.filter}
     @input=${setFilter}
   />`;
@@ -261,6 +263,6 @@ export function overlaidCurves(summaries, { first, controls } = {}) {
     </div>
     ${gaps.size ? html`<p class="notice Waiting">${[...gaps].slice(0, 3).join(' ')}</p>` : null}
     ${sources.length > 1 ? legend(entries) : null}
-    ${names.length || values ? lineCharts(charts) : html`<p class="lead">No name matches.</p>`}
-    ${values} ${moreButton(matching.length - names.length, omitted)}`;
+    ${names.length || values ? lineCharts(charts) : html`<p class="lead">No matches.</p>`} ${values}
+    ${moreButton(matching.length - names.length, omitted)}`;
 }

@@ -46,17 +46,17 @@ function code({ from, to, files }) {
         </details>`
       : html`<p class="lead"><code>${path}</code> was ${change} (${reason})</p>`,
   );
-  return section(`Code, from ${from} to ${to}`, true, () =>
+  return section(`Code changes from "${from}" to "${to}"`, true, () =>
     files.length ? shownFiles : html`<p class="lead">The recorded code is the same.</p>`,
   );
 }
 
 export function diff() {
   const uids = listed('with').join(',');
-  if (listed('with').length < 2) return heading('Nothing to compare', 'Choose two or more jobs.');
+  if (listed('with').length < 2) return heading('Comparison', 'Select two or more jobs.');
   if (shown?.uids !== uids) load(uids);
-  if (shown?.problem) return heading('These runs cannot be compared', sentence(shown.problem));
-  if (!shown?.compared) return heading('Comparing…');
+  if (shown?.problem) return heading('Comparison', sentence(shown.problem));
+  if (!shown?.compared) return heading('Comparison', 'Loading…');
 
   const { compared } = shown;
   const actions = html`<a class="button" href="#/jobs?${new URLSearchParams({ with: uids })}"
@@ -65,7 +65,7 @@ export function diff() {
     <button @click=${() => load(uids)}>Refresh</button>`;
   const names = compared.runs.map((/** @type {{name: string}} */ run) => run.name);
   return [
-    heading(names.join(' and '), null, actions),
+    heading({ name: 'Comparison', note: names.join(', ') }, null, actions),
     html`<div class="compared">${differences(compared, { hasSections: true })}</div>`,
     compared.code.map(code),
   ];

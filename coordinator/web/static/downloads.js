@@ -50,8 +50,8 @@ async function save(key, download) {
     download.onSaved?.();
   } catch (error) {
     const isRefusal = error instanceof Error && 'status' in error;
-    const broken = new Error('It could not be read to its end. Is its storage reachable?');
-    showError(`${download.title} was not saved`, isRefusal ? error : broken);
+    const broken = new Error('The download was interrupted. Is its storage reachable?');
+    showError(`Cannot download "${download.title}"`, isRefusal ? error : broken);
   }
   progress.delete(key);
   redraw();

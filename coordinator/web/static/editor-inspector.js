@@ -2,6 +2,8 @@
 import { html } from './vendor/lit-html.js';
 import { printable, redraw } from './connection.js';
 import * as edits from './editor-document.js';
+import { LIST_SETTINGS } from './editor-environment.js';
+import { commandOf, filesOf, readFiles, readScript, withFiles } from './editor-files.js';
 import * as programs from './editor-programs.js';
 import { sentence } from './format.js';
 import { at, parseExactly, textOf, withValue } from './json-tree.js';
@@ -15,6 +17,7 @@ import { chooseFiles } from './upload.js';
  * @typedef {import('./editor-document.js').Port} Port
  * @typedef {import('./editor-programs.js').Setting} Setting
  * @typedef {import('./editor-programs.js').Side} Side
+ * @typedef {import('./editor-files.js').StepFile} StepFile
  * @typedef {Event & {target: any}} FieldEvent
  *
  * @typedef {object} TextField
@@ -203,7 +206,7 @@ function sourcesOf(session, step, input) {
     defaultValue == null
       ? isOptional
         ? 'Not set'
-        : 'Choose…'
+        : 'Select…'
       : `Default: ${textOf(defaultValue)}`;
   /** @type {Map<string, {text: string, source?: any}>} */
   const sources = new Map([['', { text: printable(unset).slice(0, 60) }]]);
@@ -316,7 +319,7 @@ function portSection(session, step, side, builtIn) {
     if (![...step.inputs, ...step.outputs].some((port) => port.name === name)) {
       return declare(name, type);
     }
-    session.say(`This step already has an input or an output with the name ${name}.`);
+    session.say(`This step already has an input or an output named "${name}".`);
     return false;
   };
   /** @param {Port} port */
@@ -386,7 +389,7 @@ function orderSection(session, step) {
         @focus=${expand}
         @pointerdown=${expand}
       >
-        <option value="">Choose a step…</option>
+        <option value="">Select a step…</option>
         ${shownOptions(
           'after',
           '',
@@ -445,9 +448,21 @@ function settingsSection(session, { path, task }) {
     <div class="settings-grid">${programs.SETTINGS.map((one) => settingField(session, one))}</div>
     <label class="check">
       <input type="checkbox" name="caching" .checked=${enableCache} @change=${setCaching} />
-      Reuse the result of an earlier run
+      Enable caching
     </label>
     ${cacheKey && enableCache ? html`${settingField(session, programs.CACHE_KEY)}<small class="problem warning">${warning}</small>` : null}`;
+}
+
+/**
+ * @param {Draft} original
+ * @param {string} path
+ * @param {(files: StepFile[]) => StepFile[]} change
+ */
+function changeFiles(original, path, change) {
+  return changeStep(original, path, (draft, places) => {
+    const place = [...places.executor, 'container', 'command'];
+    return withValue(draft, place, commandOf(change(filesOf(at(draft, ...place)))));
+  });
 }
 
 /**
@@ -455,24 +470,88 @@ function settingsSection(session, { path, task }) {
  * @param {string} path
  * @param {string[]} command
  */
-function scriptFile(session, path, command) {
-  /** @param {File[]} files */
-  const replace = async ([file]) => {
-    try {
-      const replaced = await programs.scriptCommand(file);
-      session.change((original) =>
-        changeStep(original, path, (draft, places) =>
-          withValue(draft, [...places.executor, 'container', 'command'], replaced),
-        ),
-      );
-    } catch (error) {
-      session.say(error.message);
-    }
+function fileSection(session, path, command) {
+  /** @param {(files: StepFile[]) => StepFile[]} edit */
+  const change = (edit) => session.change((draft) => changeFiles(draft, path, edit));
+  /** @param {Error} error */
+  const refuse = (error) => session.say(error.message);
+  /** @param {File[]} selected */
+  const add = (selected) =>
+    readFiles(selected).then((added) => change((files) => withFiles(files, added)), refuse);
+  /** @param {StepFile} script */
+  const setScript = (script) =>
+    change(([, ...others]) => [script, ...others.filter((one) => one.path !== script.path)]);
+  const replace = () => chooseFiles('.py', ([file]) => readScript(file).then(setScript, refuse));
+
+  /** @type {(file: StepFile, index: number) => unknown} */
+  const row = (file, index) => {
+    const name = printable(file.path);
+    /** @type {(draft: Draft, text: string) => Draft} */
+    const write = (draft, text) =>
+      changeFiles(draft, path, (files) => withFiles(files, [{ ...file, text }]));
+    const field = { id: `file:${file.path}`, label: `Content of ${name}`, value: file.text, write };
+    const remove = () => change((files) => files.toSpliced(index, 1));
+    return html`<li class="file">
+      <details>
+        <summary><code>${name}</code></summary>
+        ${textField(session, { ...field, isLong: true })}
+      </details>
+      ${index ? removeButton(`Remove ${name}`, remove) : html`<button class="link" @click=${replace}>Replace…</button>`}
+    </li>`;
   };
-  return html`<div class="port-name script">
-    <code>${command[4]}</code>
-    <button @click=${() => chooseFiles('.py', replace)}>Replace file…</button>
-  </div>`;
+  return html`<h3>Files</h3>
+    <ul>
+      ${filesOf(command).map(row)}
+    </ul>
+    <div class="add">
+      <button @click=${() => chooseFiles('', add, { multiple: true })}>Add files…</button>
+      <button @click=${() => chooseFiles('', add, { webkitdirectory: true })}>
+        Add directory…
+      </button>
+    </div>`;
+}
+
+/**
+ * @param {Session} session
+ * @param {string} path
+ * @param {import('./editor-environment.js').ListSetting} setting
+ */
+function listSection(session, path, { id, title, hint, fields, items, add }) {
+  /** @param {Parameters<typeof changeStep>[2]} edit */
+  const change = (edit) => session.change((draft) => changeStep(draft, path, edit));
+  /** @type {(item: import('./editor-environment.js').Item, index: number) => unknown} */
+  const row = ({ name, value }, index) => {
+    const remove = () => change((draft, places) => items(draft, places)[index].remove());
+    return html`<li class="port-name">
+      <span
+        ><code>${printable(textOf(name))}</code> <small>${printable(textOf(value))}</small></span
+      >
+      ${removeButton(`Remove ${name}`, remove)}
+    </li>`;
+  };
+  /** @param {(typeof fields)[number]} field */
+  const input = ({ label, pattern, advice }) =>
+    html`<input
+      aria-label="${title}: ${label}"
+      placeholder=${label}
+      autocomplete="off"
+      ?required=${pattern}
+      pattern=${pattern ?? '.*'}
+      title=${advice ?? ''}
+    />`;
+  /** @param {FieldEvent} event */
+  const submit = (event) => {
+    event.preventDefault();
+    const values = fields.map((_, index) => event.target.elements[index].value);
+    if (change((draft, places) => add(draft, places, values))) event.target.reset();
+  };
+
+  return html`<h3>${title}</h3>
+    <small class="detail">${hint}</small>
+    <ul>
+      ${items(session.draft, edits.placesOf(session.draft, path)).map(row)}
+    </ul>
+    <form class="add" name=${id} @submit=${submit}>${fields.map(input)}<button>Add</button></form>`;
 }
 
 /**
@@ -518,10 +597,11 @@ function stepPanel(session, step) {
     ${note ? html`<small class="detail">${note}</small>` : null} ${unplaced.map(problemText)}
     ${isGenerated ? null : html`<label class="setting"><small>Name</small>${textField(session, name)}</label>`}
     ${builtIn === 'command' ? settingField(session, programs.COMMAND_TEXT) : null}
-    ${builtIn === 'script' ? scriptFile(session, path, container.command) : null}
+    ${builtIn === 'script' ? fileSection(session, path, container.command) : null}
     ${portSection(session, step, 'inputDefinitions', builtIn)}
     ${portSection(session, step, 'outputDefinitions', builtIn)} ${orderSection(session, step)}
-    ${container ? settingsSection(session, step) : null}`;
+    ${container ? settingsSection(session, step) : null}
+    ${container ? LIST_SETTINGS.map((one) => listSection(session, path, one)) : null}`;
 }
 
 /**
@@ -554,7 +634,7 @@ function parameterRow(session, parameter) {
     label: `Value of ${name} in the next run`,
     value,
     // The run that was opened may have set an empty text in place of the default.
-    placeholder: value === '' ? 'empty text' : textOf(definition.defaultValue),
+    placeholder: value === '' ? 'empty string' : textOf(definition.defaultValue),
     write: writeValue,
   };
   const remove = () => session.change((draft) => edits.removeParameter(draft, name));
@@ -602,7 +682,7 @@ function pipelinePanel(session) {
   return html`<h2 tabindex="-1">Pipeline</h2>
     <label class="setting">
       <small>Name</small>
-      ${textField(session, { id: 'pipeline-name', label: 'Name of the pipeline', value: draft.name, write: rename })}
+      ${textField(session, { id: 'pipeline-name', label: 'Pipeline name', value: draft.name, write: rename })}
       <small>Save adds a version to the pipeline of this name in ${source.namespace}.</small>
     </label>
     ${

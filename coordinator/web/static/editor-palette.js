@@ -2,7 +2,8 @@
 import { html } from './vendor/lit-html.js';
 import { call, printable, redraw } from './connection.js';
 import { Refusal, addStep, portsOf } from './editor-document.js';
-import { COMMAND, IMPORT, scriptCommand, scriptTemplate } from './editor-programs.js';
+import { readScript } from './editor-files.js';
+import { COMMAND, IMPORT, scriptTemplate } from './editor-programs.js';
 import { count } from './format.js';
 import { entriesAt, parseExactly } from './json-tree.js';
 import { chooseFiles, readPackage } from './upload.js';
@@ -63,7 +64,7 @@ export class Palette {
   async #addFile(file) {
     const { session } = this;
     if (file.name.endsWith('.py')) {
-      this.#add(scriptTemplate(await scriptCommand(file)));
+      this.#add(scriptTemplate(await readScript(file)));
       return;
     }
 
@@ -78,11 +79,11 @@ export class Palette {
       session.change(() => draft);
     } else if (added.length) {
       session.say(
-        `The palette now has ${count(added.length, 'component')} of ${file.name}.`,
+        `The palette now has ${count(added.length, 'component')} of "${file.name}".`,
         'Succeeded',
       );
     } else {
-      throw new Refusal(`${file.name} has no component that works outside its pipeline.`);
+      throw new Refusal(`"${file.name}" has no component that works outside its pipeline.`);
     }
   }
 
@@ -115,7 +116,7 @@ export class Palette {
     /** @param {string} accept */
     const choose = (accept) => () => chooseFiles(accept, (files) => this.addFiles(files));
     const empty = this.#search
-      ? 'Nothing matches.'
+      ? 'No matches.'
       : 'Components of uploaded pipelines and recent runs appear here.';
     const more = found.length > MAX_SHOWN ? `Search to see ${found.length - MAX_SHOWN} more.` : '';
 
@@ -137,7 +138,7 @@ export class Palette {
         </li>
         <li>
           <button @click=${choose('.yaml,.yml,.json,.zip,.gz')}>
-            <b>Component…</b><small>A YAML file of KFP</small>
+            <b>Component…</b><small>A KFP YAML file</small>
           </button>
         </li>
       </ul>

@@ -1,5 +1,6 @@
 // The editor's built-in steps, and the settings of a step's program.
-import { Refusal, placesOf, portsOf, setInput, unshare } from './editor-document.js';
+import { placesOf, portsOf, setInput, unshare } from './editor-document.js';
+import { commandOf, escape, isScript, unescape } from './editor-files.js';
 import { at, textOf, withValue } from './json-tree.js';
 
 /**
@@ -20,7 +21,7 @@ import { at, textOf, withValue } from './json-tree.js';
  */
 
 export const VALUE_TYPES = {
-  STRING: 'text',
+  STRING: 'string',
   NUMBER_INTEGER: 'integer',
   NUMBER_DOUBLE: 'number',
   BOOLEAN: 'boolean',
@@ -37,23 +38,9 @@ export const FILE_TYPES = {
 
 /** The name of the shell of a command, by which the editor recognizes such a step. */
 const COMMAND_NAME = 'muster-command';
-/** Runs the source in `$0` as a file with the name in `$1`. */
-const SCRIPT_RUNNER =
-  'file=`mktemp -d`/$1; printf %s "$0" > "$file"; shift; exec python3 "$file" "$@"';
-/** The source is one argument, of which Linux accepts 128 KiB. */
-const MAX_SCRIPT_BYTES = 120 * 1024;
 const PIP_INSTALL = 'python3 -m pip install --quiet --no-warn-script-location';
 /** How the SDK's script for packages ends. */
 const PIP_END = /\s*&& "\$0" "\$@"\s*$/;
-
-/**
- * In a container's command, `$(NAME)` is a variable, `$$` is one `$`, and `{{$` starts a
- * placeholder.
- * @param {string} text
- */
-const escape = (text) => text.replace(/\$(?=[$(])|(?<=\{\{)\$/g, () => '$$');
-/** @param {string} text */
-const unescape = (text) => text.replaceAll('$$', '$');
 
 /** @param {string} type */
 const artifactType = (type) => ({ schemaTitle: `system.${type}`, schemaVersion: '0.0.1' });
@@ -83,7 +70,7 @@ export const IMPORT = {
  */
 export function builtInKind(container) {
   if (container?.command?.[3] === COMMAND_NAME) return 'command';
-  return container?.command?.[2] === SCRIPT_RUNNER ? 'script' : undefined;
+  return isScript(container?.command) ? 'script' : undefined;
 }
 
 /**
@@ -95,6 +82,9 @@ function placeholder({ name, group }, side) {
   const suffix = group === 'artifacts' ? '.path' : isInput ? '' : '.output_file';
   return `{{$.${isInput ? 'inputs' : 'outputs'}.${group}['${name}']${suffix}}}`;
 }
+
+/** @param {{value?: string}} variable */
+export const isPortVariable = ({ value }) => /^\{\{\$\.(in|out)puts\./.test(value);
 
 /**
  * Passes the inputs and outputs of a component to a built-in step: as options to a script, and as
@@ -108,7 +98,7 @@ function withPorts(container, component) {
     portsOf(component, side).map((port) => ({ ...port, value: placeholder(port, side) })),
   );
   if (builtInKind(container) === 'command') {
-    const own = (container.env ?? []).filter((one) => !/^\{\{\$\.(in|out)puts\./.test(one.value));
+    const own = (container.env ?? []).filter((one) => !isPortVariable(one));
     const env = [...own, ...ports.map(({ name, value }) => ({ name, value }))];
     return withValue(container, ['env'], env.length ? env : undefined);
   }
@@ -160,35 +150,14 @@ export function declarePort(original, path, { side, name, type }) {
 }
 
 /**
- * Returns the command that runs a Python file.
- * @param {File} file
- * @throws {Refusal}
- */
-export async function scriptCommand(file) {
-  if (file.size > MAX_SCRIPT_BYTES) {
-    throw new Refusal(`${file.name} is larger than 120 KiB. Put it into a package or an image.`);
-  }
-  const source = (await file.text()).replaceAll('\r\n', '\n');
-  if (source.includes('\0') || source.includes('\ufffd')) {
-    throw new Refusal(`${file.name} is not text in UTF-8. Save it in that encoding.`);
-  }
-  if (/^@(kfp\.)?dsl\.(pipeline|\w*component)\b/m.test(source)) {
-    throw new Refusal(
-      `${file.name} uses the KFP SDK and must be compiled. Run \`muster pipeline upload ${file.name}\`, and its components appear here.`,
-    );
-  }
-  return ['sh', '-ec', SCRIPT_RUNNER, escape(source), file.name.replace(/[^\w.-]/g, '_')];
-}
-
-/**
  * Returns a step for a script, with a first declaration of its inputs and outputs from the options
  * that it gives to argparse.
- * @param {string[]} command
+ * @param {import('./editor-files.js').StepFile} script
  * @returns {Template}
  */
-export function scriptTemplate(command) {
+export function scriptTemplate(script) {
   let component = {};
-  const calls = command[3]
+  const calls = script.text
     .replace(/^\s*#.*/gm, '')
     .split('.add_argument(')
     .slice(1);
@@ -211,8 +180,8 @@ export function scriptTemplate(command) {
     const type = at(types, declared) ?? (isOptional ? 'STRING' : 'Artifact');
     component = withPort(component, 'inputDefinitions', { name, type, isOptional });
   }
-  const container = withPorts({ image: 'python', command }, component);
-  return { name: command[4].replace(/\.py$/, ''), component, executor: { container } };
+  const container = withPorts({ image: 'python', command: commandOf([script]) }, component);
+  return { name: script.path.replace(/\.py$/, ''), component, executor: { container } };
 }
 
 /**
@@ -239,7 +208,12 @@ function pipScript(container) {
 }
 
 /** @type {(places: Places, name: string) => import('./json-tree.js').Path} */
-const annotation = (places, name) => [...places.platform, 'podMetadata', 'annotations', name];
+export const annotation = (places, name) => [
+  ...places.platform,
+  'podMetadata',
+  'annotations',
+  name,
+];
 
 /** @type {Setting} */
 const PACKAGES = {

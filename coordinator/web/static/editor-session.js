@@ -65,7 +65,7 @@ export class Session {
       return;
     }
     this.#adopt(stored.text);
-    const actions = [{ label: 'Discard it', act: () => this.load() }];
+    const actions = [{ label: 'Discard', act: () => this.load() }];
     this.say(`This is your unsaved draft from ${age(stored.changed)} ago.`, 'Waiting', actions);
   }
 
@@ -147,7 +147,7 @@ export class Session {
     this.hasUnstoredChanges = !storeDraft(this.key, summary, JSON.stringify(this.draft));
     if (this.hasUnstoredChanges) {
       this.say(
-        'The browser has no room for this draft, so a reload would lose it. Save or download it, or discard other drafts on the page Pipelines.',
+        'The browser has no room for this draft, so a reload would lose it. Save or download it, or discard other drafts on the Pipelines page.',
       );
     }
   }

@@ -210,7 +210,7 @@ function save(base = session.draft.base) {
     if (conflict) {
       const actions = [
         { label: 'Save as a newer version', act: () => save(conflict.version.uid) },
-        { label: 'Look at it', act: () => (location.hash = pageOf(conflict.pipeline)) },
+        { label: 'View that version', act: () => (location.hash = pageOf(conflict.pipeline)) },
       ];
       session.say(`${conflictText(conflict)} Your draft is kept.`, 'Waiting', actions);
     } else if (isCurrent) {
@@ -318,10 +318,10 @@ onDrop(isOpen, (files) => palette.addFiles(files));
 
 /** @param {{user: {name?: string, submitsTo?: string}}} view */
 export function editor({ user }) {
-  if (!keepsNumbers) return heading('The editor needs a newer browser', OLD_BROWSER);
+  if (!keepsNumbers) return heading('Unsupported browser', OLD_BROWSER);
   const { kind, name, version, namespace = user.submitsTo } = route().options;
   if (!namespace)
-    return heading('You may not edit pipelines', 'That needs the role editor in a team.');
+    return heading('Access denied', 'Editing pipelines requires the editor role in a team.');
 
   const source = { namespace, ...(kind && { kind, name }), ...(version && { version }) };
   const key = draftKey(user, source);
@@ -331,7 +331,7 @@ export function editor({ user }) {
     unstored.delete(key);
     palette = new Palette(session, () => (wantsInspectorFocus = true));
   }
-  if (!session.draft) return [heading(`Opening ${printable(name ?? 'the editor')}`), noticeView()];
+  if (!session.draft) return [heading('Pipeline editor'), noticeView()];
 
   queueMicrotask(afterDrawing);
   const { draft, steps, selected } = session;
@@ -346,7 +346,7 @@ export function editor({ user }) {
     end: 0,
   };
   const deselect = () => session.select(undefined);
-  return html`${heading(`Edit ${printable(draft.name)}`, html`${origin} · <span class="check-state" role="status">${status()}</span>`, toolbar())}
+  return html`${heading({ name: 'Pipeline editor', note: printable(draft.name) }, html`${origin} · <span class="check-state" role="status">${status()}</span>`, toolbar())}
     <div class="editor">
       ${palette.view()}
       <div class="board">

@@ -16,6 +16,7 @@ import {
   section,
   sentence,
   took,
+  warningList,
 } from './format.js';
 import { DETAIL_COLUMN, DURATION_COLUMN, STATE_COLUMN } from './lists.js';
 import { logView } from './log.js';
@@ -36,8 +37,7 @@ function budgetForm(experiment) {
   };
   return html`<form class="actions" @submit=${change}>
     <label
-      >Trials at most
-      <input name="count" type="number" min="1" required .value=${experiment.budget}
+      >Max trials <input name="count" type="number" min="1" required .value=${experiment.budget}
     /></label>
     <button>Set</button>
   </form>`;
@@ -54,19 +54,19 @@ function charts(view) {
   };
   return html`<div class="halves">
       <section .style=${`width: ${width}px`}>
-        <h2>History: each trial, and the best until then</h2>
+        <h2>Optimization history</h2>
         ${history(view, width)}
       </section>
       <section .style=${`width: ${width}px`}>
         <h2>Parallel coordinates</h2>
         ${parallel(view, width, bestPercent)}
         <label class="actions"
-          ><input type="range" min="1" .value=${bestPercent} @input=${choose} />The best
-          ${bestPercent} % in colour</label
+          ><input type="range" min="1" .value=${bestPercent} @input=${choose} />Highlight the best
+          ${bestPercent} %</label
         >
       </section>
     </div>
-    <h2>Importance: the share of the differences that each parameter accounts for</h2>
+    <h2>Parameter importance</h2>
     ${
       view.importance.some(([, part]) => part)
         ? facts(Object.fromEntries(view.importance.map(share)), 'pairs')
@@ -125,8 +125,8 @@ function curveSection({ curves, objective }) {
     Object.values(one.curves).some((points) => points.length > 1),
   );
   const title = route().options.with
-    ? 'Curves of the chosen trials'
-    : 'Curves of the best and the running trials';
+    ? 'Curves of the selected trials'
+    : 'Curves of the best and running trials';
   return section(title, hasLines, () => overlaidCurves(sources, { first: objective.metric }));
 }
 
@@ -144,32 +144,32 @@ const bestTrial = (experiment, best) =>
   html`<div class="summary">
     <div class="figures">${facts({ 'Best trial': best.name })}${facts(figures(best.values))}</div>
     <div class="actions">
-      ${againButton({ ...experiment, kind: 'Trial', name: best.name }, 'Open its manifest')}
-      <a class="button" href=${pageOf(best)}>Open the trial</a>
+      ${againButton({ ...experiment, kind: 'Trial', name: best.name }, 'View manifest')}
+      <a class="button" href=${pageOf(best)}>View trial</a>
     </div>
   </div>`;
 
 export function experiment(view) {
   const { experiment, best, objective, started, failed, lastFailed } = view;
-  const answer = best
-    ? `The best ${objective.metric} of ${experiment.name} is ${number(best.result)}`
-    : `${experiment.name} has no result${hasEnded(experiment) ? '' : ' yet'}`;
+  const note = best && `best ${objective.metric} ${number(best.result)}`;
   const since =
     best && started > best.number + 1
-      ? ` Nothing better in the last ${count(started - best.number, 'trial')}.`
+      ? ` No improvement in the last ${count(started - best.number, 'trial')}.`
       : '';
   const lead = html`${phase(experiment.stopped ? 'Stopped' : experiment.phase)} with
   ${count(started, 'trial')}${failed ? `, ${failed} failed` : ''}.${since}
   ${hasEnded(experiment) ? experiment.detail : null}`;
   return [
-    heading(answer, lead, [
+    heading({ name: experiment.name, note }, lead, [
       budgetForm(experiment),
       searchButtons(experiment),
       againButton(experiment),
       deleteButton(experiment, 'Its trials stop, and all their results are deleted.'),
     ]),
+    experiment.waitingFor && warningList([`Waiting: ${experiment.waitingFor}`]),
+    warningList(experiment.warnings),
     best && bestTrial(experiment, best),
-    section(count(started, 'trial'), started, () => {
+    section('Trials', started, () => {
       const curves = curveSection(view);
       return html`<div class=${curves ? 'split' : ''}>
         <div>${trialTable(view, curves || route().options.with)}</div>
@@ -177,22 +177,11 @@ export function experiment(view) {
       </div>`;
     }),
     best && charts(view),
-    section(`The last trial that failed: ${lastFailed?.name}`, lastFailed, () =>
-      failure(lastFailed),
-    ),
+    section(`Last failed trial: ${lastFailed?.name}`, lastFailed, () => failure(lastFailed)),
   ];
 }
 
-const TRIAL_ANSWERS = {
-  Created: 'waits',
-  Running: 'is running',
-  Succeeded: 'has succeeded',
-  Failed: 'has failed',
-  EarlyStopped: 'was stopped early',
-  MetricsUnavailable: 'has reported no result',
-};
-
-export function trial({ trial, owner, curves, job, log }) {
+export function trial({ trial, owner, source, job, log }) {
   const assignments = Object.fromEntries(
     (trial.assignments ?? []).map((one) => [one.name, one.value]),
   );
@@ -200,13 +189,13 @@ export function trial({ trial, owner, curves, job, log }) {
     metricTitle(name, trial.strategies),
     figure(value),
   ]);
-  const sources = [{ name: trial.name, axis: 'report', curves }];
-  const hasLines = Object.values(curves ?? {}).some((points) => points.length > 1);
+  const sources = [{ ...source, name: trial.name }];
+  const hasLines = Object.values(source.curves).some((points) => points.length > 1);
   return [
     heading(
-      `${trial.name} ${TRIAL_ANSWERS[trial.phase] ?? `is ${trial.phase.toLowerCase()}`}`,
+      { name: trial.name, state: trial.phase },
       ['Succeeded', 'Running'].includes(trial.phase) ? null : sentence(trial.detail),
-      againButton(trial, 'Open its manifest'),
+      againButton(trial, 'View manifest'),
     ),
     html`<div class="summary">
       ${facts({

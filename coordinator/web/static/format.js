@@ -118,12 +118,25 @@ export const section = (title, shown, content) =>
       </section>`
     : null;
 
-/** Renders the top of a page: the headline, a lead text and the action buttons. */
-export function heading(answer, lead, actions) {
-  document.title = `${answer} · Muster`;
+/** Renders a command line or another literal value, if there is one. */
+export const command = (text) => text && html`<code class="command">${text}</code>`;
+
+export const warningList = (warnings) =>
+  warnings?.map((text) => html`<p class="notice Waiting">${sentence(text)}</p>`);
+
+/**
+ * Renders the top of a page: its title, a lead text and the action buttons.
+ * @param {string | {name: string, state?: string, note?: unknown}} title A noun or a name.
+ * @param {unknown} [lead]
+ * @param {unknown} [actions]
+ */
+export function heading(title, lead, actions) {
+  const { name, state, note } = typeof title === 'string' ? { name: title } : title;
+  document.title = [name, state && phaseName(state), 'Muster'].filter(Boolean).join(' · ');
+  const extras = [state && phase(state), note].filter(Boolean);
   return html`<div class="head">
     <div>
-      <h1>${answer}</h1>
+      <h1>${name}${extras.map((extra) => html` <small>${extra}</small>`)}</h1>
       <p class="lead">${lead}</p>
     </div>
     <div class="actions">${actions}</div>

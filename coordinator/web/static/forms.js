@@ -20,7 +20,10 @@ async function create({ name, query, body }) {
   if (warnings.length && warned !== options.body) {
     warned = options.body;
     const listed = warnings.map((message) => ({ field: message.split(': ')[0], message }));
-    return [...listed, { field: '', message: 'Correct this, or send the form again to go on.' }];
+    return [
+      ...listed,
+      { field: '', message: 'Correct this, or submit the form again to continue.' },
+    ];
   }
   const result = preview.problems ? preview : await post(false);
   if (result.objects) location.hash = pageOf(result.objects[0]);
@@ -41,23 +44,50 @@ const problemText = ({ field, message }) =>
   >`;
 
 /**
+ * @param {string} name
+ * @param {string} title
+ * @param {string} path
+ * @param {{hint?: string, value?: string, type?: string, isRequired?: boolean}} options
+ */
+export function inputField(name, title, path, options) {
+  const { hint, value = '', type = 'text', isRequired = Boolean(value) } = options;
+  const control = html`<input
+    name=${name}
+    type=${type}
+    min="0"
+    value=${value}
+    ?required=${isRequired}
+  />`;
+  return { title, path, hint, control };
+}
+
+/** @type {(namespace: string, name?: string) => object[]} */
+export const nameFields = (namespace, name) => [
+  inputField('name', 'Name', 'metadata.name', { value: name, isRequired: true }),
+  inputField('namespace', 'Namespace', 'metadata.namespace', { value: namespace }),
+];
+
+/**
  * Each field has a `title`, a `hint`, a `control`, and the end of the `path` in the manifest whose
- * errors it shows, unless it `showsOwnErrors`. `request` turns the form's data into the `name`, `query` and `body` of a call.
+ * errors it shows, unless it `showsOwnErrors`. With `isGroup`, it has several labelled controls.
+ * A hidden field is `null`, so that the others keep their places and what was typed into them.
+ * `request` turns the form's data into the `name`, `query` and `body` of a call.
  */
 export function form(fields, label, request) {
   const fieldOf = (problem) =>
-    fields.find(({ path }) => problem.field.replace(/]$/, '').endsWith(path));
+    fields.find((field) => field?.path && problem.field.replace(/]$/, '').endsWith(field.path));
   const errors = (field) =>
     field?.showsOwnErrors
       ? null
       : problems.filter((problem) => fieldOf(problem) === field).map(problemText);
-  const row = (field) =>
-    html`<label
-      ><span>${field.title}</span>
-      <span
-        >${field.control}<small class="detail">${field.hint}</small>${errors(field)}</span
-      ></label
-    >`;
+  const row = (field) => {
+    if (!field) return null;
+    const content = html`<span>${field.title}</span>
+      <span>${field.control}<small class="detail">${field.hint}</small>${errors(field)}</span>`;
+    return field.isGroup
+      ? html`<div class="field" role="group" aria-label=${field.title}>${content}</div>`
+      : html`<label class="field">${content}</label>`;
+  };
   const submit = (event) => {
     event.preventDefault();
     send(request(new FormData(event.target)));

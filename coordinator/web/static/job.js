@@ -5,7 +5,7 @@ import { jobSection, outlook, whyItWaits } from './cluster.js';
 import { redraw } from './connection.js';
 import {
   age,
-  count,
+  command,
   duration,
   facts,
   heading,
@@ -15,11 +15,12 @@ import {
   sentence,
   timeLeft,
   took,
+  warningList,
 } from './format.js';
 import { eventList, table } from './lists.js';
 import { logView } from './log.js';
 import { outputSection } from './outputs.js';
-import { withOptions } from './route.js';
+import { pageOf, withOptions } from './route.js';
 import { checkpointSection, curveSection, trainingFigures } from './training.js';
 import { readingColumns, utilizationCharts } from './utilization.js';
 
@@ -40,27 +41,31 @@ function choose(job, rank, generation) {
   redraw();
 }
 
-function answer({ job, failures, generation }) {
+/** Returns what the title says after the job's state. */
+function titleNote({ job, failures, generation }) {
   const last = failures.at(-1);
-  const because = last ? ` because of ${last.rank}` : '';
   switch (job.phase) {
     case 'Queued':
-      return job.position ? `waits, number ${job.position} in the queue` : 'waits';
+      return job.position && `position ${job.position}`;
     case 'Running':
-      return last?.generation === generation - 1
-        ? `runs again after ${last.rank} failed`
-        : 'is running';
+      return last?.generation === generation - 1 && `restarted after ${last.rank} failed`;
     case 'Restarting':
-      return `is restarting${last?.generation >= generation - 1 ? because : ''}`;
+      return last?.generation >= generation - 1 && `caused by ${last.rank}`;
     case 'Failed':
-      return `has failed${last?.generation === generation ? because : ''}`;
-    case 'Succeeded':
-      return 'has succeeded';
-    case 'Deleting':
-      return 'is being deleted';
+      return last?.generation === generation && `caused by ${last.rank}`;
     default:
-      return `is ${job.phase.toLowerCase()}`;
+      return null;
   }
+}
+
+/** Leads to the job's TensorBoard, or to the form that creates one. */
+function tensorboardButton({ job, tensorboard, generation, recordsCurves }) {
+  const isEarlierRun = job.name.includes('@');
+  const mayCreate = job.verbs.includes('create') && generation && recordsCurves && !isEarlierRun;
+  if (!tensorboard && !mayCreate) return null;
+  const options = new URLSearchParams({ namespace: job.namespace, job: job.name });
+  const to = tensorboard ? pageOf(tensorboard) : `#/tensorboards?${options}`;
+  return html`<a class="button" href=${to}>TensorBoard</a>`;
 }
 
 function figures({ job, failures, progress, owner }) {
@@ -75,28 +80,29 @@ function figures({ job, failures, progress, owner }) {
       User: job.user,
       Queue: job.queue,
       Priority: job.priority || null,
-      'Part of': owner && link(owner),
+      Owner: owner && link(owner),
+      Ranks: job.processes > job.ranks && job.processes,
       GPUs: job.gpus || null,
       Restarts: job.restarts || null,
       [job.gpus ? 'GPU time lost' : 'Time lost']: lost
         ? isAll
           ? `up to ${duration(lost)}`
-          : `${duration(lost)} lately`
+          : `${duration(lost)} recently`
         : null,
       Duration: took(job),
-      [job.ended ? 'Ended' : 'Waiting for']: job.ended
+      [job.ended ? 'Finished' : 'Time in queue']: job.ended
         ? `${age(job.ended)} ago`
         : job.phase === 'Queued' && age(job.since),
-      'Ends within': job.deadline && timeLeft(job.deadline),
+      'Time limit left': job.deadline && timeLeft(job.deadline),
       Progress: percent >= 0 && `${percent} %${left ? `, ${duration(left * 1000)} left` : ''}`,
     }),
     facts(Object.fromEntries(measured.map((one) => [one?.name, figure(one?.value)]))),
   ];
 }
 
-const program = ({ image, command }) =>
+const program = ({ image, environment, command: line }) =>
   facts(
-    { Command: command && html`<code class="command">${command}</code>`, Image: image },
+    { Command: command(line), Environment: environment, Image: !environment && image },
     'pairs',
   );
 
@@ -107,14 +113,14 @@ function utilizationSection({ utilization, job }) {
     isCharted(name) ? name : html`<a href=${withOptions({ rank: name })}>${name}</a>`;
   const now = ranks?.length === 1 && lines.length === 1 ? ranks[0].now : undefined;
   return section(
-    'Measured use',
+    'Resource usage',
     lines?.some((line) => line.history.points.length > 1),
     () => [
       utilizationCharts(lines.map((line) => ({ ...line, now }))),
       ranks.length > 1
         ? html`<details>
             <summary>
-              ${ranks.length < job.ranks ? `${ranks.length} ranks now` : 'Each rank now'}${ranks[0].now[3] === null ? '' : ', the least busy GPUs first'}
+              ${ranks.length < job.ranks ? `Current usage of ${ranks.length} ranks` : 'Current usage by rank'}${ranks[0].now[3] === null ? '' : ', lowest GPU utilization first'}
             </summary>
             ${table([{ title: 'Rank', cell: name }, ...readingColumns(ranks)], ranks)}
           </details>`
@@ -137,11 +143,11 @@ function logSection(view, { rank, generation }) {
   const known = ranks.find((one) => one.name === rank);
   const row = isCurrent ? known : undefined;
   const place = (known ? ` (rank ${known.rank})` : '') + (row?.node ? ` on ${row.node}` : '');
-  const title = `${failure ? 'Last words' : 'Log'} of ${rank}${place}, generation ${generation}`;
-  const current = html`<button @click=${() => choose(job, rank)}>Show the current log</button>`;
+  const title = `${failure ? 'Log before the failure' : 'Log'} of ${rank}${place}, generation ${generation}`;
+  const current = html`<button @click=${() => choose(job, rank)}>Show current log</button>`;
   return section(title, view.seesLogs && rank && generation, () =>
     row?.phase === 'Preparing'
-      ? html`<p>It has not started yet. ${row.detail}</p>`
+      ? html`<p>Not started yet. ${row.detail}</p>`
       : logView(
           { kind, namespace, name, uid, rank, generation },
           row?.phase,
@@ -185,7 +191,7 @@ function rankGrid({ job, ranks, failures, generation, seesLogs }, shown) {
   );
   const click = ({ target }) => target.value && choose(job, target.value);
   return html`<p class="lead">
-      ${phases.join(', ')}. ${generation && seesLogs ? 'Choose a rank to see its log.' : ''}
+      ${phases.join(', ')}. ${generation && seesLogs ? 'Select a replica to see its log.' : ''}
     </p>
     <div
       class="placement ${ranks.length > 256 ? 'dense' : ''}"
@@ -197,18 +203,18 @@ function rankGrid({ job, ranks, failures, generation, seesLogs }, shown) {
 }
 
 function generations({ job, failures, seesLogs }) {
-  const lastWords = (one) =>
-    html`<button @click=${() => choose(job, one.rank, one.generation)}>Last words</button>`;
+  const logButton = (one) =>
+    html`<button @click=${() => choose(job, one.rank, one.generation)}>View log</button>`;
   const columns = [
-    { title: 'No.', cell: (one) => one.generation, look: 'number' },
+    { title: 'Generation', cell: (one) => one.generation, look: 'number' },
     { title: 'Cause', cell: (one) => one.cause, look: 'long' },
     {
-      title: 'Lasted',
+      title: 'Duration',
       cell: (one) => (one.lasted === null ? null : duration(one.lasted)),
       look: 'wide',
     },
-    { title: 'Ended', cell: (one) => `${age(one.at)} ago`, look: 'wide' },
-    { title: 'Log', cell: (one) => (seesLogs ? lastWords(one) : null) },
+    { title: 'Finished', cell: (one) => `${age(one.at)} ago`, look: 'wide' },
+    { title: 'Log', cell: (one) => (seesLogs ? logButton(one) : null) },
   ];
   return table(columns, failures.toReversed());
 }
@@ -226,26 +232,30 @@ export function job(view) {
   const isOnlyLogShown = job.ranks === 1 && view.seesLogs && view.generation;
 
   return [
-    heading(`${job.name} ${answer(view)}`, wait ?? (isTroubled ? null : sentence(lead)), [
-      // A copy of a step would overwrite the artifacts of its run.
-      view.owner ? null : againButton(job),
-      jobButtons(job),
-    ]),
+    heading(
+      { name: job.name, state: job.phase, note: titleNote(view) },
+      wait ?? (isTroubled ? null : sentence(lead)),
+      [
+        tensorboardButton(view),
+        // A copy of a step would overwrite the artifacts of its run.
+        view.owner ? null : againButton(job),
+        jobButtons(job),
+      ],
+    ),
     isTroubled && lead ? html`<p class="notice ${job.phase}">${sentence(lead)}</p>` : null,
+    job.phase === 'Succeeded' ? warningList(job.detail.split('\n').slice(1)) : null,
     html`<div class="summary">${figures(view)}${trainingFigures(view)}</div>`,
-    ahead && jobSection('What runs meanwhile', ahead.running, 'running'),
-    // The last words of a failed rank matter more than the curves.
+    ahead && jobSection('Running jobs', ahead.running, 'running'),
+    // The log of a failed rank matters more than the curves.
     isTroubled ? null : curveSection(view),
     logSection(view, log),
-    section(count(job.ranks, 'rank'), ranks.length && !isOnlyLogShown, () =>
-      rankGrid(view, log.rank),
-    ),
+    section('Replicas', ranks.length && !isOnlyLogShown, () => rankGrid(view, log.rank)),
     isTroubled ? curveSection(view) : null,
     checkpointSection(view),
     outputSection(view),
     utilizationSection(view),
-    section('What it runs', true, () => view.programs.map(program)),
-    section('Generations that failed', hasOtherFailures, () => generations(view)),
-    section('What happened', otherEvents.length, () => eventList(otherEvents)),
+    section('Configuration', true, () => view.programs.map(program)),
+    section('Failures', hasOtherFailures, () => generations(view)),
+    section('Events', otherEvents.length, () => eventList(otherEvents)),
   ];
 }

@@ -88,15 +88,15 @@ function artifactFlow(run, artifact) {
   );
   const own = { ...artifactCard(/** @type {Artifact} */ (artifact)), to: '', isCurrent: true };
   return flow([
-    { title: 'Made from', cards: sources.map(artifactCard), total: sourceCount },
-    { title: 'Made by', cards: producer ? [stepCard(run, producer)] : [] },
+    { title: 'Inputs', cards: sources.map(artifactCard), total: sourceCount },
+    { title: 'Produced by', cards: producer ? [stepCard(run, producer)] : [] },
     { title: 'Artifact', cards: [own] },
     {
       title: 'Used by',
       cards: [...versions.map(versionCard), ...consumers.map((step) => stepCard(run, step))],
       total: versions.length + consumerCount,
     },
-    { title: 'Led to', cards: products },
+    { title: 'Outputs', cards: products },
   ]);
 }
 
@@ -108,7 +108,7 @@ export function lineage({ run, count: total, artifact, artifacts }) {
   const columns = [
     { title: 'Artifact', cell: (one) => cardLink(artifactCard(one)) },
     { title: 'Type', cell: (one) => one.type },
-    { title: 'Made by', cell: (one) => one.producer && cardLink(stepCard(run, one.producer)) },
+    { title: 'Produced by', cell: (one) => one.producer && cardLink(stepCard(run, one.producer)) },
     {
       title: 'Used by',
       cell: (one) => (one.consumerCount ? count(one.consumerCount, 'step') : null),
@@ -122,13 +122,13 @@ export function lineage({ run, count: total, artifact, artifacts }) {
   ];
   return [
     heading(
-      `${run.title || run.name} has ${count(total, 'artifact')}`,
-      total ? 'Choose one to see what it was made from, and what was made from it.' : null,
-      html`<a class="button" href=${pageOf(run)}>Open the run</a>`,
+      { name: 'Lineage', note: `${count(total, 'artifact')} of "${run.title || run.name}"` },
+      total ? 'Select an artifact to see its lineage.' : null,
+      html`<a class="button" href=${pageOf(run)}>View run</a>`,
     ),
     section(`Lineage of ${artifact?.name}`, artifact, () => artifactFlow(run, artifact)),
     section('Artifacts', total, () => [
-      html`<div class="toolbar">${filterBox('Name, type or step')}</div>`,
+      html`<div class="toolbar">${filterBox('Filter by name, type or step')}</div>`,
       table(columns, artifacts.rows),
       pager(artifacts),
     ]),

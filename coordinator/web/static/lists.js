@@ -102,10 +102,11 @@ export function comparePicker(label, candidates, limit) {
   return [offered.length ? select : null, chosen.map(remove)];
 }
 
-export function pager({ total, from, rows }) {
+export function pager({ total, from, rows }, option = 'from') {
   if (rows.length >= total) return null;
   const to = from + rows.length;
-  const go = (label, from) => html`<a class="button" href=${withOptions({ from })}>${label}</a>`;
+  const go = (label, from) =>
+    html`<a class="button" href=${withOptions({ [option]: from })}>${label}</a>`;
   return html`<p class="actions">
     <small>${from + 1} to ${to} of ${total}</small>
     ${from ? go('Previous', Math.max(0, from - ROWS)) : null} ${to < total ? go('Next', to) : null}
@@ -141,6 +142,7 @@ const OWNERS = {
   Experiment: ['experiment', 'job'],
   PipelineRun: ['pipeline run', 'step'],
   Notebook: ['notebook'],
+  Tensorboard: ['TensorBoard'],
   InferenceService: ['service', 'replica'],
 };
 
@@ -161,7 +163,7 @@ const ago = (time) =>
 export const NAME_COLUMN = { title: 'Name', cell: (one) => link(one, one.title || one.name) };
 export const NAMESPACE_COLUMN = { title: 'Namespace', cell: (one) => one.namespace, look: 'wide' };
 export const USER_COLUMN = { title: 'User', cell: (one) => one.user, look: 'wide' };
-export const STATE_COLUMN = { title: 'State', cell: (one) => phase(one.phase) };
+export const STATE_COLUMN = { title: 'Status', cell: (one) => phase(one.phase) };
 export const DETAIL_COLUMN = { title: 'Details', cell: detailOf, look: 'long soft' };
 export const DURATION_COLUMN = { title: 'Duration', cell: took, look: 'number wide' };
 export const CREATED_COLUMN = {
@@ -181,13 +183,25 @@ export const RESTARTS_COLUMN = {
   look: 'number wide',
 };
 
-const ENDED_COLUMN = { title: 'Ended', cell: (one) => ago(one.ended), look: 'number wide' };
+/** `buttons` returns a list, with `null` for those that a row does not have. */
+export const actionsColumn = (buttons) => ({
+  title: 'Actions',
+  cell: (one) =>
+    buttons?.(one)?.some(Boolean) ? html`<div class="actions">${buttons(one)}</div>` : null,
+});
+
+const ENDED_COLUMN = { title: 'Finished', cell: (one) => ago(one.ended), look: 'number wide' };
 
 const JOB_COLUMNS = [
   { title: 'Job', cell: jobName },
   STATE_COLUMN,
   GPUS_COLUMN,
-  { title: 'Ranks', cell: (job) => job.ranks, look: 'number wide' },
+  { title: 'Replicas', cell: (job) => job.ranks, look: 'number wide' },
+  {
+    title: 'Ranks',
+    cell: (job) => (job.processes > job.ranks ? job.processes : null),
+    look: 'number wide',
+  },
   RESTARTS_COLUMN,
   DURATION_COLUMN,
   ENDED_COLUMN,
@@ -198,10 +212,10 @@ const JOB_COLUMNS = [
 
 export const jobTable = (rows) => table(JOB_COLUMNS, rows);
 
-export function listTitle(total, what) {
-  const { filter } = route().options;
-  const condition = filter ? ` with “${filter}”` : '';
-  return `There ${total === 1 ? 'is' : 'are'} ${count(total, what)}${condition}`;
+export function listTitle(name, total) {
+  const { filter, only, age } = route().options;
+  if (filter || only || age) return { name, note: `${total} matching` };
+  return { name, note: total && `${total} total` };
 }
 
 /** Says how to fill a list that is empty without a filter. */
@@ -211,10 +225,10 @@ export function emptyList({ total, unread = 0 }, advice) {
   return isEmpty && advice ? html`<p class="empty">${sentence(advice)}</p>` : null;
 }
 
-export const objectList = (what, columns, objects, advice, buttons) => [
-  heading(listTitle(objects.total, what), undefined, buttons),
+export const objectList = (title, columns, objects, advice, buttons) => [
+  heading(listTitle(title, objects.total), undefined, buttons),
   objects.total || route().options.filter
-    ? html`<div class="toolbar">${filterBox('Name or namespace')}</div>`
+    ? html`<div class="toolbar">${filterBox('Filter by name or namespace')}</div>`
     : null,
   table(columns, objects.rows),
   emptyList(objects, advice),
@@ -226,7 +240,7 @@ const progress = ({ finished, budget }) =>
 
 const EXPERIMENT_COLUMNS = [
   NAME_COLUMN,
-  { title: 'State', cell: (one) => phase(one.stopped ? 'Stopped' : one.phase) },
+  { title: 'Status', cell: (one) => phase(one.stopped ? 'Stopped' : one.phase) },
   {
     title: 'Best result',
     cell: ({ best, metric }) => best && html`${figure(best)} <small>${metric}</small>`,
@@ -242,8 +256,8 @@ const EXPERIMENT_COLUMNS = [
 
 export const experiments = ({ objects }) =>
   objectList(
-    'experiment',
+    'Experiments',
     EXPERIMENT_COLUMNS,
     objects,
-    'Start a search with `muster search NAME=RANGE --minimize METRIC -- COMMAND`.',
+    'No experiments yet. Start one with `muster search NAME=RANGE --minimize METRIC -- COMMAND`.',
   );

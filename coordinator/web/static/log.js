@@ -22,7 +22,7 @@ function lastState(line) {
 
 function show(log, lines) {
   const text = lines.join('\n').slice(-MAX_CHARACTERS).replace(ESCAPES, '').replaceAll('\r', '');
-  log.text = printable(text) || 'Nothing was printed.';
+  log.text = printable(text) || 'No output.';
   redraw();
 }
 
@@ -60,8 +60,8 @@ async function save(query) {
     saveBlob(await answer.blob(), `${query.name}-${query.rank}-${query.generation}.log`);
   } catch {
     showError(
-      'The log was not saved',
-      new Error('It could not be read to its end. Is its node connected?'),
+      'Cannot download the log',
+      new Error('The download was interrupted. Is its node connected?'),
     );
   }
 }
@@ -73,7 +73,7 @@ export function logView(query, phase, buttons) {
     open?.stop.abort();
     const stop = new AbortController();
     const stream = connection.signal;
-    const kept = open?.key === key ? open : { text: 'Nothing yet.' };
+    const kept = open?.key === key ? open : { text: 'No output yet.' };
     open = {
       key,
       phase,
@@ -87,7 +87,5 @@ export function logView(query, phase, buttons) {
   return html`<div class="log" tabindex="0" role="group" aria-label="Log">
       <pre>${open.text}</pre>
     </div>
-    <p class="actions">
-      ${buttons}<button @click=${() => save(query)}>Save the whole log</button>
-    </p>`;
+    <p class="actions">${buttons}<button @click=${() => save(query)}>Download log</button></p>`;
 }

@@ -1,6 +1,7 @@
-// Models: their list, and the page of one with its versions and what made each.
+// Models and data sets: their lists, and the page of one with its versions and what made each.
 import { html } from './vendor/lit-html.js';
-import { age, bytes, count, facts, figure, heading, section } from './format.js';
+import { fileSection } from './files.js';
+import { age, bytes, command, count, facts, figure, heading, section } from './format.js';
 import { flow, lineageOf } from './lineage.js';
 import { CREATED_COLUMN, NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, objectList } from './lists.js';
 import { resultTable } from './result-table.js';
@@ -9,7 +10,7 @@ import { pageOf, withOptions } from './route.js';
 /** @typedef {Record<string, any>} Version */
 
 const INPUT_KINDS = { code: 'Code', image: 'Image', volume: 'Volume', artifact: 'Artifact' };
-const COPY_STATES = { Complete: 'On', Copying: 'Copying to', Failed: 'Failed on' };
+const COPY_STATES = { Complete: '', Copying: ' (copying)', Failed: ' (failed)' };
 
 /** @param {string[]} texts */
 const chips = (texts) =>
@@ -46,7 +47,33 @@ const MODEL_COLUMNS = [
 
 /** @param {{objects: any}} view */
 export const models = ({ objects }) =>
-  objectList('model', MODEL_COLUMNS, objects, 'Add a version with `muster model add NAME SOURCE`.');
+  objectList(
+    'Models',
+    MODEL_COLUMNS,
+    objects,
+    'No models yet. Add one with `muster model add NAME SOURCE`.',
+  );
+
+/** @param {{objects: any}} view */
+export const datasets = ({ objects }) =>
+  objectList(
+    'Data sets',
+    MODEL_COLUMNS,
+    objects,
+    'No data sets yet. Add one with `muster data add NAME SOURCE`.',
+  );
+
+/**
+ * @param {Version} version
+ * @param {boolean} isModel
+ */
+function storage({ copies, missing }, isModel) {
+  const nodes = (copies ?? []).map(
+    ({ node, state, message }) => `${node}${COPY_STATES[state]}${message ? `: ${message}` : ''}`,
+  );
+  if (!isModel || missing) return nodes.join(', ') || 'No node has reported a copy';
+  return nodes.length ? `The coordinator and ${nodes.join(', ')}` : 'The coordinator only';
+}
 
 /** @param {Version} version */
 function inputCards({ origin, run }) {
@@ -87,10 +114,16 @@ function makerCards({ origin, job, run }) {
 /**
  * @param {string} name
  * @param {Version} version
+ * @param {boolean} isModel
  */
-function versionDetails(name, version) {
-  const { origin, copy, services, run } = version;
-  const own = { kind: 'Model version', name, note: chips(version.aliases), isCurrent: true };
+function versionDetails(name, version, isModel) {
+  const { origin, services, run } = version;
+  const own = {
+    kind: isModel ? 'Model version' : 'Data set version',
+    name,
+    note: chips(version.aliases),
+    isCurrent: true,
+  };
   const serviceCard = (one) => ({ kind: 'Service', name: one.name, to: pageOf(one) });
   // A job may have written its files at any step.
   const label = origin.checkpoint || origin.run ? '' : " (job's last)";
@@ -102,7 +135,6 @@ function versionDetails(name, version) {
   const parameters = inputs
     .filter(([input]) => input.startsWith('parameter:'))
     .map(([input, value]) => [input.replace(':', ' '), value]);
-  const code = (text) => text && html`<code class="command">${text}</code>`;
   const record = {
     Description: version.description,
     Added: `${age(version.created)} ago${version.user ? ` by ${version.user}` : ''}`,
@@ -113,20 +145,19 @@ function versionDetails(name, version) {
     Source: run
       ? html`<a href=${artifactLineage(run, origin)}>${origin.source}</a>`
       : origin.source,
-    Command: code(origin.inputs?.command),
+    Command: command(origin.inputs?.command),
     Packages: origin.inputs?.packages,
     ...Object.fromEntries(parameters),
-    'Second copy': copy
-      ? [`${COPY_STATES[copy.state]} ${copy.node}`, copy.message].filter(Boolean).join(': ')
-      : 'No node has one',
-    Digest: code(version.digest),
-    'To serve it': code(`muster serve ${name}`),
+    'Stored on': storage(version, isModel),
+    Digest: command(version.digest),
+    Serve: isModel && command(`muster serve ${name}`),
+    Mount: !isModel && command(`muster run --volume ${name}:/data -- COMMAND`),
   };
   return [
     facts(Object.fromEntries(metrics)),
     flow([
-      { title: 'Made from', cards: inputCards(version) },
-      { title: 'Made by', cards: makerCards(version) },
+      { title: 'Inputs', cards: inputCards(version) },
+      { title: 'Produced by', cards: makerCards(version) },
       { title: 'Version', cards: [own] },
       { title: 'Used by', cards: (services ?? []).map(serviceCard) },
     ]),
@@ -134,11 +165,13 @@ function versionDetails(name, version) {
   ];
 }
 
-/** @param {{model: Record<string, any>, version?: Version, table: any}} view */
-export function model({ model: { name, namespace, versions }, version, table }) {
+/** @param {{model: Record<string, any>, version?: Version, table: any, seesFiles: boolean}} view */
+export function model({ model: { kind, name, namespace, versions }, version, table, seesFiles }) {
   /** @param {Version} row */
   const versionLink = ({ number }) =>
-    html`<a href=${withOptions({ version: number })} aria-current=${number === version?.number}
+    html`<a
+      href=${withOptions({ version: number, path: '', filesFrom: 0 })}
+      aria-current=${number === version?.number}
       >${name}@${number}</a
     >`;
   const layout = {
@@ -161,9 +194,18 @@ export function model({ model: { name, namespace, versions }, version, table }) 
     menus: ['age'],
   };
   const title = `${name}@${version?.number}`;
+  const isModel = kind === 'Model';
   return [
-    heading(`${name} has ${count(versions, 'version')}`, `A model in the namespace ${namespace}.`),
+    heading(
+      { name, note: count(versions, 'version') },
+      `${isModel ? 'Model' : 'Data set'} in namespace "${namespace}"`,
+    ),
     versions ? html`<div class="brief">${resultTable(table, layout)}</div>` : null,
-    section(title, version, () => versionDetails(title, version)),
+    section(title, version, () => versionDetails(title, version, isModel)),
+    version && !version.missing
+      ? fileSection({ kind, namespace, name, version: version.number }, seesFiles)
+      : null,
   ];
 }
+
+export const dataset = model;

@@ -30,7 +30,7 @@ const jobLinks = ({ shares }) =>
   shares.map(({ job, ranks }, index) => [
     index ? ', ' : '',
     job ? link(job) : 'other teams',
-    ranks > 1 ? ` (${count(ranks, 'rank')})` : '',
+    ranks > 1 ? ` (${count(ranks, 'replica')})` : '',
   ]);
 
 function reservations({ bar, cpu, memory, taints }) {
@@ -41,8 +41,8 @@ function reservations({ bar, cpu, memory, taints }) {
   return [
     bar.phase === 'Unreachable' ? advice : null,
     facts({
-      'Reserved cores': usedOf('cpu', cpu),
-      'Reserved memory': usedOf('memory', memory),
+      'CPU requests': usedOf('cpu', cpu),
+      'Memory requests': usedOf('memory', memory),
       Taints: taints.join(', '),
     }),
     bar.gpus ? gpuBar(bar) : null,
@@ -58,21 +58,21 @@ const buttons = ({ bar, mayCordon, mayDrain, cordoned }) => [
 const NODE_COLUMNS = [
   { title: 'Node', cell: ({ bar }) => html`<a href="#/nodes/${bar.name}">${bar.name}</a>` },
   {
-    title: 'State',
+    title: 'Status',
     cell: ({ bar, since }) => [
       phase(bar.phase),
       bar.phase === 'Ready' ? null : html` <small>for ${age(since)}</small>`,
     ],
   },
   { title: 'GPUs', cell: ({ bar }) => (bar.gpus ? gpuBar(bar) : null), look: 'bar' },
-  { title: html`Cores<br />reserved`, cell: ({ cpu }) => usedOf('cpu', cpu), look: 'number wide' },
+  { title: html`CPU<br />requests`, cell: ({ cpu }) => usedOf('cpu', cpu), look: 'number wide' },
   {
-    title: html`Memory<br />reserved`,
+    title: html`Memory<br />requests`,
     cell: ({ memory }) => usedOf('memory', memory),
     look: 'number wide',
   },
   {
-    title: 'Measured use',
+    title: 'Resource usage',
     cell: (node) => (node.readings?.now ? sparklines(node.readings, node) : null),
     look: 'measured wide',
   },
@@ -89,8 +89,8 @@ const NODE_COLUMNS = [
 ];
 
 export const nodes = ({ totals, nodes, readings }) => [
-  heading(nodeHealth(totals), freeGpus(totals)),
-  html`<div class="toolbar">${filterBox('Name or state')}</div>`,
+  heading({ name: 'Nodes', note: nodeHealth(totals) }, freeGpus(totals)),
+  html`<div class="toolbar">${filterBox('Filter by name or status')}</div>`,
   table(
     NODE_COLUMNS,
     nodes.rows.map((node, index) => ({ ...node, readings: readings.rows[index] })),
@@ -101,7 +101,7 @@ export const nodes = ({ totals, nodes, readings }) => [
 
 const GPU_COLUMNS = [
   { title: 'GPU', cell: (gpu) => gpu.index, look: 'number' },
-  { title: 'Busy', cell: (gpu) => (gpu.busy === null ? '–' : meter(gpu.busy, 100)) },
+  { title: 'Utilization', cell: (gpu) => (gpu.busy === null ? '–' : meter(gpu.busy, 100)) },
   {
     title: 'Memory',
     cell: ({ memory, total }) =>
@@ -116,9 +116,13 @@ export function node({ node, readings, ranks, gpus }) {
     cell: ({ job, name }) => html`${link(job)} <small>${name}</small>`,
   };
   return [
-    heading(`${bar.name} is ${bar.phase.toLowerCase()}`, `For ${age(node.since)}.`, buttons(node)),
+    heading(
+      { name: bar.name, state: bar.phase, note: `for ${age(node.since)}` },
+      null,
+      buttons(node),
+    ),
     reservations(node),
-    section('Measured use', readings, () =>
+    section('Resource usage', readings, () =>
       utilizationCharts([{ name: bar.name, ...readings }], node),
     ),
     section('GPUs', gpus.length, () => table(GPU_COLUMNS, gpus)),

@@ -47,7 +47,7 @@ function button(job, path) {
   const download = {
     call: 'download',
     query: { kind, namespace, name, ...(path === undefined ? {} : { path }) },
-    title: path ?? `The archive of ${name}`,
+    title: path ?? base,
     fileName: (/** @type {Response} */ answer) => (isArchive(answer) ? `${base}.tar` : base),
     // A node may have stopped answering since the page listed the files.
     onSaved: () => shown && load(job, shown.key),
@@ -78,7 +78,7 @@ export function outputSection({ job, generation, seesOutputs }) {
     listing.missing && html`<p class="notice">Incomplete: ${sentence(listing.missing)}</p>`,
     listing.warnings.map((warning) => html`<p class="notice">${sentence(warning)}</p>`),
     html`<div class="head">
-      <p class="lead">${count(listing.count, 'file')} that only the job's nodes have.</p>
+      <p class="lead">${count(listing.count, 'file')}, stored only on the job's nodes.</p>
       <div class="actions">${mayChange ? refresh : null}${listing.count ? button(job) : null}</div>
     </div>`,
     table(columns, listing.rows),

@@ -25,9 +25,9 @@ import { chooseFiles, onDrop, upload, uploadNotice } from './upload.js';
 const TYPE_NAMES = {
   Double: 'number',
   Integer: 'integer',
-  String: 'text',
-  List: 'list in JSON',
-  Struct: 'object in JSON',
+  String: 'string',
+  List: 'JSON list',
+  Struct: 'JSON object',
 };
 
 const UTC_TIME = new Intl.DateTimeFormat('en-GB', {
@@ -41,7 +41,7 @@ const UTC_TIME = new Intl.DateTimeFormat('en-GB', {
   timeZone: 'UTC',
 });
 
-/** What the coordinator makes of the text in Repeat: its next `times`, or a `problem`. */
+/** What the coordinator makes of the cron schedule: its next `times`, or a `problem`. */
 let repeat = { text: '' };
 /** The namespace to which the list of pipelines uploads a dropped file. */
 let uploadNamespace;
@@ -112,13 +112,13 @@ function parameterField(input) {
 
 function runForm(view) {
   const title = {
-    title: 'Name of the run',
+    title: 'Run name',
     path: 'spec.displayName',
     hint: 'Optional',
     control: html`<input name="title" />`,
   };
   const cron = {
-    title: 'Repeat',
+    title: 'Cron schedule',
     path: 'spec.cron',
     hint: repeatHint(),
     showsOwnErrors: Boolean(repeat.problem),
@@ -165,13 +165,13 @@ export function pipeline(view) {
     versions.find((one) => one.uid === version)?.description || pipeline.description;
   return [
     heading(
-      `${pipeline.title || pipeline.name} has ${count(versions.length, 'version')}`,
+      { name: pipeline.title || pipeline.name, note: count(versions.length, 'version') },
       description,
       [
         version && mayRun
           ? html`<a class="button" href=${editorLink({ ...pipeline, version })}>Edit</a>`
           : null,
-        deleteButton(pipeline, 'All its versions are deleted. Its runs stay.'),
+        deleteButton(pipeline, 'All its versions are deleted. Its runs are kept.'),
       ],
     ),
     facts({
@@ -180,7 +180,7 @@ export function pipeline(view) {
       Uploaded: `${age(pipeline.created)} ago`,
     }),
     versions.length > 1 ? versionChoice(view) : null,
-    graphWithPanel(view, [section('Start a run', inputs && mayRun, () => runForm(view))]),
+    graphWithPanel(view, [section('New run', inputs && mayRun, () => runForm(view))]),
     runSection(view),
   ];
 }
@@ -194,7 +194,7 @@ const PIPELINE_COLUMNS = [
 
 function discardDraft({ key, title }) {
   askToConfirm({
-    title: `Discard the draft of ${printable(title)}?`,
+    title: `Discard the draft "${printable(title)}"?`,
     text: 'Its unsaved changes are lost.',
     label: 'Discard',
     act: () => localStorage.removeItem(key),
@@ -207,13 +207,13 @@ const DRAFT_COLUMNS = [
     cell: (one) => html`<a href=${editorLink(one.source)}>${printable(one.title) || 'unnamed'}</a>`,
   },
   {
-    title: 'Made from',
+    title: 'Source',
     cell: ({ source }) =>
       source.kind &&
       html`${source.kind === 'Pipeline' ? 'the pipeline' : 'the run'} ${link(source)}`,
     look: 'long',
   },
-  { title: 'Changed', cell: (one) => `${age(one.changed)} ago`, look: 'number' },
+  { title: 'Modified', cell: (one) => `${age(one.changed)} ago`, look: 'number' },
   {
     title: 'Actions',
     cell: (one) => html`<button @click=${() => discardDraft(one)}>Discard…</button>`,
@@ -234,10 +234,10 @@ export function pipelines({ objects, user }) {
   </p>`;
   return [
     objectList(
-      'uploaded pipeline',
+      'Pipelines',
       PIPELINE_COLUMNS,
       objects,
-      undefined,
+      !uploadNamespace && 'No pipelines yet.',
       uploadNamespace && buttons,
     ),
     uploadNotice(),
@@ -264,14 +264,10 @@ function scheduleButtons(schedule) {
 
 export function schedule(view) {
   const { schedule, uploaded, parameters } = view;
-  const answers = {
-    Active: schedule.next > now() ? `runs next in ${timeLeft(schedule.next)}` : 'has a run due',
-    Suspended: 'is suspended',
-    Ended: 'has ended',
-  };
+  const note = schedule.phase === 'Active' && schedule.next && `next run ${nextRun(schedule)}`;
   return [
     heading(
-      `${schedule.title || schedule.name} ${answers[schedule.phase]}`,
+      { name: schedule.title || schedule.name, state: schedule.phase, note },
       html`<span class="phase Failed">${sentence(schedule.detail)}</span>`,
       scheduleButtons(schedule),
     ),
@@ -280,10 +276,10 @@ export function schedule(view) {
       User: schedule.user,
       Pipeline: uploaded && link(uploaded, uploaded.title || uploaded.name),
       [schedule.cron ? 'Schedule (UTC)' : 'Schedule']: trigger(schedule),
-      Until: schedule.until && new Date(schedule.until).toLocaleString('en-GB'),
+      'End time': schedule.until && new Date(schedule.until).toLocaleString('en-GB'),
       'Runs started': schedule.started,
-      'At once': `up to ${schedule.concurrency}`,
-      'Missed times': schedule.catchesUp ? 'caught up' : 'skipped',
+      'Max concurrent runs': schedule.concurrency,
+      'Catch-up': schedule.catchesUp ? 'on' : 'off',
     }),
     graphWithPanel(view, [
       section('Next runs', view.nextTimes.length, () => timeList(view.nextTimes)),
@@ -311,4 +307,10 @@ const SCHEDULE_COLUMNS = [
   { title: 'Runs', cell: (one) => one.started, look: 'number wide' },
 ];
 
-export const schedules = (view) => objectList('schedule', SCHEDULE_COLUMNS, view.objects);
+export const schedules = (view) =>
+  objectList(
+    'Schedules',
+    SCHEDULE_COLUMNS,
+    view.objects,
+    'No schedules yet. Create one from the page of a pipeline.',
+  );

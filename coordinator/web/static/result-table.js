@@ -41,13 +41,13 @@ const MAX_COLUMNS = 40;
 
 const MENUS = {
   only: {
-    label: 'State',
+    label: 'Status',
     values: {
-      '': 'Any state',
+      '': 'Any status',
       running: 'Running',
       waiting: 'Waiting',
       suspended: 'Suspended',
-      ended: 'Ended',
+      ended: 'Finished',
       succeeded: 'Succeeded',
       failed: 'Failed',
     },
@@ -145,7 +145,7 @@ function columnMenu({ columns, offered, offeredTotal, order }, { titleOf }) {
     <div class="card">
       ${filterBox('Find a parameter or metric', 'find')}
       <div class="choices">${all.filter((column) => titleOf?.(column) !== null).map(item)}</div>
-      ${all.length ? null : html`<small>No name contains this.</small>`}
+      ${all.length ? null : html`<small>No matches.</small>`}
       ${unlisted ? html`<small>Type a name to find the other ${unlisted}.</small>` : null}
       ${options.columns ? html`<button @click=${() => change({ columns: '' })}>Reset</button>` : null}
     </div>
@@ -181,7 +181,7 @@ function valueColumns({ columns }, { titleOf }) {
 function checkBoxes({ ids, limit }) {
   /** @param {Row} row */
   const cell = (row) => {
-    if (row.kind === 'InferenceService' || row.kind === 'Notebook') return null;
+    if (['InferenceService', 'Notebook', 'Tensorboard'].includes(row.kind)) return null;
     const isChosen = ids.includes(row.id);
     const isFull = !isChosen && ids.length >= limit;
     // The address is newer than `ids` if the coordinator has not answered the last click yet.
@@ -273,6 +273,6 @@ export function resultTable(results, layout) {
         : null
     }
     <div class="results">${table(columns, lines(rows), order)}</div>
-    ${isFilteredOut ? html`<p class="empty">Nothing matches. <a href=${clear}>Show all</a></p>` : null}
+    ${isFilteredOut ? html`<p class="empty">No matches. <a href=${clear}>Show all</a></p>` : null}
     ${pager(results)}`;
 }

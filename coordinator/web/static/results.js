@@ -1,4 +1,4 @@
-// The pages of all jobs and all runs, with the curves of the chosen rows beside their table.
+// The pages of all jobs and all runs, with the curves of the selected rows beside their table.
 import { html } from './vendor/lit-html.js';
 import { count, heading } from './format.js';
 import {
@@ -16,7 +16,7 @@ import {
 } from './lists.js';
 import { onDemand } from './loader.js';
 import { resultTable } from './result-table.js';
-import { listed, route, withOptions } from './route.js';
+import { listed, withOptions } from './route.js';
 
 /**
  * @typedef {import('./result-table.js').Results} Results
@@ -24,7 +24,7 @@ import { listed, route, withOptions } from './route.js';
  *
  * @typedef {object} Overlay
  * @property {{id: string, kind: string, name: string}[]} chosen
- * @property {any[]} sources The curves of the chosen rows.
+ * @property {any[]} sources The curves of the selected rows.
  * @property {boolean} isCut Whether there are more sources than `limit`.
  * @property {number} limit
  */
@@ -63,7 +63,7 @@ function curves({ sources, isCut, limit }) {
   return [
     isCut ? html`<p class="lead">Only the first ${limit} steps and jobs are drawn.</p>` : null,
     (sources.length && module.overlaidCurves(sources, { first: 'loss' })) ||
-      html`<p class="lead">The chosen rows have reported no curves.</p>`,
+      html`<p class="lead">The selected rows have reported no curves.</p>`,
   ];
 }
 
@@ -81,9 +81,9 @@ function overlaySection(overlay, action) {
       ${name} ×
     </button>`;
   };
-  return html`<section class="panel" aria-label="Curves of the chosen rows">
+  return html`<section class="panel" aria-label="Curves of the selected rows">
     <div class="actions">
-      <h2>${chosen.length} chosen</h2>
+      <h2>${chosen.length} selected</h2>
       ${action} <a class="button" href=${withOptions({ with: '' })}>Clear</a>
     </div>
     <div class="toolbar">${chosen.map(chip)}</div>
@@ -120,16 +120,15 @@ function compareJobs({ chosen }) {
 
 /** @param {{table: Results & {jobCount: number}, overlay: Overlay}} view */
 export function jobs({ table, overlay }) {
-  const only = route().options.only?.match(/^(running|waiting|suspended|ended|succeeded|failed)$/);
   const after = [
     sorted(GPUS_COLUMN, 'gpus'),
     sorted(RESTARTS_COLUMN, 'restarts'),
     ...ORIGIN_AND_TIMES,
   ];
   return [
-    heading(listTitle(table.jobCount, only ? `${only[0]} job` : 'job')),
+    heading(listTitle('Jobs', table.jobCount)),
     withOverlay(table, overlay, { before: [STATE], after, action: compareJobs(overlay) }),
-    emptyList(table, 'Start a job with `muster run FILE`.'),
+    emptyList(table, 'No jobs yet. Start one with `muster run FILE`.'),
   ];
 }
 
@@ -156,7 +155,10 @@ export function runTable(results, overlay) {
 
 /** @param {{table: Results, overlay: Overlay}} view */
 export const runs = ({ table, overlay }) => [
-  heading(listTitle(table.total, 'pipeline run')),
+  heading(listTitle('Pipeline runs', table.total)),
   runTable(table, overlay),
-  emptyList(table, 'Start a run with `muster pipeline run FILE`, or from an uploaded pipeline.'),
+  emptyList(
+    table,
+    'No pipeline runs yet. Start one with `muster pipeline run FILE`, or from an uploaded pipeline.',
+  ),
 ];

@@ -5,6 +5,7 @@ const PAGES = [
   [
     /^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|models|services|notebooks|submit)$/,
   ],
+  [/^\/(?<page>tensorboards|volumes|datasets|members)$/],
   [/^\/editor$/, 'editor'],
   [/^\/diff$/, 'diff'],
   [/^\/nodes\/(?<name>[^/]+)$/, 'node'],
@@ -25,6 +26,9 @@ const KINDS = new Map([
   ['PipelineRun', 'run'],
   ['Pipeline', 'pipeline'],
   ['Model', 'model'],
+  ['DataSet', 'dataset'],
+  ['PersistentVolumeClaim', 'volume'],
+  ['Tensorboard', 'tensorboard'],
   ['Notebook', 'notebook'],
   ['RecurringRun', 'schedule'],
   ['InferenceService', 'service'],

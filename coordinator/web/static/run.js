@@ -17,6 +17,7 @@ import {
   section,
   sentence,
   took,
+  warningList,
 } from './format.js';
 import { graphView } from './graph.js';
 import { comparePicker, pager, table } from './lists.js';
@@ -51,7 +52,7 @@ function iterations({ tasks, task }) {
   const columns = [
     { title: 'Iteration', cell: name },
     { title: 'Item', cell: (one) => one.items.join(', '), look: 'item' },
-    { title: 'State', cell: (one) => phase(one.phase) },
+    { title: 'Status', cell: (one) => phase(one.phase) },
     { title: 'Duration', cell: (one) => took(one.times), look: 'number' },
   ];
   return html`<div class="iterations">${table(columns, tasks.rows)}</div>
@@ -86,12 +87,12 @@ function taskDetails({ run, task, failure }) {
   const reason = detail ?? (state === 'RUNNING' ? job?.detail : '');
   const isShownAbove = state === 'FAILED' && reason === leadOf(run, failure);
   const plots = curves && overlaidCurves([curves], { first: 'loss' });
-  return html`${facts({ State: phase(state), Duration: took(times), Job: job && link(job) }, 'inline')}
+  return html`${facts({ Status: phase(state), Duration: took(times), Job: job && link(job) }, 'inline')}
   ${reason && !isShownAbove ? html`<p class="lead">${sentence(reason)}</p>` : null}
   ${log && !hasResults ? logView(log, job.phase) : null}
   ${
     task.attempts?.length
-      ? html`<h3>Earlier attempts</h3>
+      ? html`<h3>Previous attempts</h3>
           <ul>
             ${task.attempts.map(attemptItem)}
           </ul>`
@@ -148,6 +149,9 @@ function buttons(run) {
   ];
 }
 
+const queuedStep = ({ label, job }) =>
+  html`<p class="notice Waiting">Step "${link(job, label)}" is queued: ${sentence(job.detail)}</p>`;
+
 function stepPanel(view) {
   const { tasks, task, step, graph } = view;
   const selected = graph.find((one) => one.path === step);
@@ -155,7 +159,7 @@ function stepPanel(view) {
     return html`<p class="lead">Select a step to see its inputs, results and log.</p>`;
   }
   return html`<h2>${selected.frame ? selected.name : `Step ${task?.label ?? selected.name}`}</h2>
-    ${task ? [tasks.total > 1 ? iterations(view) : null, taskDetails(view)] : 'It has not begun.'}`;
+    ${task ? [tasks.total > 1 ? iterations(view) : null, taskDetails(view)] : 'Not started.'}`;
 }
 
 export function run(view) {
@@ -171,20 +175,18 @@ export function run(view) {
   const done = steps.filter(
     (counts) => Object.keys(counts).length && !counts.PENDING && !counts.RUNNING,
   );
-  const answers = {
-    RUNNING: `has finished ${done.length} of ${steps.length} steps`,
-    SUCCEEDED: 'has succeeded',
-    FAILED: failedAt ? `has failed at ${failedAt}` : 'has failed',
+  const notes = {
+    RUNNING: `${done.length} of ${steps.length} steps finished`,
+    FAILED: failedAt && `at step "${failedAt}"`,
   };
   return [
     heading(
-      `${run.title || run.name} ${answers[run.phase] ?? `is ${run.phase.toLowerCase()}`}`,
-      [
-        sentence(leadOf(run, view.failure)),
-        run.warnings.map((warning) => html`<span class="detail">${sentence(warning)}</span>`),
-      ],
+      { name: run.title || run.name, state: run.phase, note: notes[run.phase] },
+      sentence(leadOf(run, view.failure)),
       buttons(run),
     ),
+    view.queued.map(queuedStep),
+    warningList(view.warnings),
     facts({
       Pipeline: view.uploaded
         ? link(view.uploaded, view.uploaded.title || run.pipeline)
@@ -205,7 +207,7 @@ export function run(view) {
         ${comparePicker('Compare with another run', others, MAX_OTHER_RUNS)}
       </div>
     </div>`,
-    section('Side by side', view.comparison, () => comparison(view.comparison)),
+    section('Comparison', view.comparison, () => comparison(view.comparison)),
     html`<div class="split run-steps">
       ${graphView(view.graph, { selected: view.step, describe: (step) => describeStep(view, step) })}
       <section class="panel">${stepPanel(view)}</section>

@@ -57,7 +57,12 @@ const SERVICE_COLUMNS = [
 ];
 
 export const services = ({ objects }) =>
-  objectList('inference service', SERVICE_COLUMNS, objects, 'Start one with `muster serve MODEL`.');
+  objectList(
+    'Services',
+    SERVICE_COLUMNS,
+    objects,
+    'No services yet. Start one with `muster serve MODEL`.',
+  );
 
 /** A version of a model links to its page. */
 function modelLink(uri, namespace) {
@@ -85,7 +90,7 @@ const revisionColumns = (namespace) => [
 const REPLICA_COLUMNS = [
   { title: 'Replica', cell: ({ job }) => link(job) },
   {
-    title: 'State',
+    title: 'Status',
     cell: ({ job, phase: state }) => html`${phase(state)} <small>for ${age(job.since)}</small>`,
   },
   { title: 'Node', cell: (one) => one.node, look: 'wide' },
@@ -123,17 +128,10 @@ function trafficCharts(history) {
   ];
 }
 
-function answer({ phase, ready, replicas, traffic }) {
-  const rate = traffic?.requestsPerSecond;
-  const serving = rate
-    ? `serves ${short(rate)} requests per second`
-    : `is ready with ${count(ready, 'replica')}`;
-  const answers = {
-    Ready: replicas || ready ? serving : 'is ready, and starts a replica for the next request',
-    Outdated: 'serves an earlier revision, because the latest has failed',
-    Failed: 'cannot serve',
-  };
-  return answers[phase] ?? `is ${phase.toLowerCase()}`;
+function titleNote({ phase, ready, replicas }) {
+  if (phase === 'Outdated') return 'serving an earlier revision, because the latest failed';
+  if (phase !== 'Ready') return null;
+  return replicas || ready ? count(ready, 'replica') : 'scaled to zero';
 }
 
 export function service({ service, failure, revisions, replicas, events, history }) {
@@ -141,9 +139,9 @@ export function service({ service, failure, revisions, replicas, events, history
   const hasFailed = ['Failed', 'Outdated'].includes(service.phase);
   return [
     heading(
-      `${service.name} ${answer(service)}`,
+      { name: service.name, state: service.phase, note: titleNote(service) },
       hasFailed && failure ? null : sentence(service.detail),
-      deleteButton(service, 'Its replicas stop, and its address no longer answers.'),
+      deleteButton(service, 'Its replicas stop, and its URL stops working.'),
     ),
     facts({
       Namespace: service.namespace,
@@ -151,6 +149,7 @@ export function service({ service, failure, revisions, replicas, events, history
       Runtime: service.runtime,
       Replicas: readyReplicas(service),
       ...(traffic?.requestsPerSecond && {
+        'Requests/s': short(traffic.requestsPerSecond),
         'Median latency': latency(traffic.p50Ms),
         p99: latency(traffic.p99Ms),
         Errors: errorShare(traffic),
@@ -158,14 +157,14 @@ export function service({ service, failure, revisions, replicas, events, history
     }),
     facts({ URL: service.url && html`<code>${service.url}</code>` }, 'inline'),
     section(
-      `Why ${failure?.modelRevisionName ?? 'it'} has failed`,
+      failure?.modelRevisionName ? `Error in revision "${failure.modelRevisionName}"` : 'Error',
       hasFailed && failure,
       () =>
         html`<div class="log" tabindex="0" role="group" aria-label="Failure">
           <pre>${printable(failure.message)}</pre>
         </div>`,
     ),
-    section('Revisions, with the traffic of the last minute', revisions.length, () =>
+    section('Revisions (traffic in the last minute)', revisions.length, () =>
       table(revisionColumns(service.namespace), revisions),
     ),
     section('Traffic', history?.length, () => trafficCharts(history)),
@@ -173,6 +172,6 @@ export function service({ service, failure, revisions, replicas, events, history
       table(REPLICA_COLUMNS, replicas.rows),
       pager(replicas),
     ]),
-    section('What happened', events.length, () => eventList(events)),
+    section('Events', events.length, () => eventList(events)),
   ];
 }

@@ -79,7 +79,7 @@ export async function readAddress() {
     await attempt(query ? () => returnFromProvider(query) : visitProvider);
     // A stale answer, as after the Back button, must not hide the page from a signed-in user.
     if (state.problem && localStorage.session)
-      showError('The sign-in has failed', new Error(state.problem));
+      showError('Sign-in failed', new Error(state.problem));
   }
 }
 
@@ -125,7 +125,7 @@ function newToken() {
       command line.
     </p>
     <pre id="new-token">${text}</pre>
-    <button @click=${() => navigator.clipboard.writeText(text)}>Copy the token</button>
+    <button @click=${() => navigator.clipboard.writeText(text)}>Copy token</button>
     <p id="expiry">It expires on ${date}. Ask an admin for a new invitation then.</p>
     <p>On your machine, run this command, paste the token, and press Enter and Ctrl-D:</p>
     <pre>muster login ${location.origin} --token-file -</pre>
@@ -151,7 +151,7 @@ function card(title, content, problem) {
 /** Returns what is shown in place of the whole page, or nothing if the user is signed in. */
 export function page() {
   if (state.newToken) return card('Save your token', newToken(), '');
-  if (state.invitation) return card('You are invited', invitationOffer(), state.problem);
+  if (state.invitation) return card('Invitation', invitationOffer(), state.problem);
   if (!needsSession()) return null;
   return card('Sign in', choices(), state.problem || connection.message);
 }

@@ -69,7 +69,8 @@ function load(event) {
   const [file] = (event.dataTransfer ?? event.target).files;
   if (!file) return;
   event.preventDefault();
-  if (file.size > LARGEST) fail({ message: `${file.name} is larger than 3 MB. Is it a manifest?` });
+  if (file.size > LARGEST)
+    fail({ message: `"${file.name}" is larger than 3 MB. Is it a manifest?` });
   else file.text().then((text) => edit({ text: text.replaceAll('\r\n', '\n') }), fail);
 }
 
@@ -124,7 +125,7 @@ function problemItem(lines, problem) {
 }
 
 const outlook = ({ name, starts, waits }) =>
-  `${name} would ${starts ? 'start now' : waits ? 'have to wait' : 'be created'}`;
+  `"${name}" would ${starts ? 'start now' : waits ? 'be queued' : 'be created'}`;
 
 function objectItem(object) {
   const notes = [object.waits, ...object.warnings].filter(Boolean).map(printable);
@@ -135,12 +136,10 @@ function objectItem(object) {
   </li>`;
 }
 
-function answer({ problems, objects, isPipeline }) {
-  if (isPipeline) return 'This pipeline would be uploaded';
-  if (problems) return `This manifest has ${count(problems.length, 'problem')}`;
-  return objects
-    ? outlook(objects.find((one) => one.hasPage) ?? objects[0])
-    : 'Would it run? Paste or drop a manifest';
+function verdict({ problems, objects, isPipeline }) {
+  if (isPipeline) return 'this pipeline would be uploaded';
+  if (problems) return count(problems.length, 'problem');
+  return objects && outlook(objects.find((one) => one.hasPage) ?? objects[0]);
 }
 
 addEventListener('hashchange', () => (draft.source = undefined));
@@ -157,7 +156,7 @@ export function submit({ user }) {
   const result = draft.result ?? {};
   const lines = draft.text.split('\n');
   const typed = (field) => (event) => edit({ [field]: event.target.value });
-  return html`${heading(answer(result), 'It is checked while you type. Nothing is created until you submit.')}
+  return html`${heading({ name: 'Submit a manifest', note: verdict(result) }, 'Paste or drop a manifest. It is validated as you type. Nothing is created until you submit.')}
     ${uploadNotice()}
     <div class="columns">
       <div>

@@ -26,8 +26,8 @@ export function trainingFigures({ training, curves, job }) {
 }
 
 const NO_CURVES = html`<p class="lead">
-  None so far. Let the first rank print lines such as <code>step=10 loss=0.45</code>, write
-  TensorBoard's event files, or call <code>muster.step()</code>.
+  No curves yet. On rank 0, print lines such as <code>step=10 loss=0.45</code>, write TensorBoard's
+  event files, or call <code>muster.step()</code>.
 </p>`;
 
 export function curveSection({ curves, comparable, job, recordsCurves }) {
@@ -52,7 +52,7 @@ const CHECKPOINT_COLUMNS = [
   { title: 'Checkpoint', cell: (one) => one.name },
   { title: 'Size', cell: (one) => bytes(one.bytes), look: 'number amount wide' },
   { title: 'Saved', cell: (one) => `${age(one.at)} ago`, look: 'number amount' },
-  { title: 'State', cell: checkpointState, look: 'state' },
+  { title: 'Status', cell: checkpointState, look: 'state' },
 ];
 
 function saveStatus({ isSaving, answer }) {
@@ -72,7 +72,7 @@ export function checkpointSection({ training, job }) {
       }
     </p>`;
   return section('Checkpoints', training && (training.checkpoints.length || maySave), () => [
-    training.checkpoints.length ? place() : html`<p class="lead">None has been saved yet.</p>`,
+    training.checkpoints.length ? place() : html`<p class="lead">No checkpoints yet.</p>`,
     table(CHECKPOINT_COLUMNS, training.checkpoints),
     html`<p class="actions">
       ${

@@ -43,14 +43,15 @@ export function onDrop(isActive, receive) {
 }
 
 /**
- * Opens the browser's dialog for one file.
+ * Opens the browser's dialog for files.
  * @param {string} accept
  * @param {(files: File[]) => void} receive
+ * @param {{multiple?: boolean, webkitdirectory?: boolean}} [options] By default, it takes one file.
  */
-export function chooseFiles(accept, receive) {
+export function chooseFiles(accept, receive, options) {
   document.querySelector('#file-chooser')?.remove();
   const input = document.createElement('input');
-  Object.assign(input, { id: 'file-chooser', type: 'file', accept, hidden: true });
+  Object.assign(input, { id: 'file-chooser', type: 'file', accept, hidden: true, ...options });
   input.addEventListener('change', () => input.files.length && receive([...input.files]));
   document.head.append(input);
   input.click();
@@ -64,7 +65,12 @@ export function chooseFiles(accept, receive) {
  */
 export async function readPackage(file, namespace) {
   if (!keepsNumbers) throw new Error(OLD_BROWSER);
-  if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 3 MB.`);
+  if (file.name.endsWith('.ipynb')) {
+    throw new Error(
+      `"${file.name}" is a notebook. Convert it with \`jupyter nbconvert --to script\`, and add the script in the editor.`,
+    );
+  }
+  if (file.size > MAX_FILE_BYTES) throw new Error(`"${file.name}" is larger than 3 MB.`);
   if (file.name.endsWith('.py')) {
     throw new Error(
       `Python is compiled on your machine. Run \`muster pipeline upload ${file.name}\`.`,
@@ -77,7 +83,7 @@ export async function readPackage(file, namespace) {
 
 /** @param {{pipeline: {name: string}, version: any}} conflict */
 export const conflictText = ({ pipeline, version }) =>
-  `The pipeline ${pipeline.name} already has the version ${version.title || version.name}, saved ` +
+  `Pipeline "${pipeline.name}" already has the version ${version.title || version.name}, saved ` +
   `${age(version.created)} ago${version.user ? ` by ${version.user}` : ''}.`;
 
 /**

@@ -68,15 +68,14 @@ export function usage(view) {
   ];
   return [
     heading(
-      `${amount(total)} ${unit} hours in the last ${RANGES[range]}`,
-      html`In the namespaces that you may view, by UTC. <code>muster usage</code> exports them.`,
+      { name: 'Usage', note: `${amount(total)} ${unit} hours in the last ${RANGES[range]}` },
+      html`Covers the namespaces that you can view. Times are in UTC.
+        <code>muster usage</code> exports the data.`,
     ),
     html`<div class="inline">${choice('range', RANGES, range)}${choice('by', FIELDS, by)}</div>`,
-    section('Over time', total, () => chart(view, range)),
-    section(
-      groupCount > groups.length ? `The largest ${groups.length}` : 'In all',
-      groupCount,
-      () => table(columns, groups),
+    section('History', total, () => chart(view, range)),
+    section(groupCount > groups.length ? `Top ${groups.length}` : 'Totals', groupCount, () =>
+      table(columns, groups),
     ),
   ];
 }

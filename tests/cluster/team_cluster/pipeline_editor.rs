@@ -56,7 +56,7 @@ fn a_script_is_appended_to_a_run_by_keyboard_and_only_it_executes() {
     let tab = sign_in(&browser, &cluster);
     tab.go("/Pipeline/vision/numbers");
     tab.click("button", "Start");
-    tab.wait_for_text("h1", "has succeeded");
+    tab.wait_for_text("h1", "Succeeded");
 
     tab_to(&tab, "a", "Edit");
     tab.press("Enter");
@@ -75,7 +75,7 @@ fn a_script_is_appended_to_a_run_by_keyboard_and_only_it_executes() {
     tab_to(&tab, "button", "Run");
     tab.press("Enter");
 
-    tab.wait_for_text("h1", "has succeeded");
+    tab.wait_for_text("h1", "Succeeded");
     for state in ["make\ncached", "add\ncached", "double\nsucceeded"] {
         tab.wait_for_text(".step", state);
     }

@@ -68,7 +68,7 @@ fn the_first_of_three_runs_is_repeated_bit_for_bit_and_compared() {
     tab.go("/jobs");
     wait_for_rows(&tab, &["train-repeat", "train", "train@2", "train@1"]);
     tab.click("tbody tr:nth-child(4) input", "");
-    tab.wait_for_text("h2", "1 chosen");
+    tab.wait_for_text("h2", "1 selected");
     tab.click("tbody tr:nth-child(3) input", "");
     tab.click("a", "Compare 2 runs");
     for row in ["lr\t0.01\t0.02", "SEED\t1\t2", "data://targets@1\tdata://targets@2", "loss\t"] {

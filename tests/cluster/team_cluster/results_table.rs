@@ -62,7 +62,7 @@ fn the_best_job_is_found_overlaid_and_traced_from_its_model() {
     wait_for_rows(&tab, &["best", "middle"]);
     tab.click("[aria-label='Curves of best']", "");
     tab.click("[aria-label='Curves of middle']", "");
-    tab.wait_for_text(".panel h2", "2 chosen");
+    tab.wait_for_text(".panel h2", "2 selected");
     tab.run("window.isOld = true");
     tab.call("Page.reload", json!({}));
     tab.wait("!window.isOld");
@@ -75,9 +75,9 @@ fn the_best_job_is_found_overlaid_and_traced_from_its_model() {
     tab.click("td a", "net");
     tab.wait_for_text("tbody tr", "production");
     tab.click(".flow a", "best");
-    tab.wait_for_text("h1", "best has succeeded");
+    tab.wait_for_text("h1", "best Succeeded");
     tab.go("/Model/default/net");
-    tab.wait_for_text("h1", "You may not see this");
+    tab.wait_for_text("h1", "Access denied");
 }
 
 #[test]
@@ -110,13 +110,13 @@ fn steps_are_under_their_run_artifacts_have_a_lineage_and_a_search_is_stopped() 
     tab.click(".flow a", "make");
     tab.wait_for_text("h2", "make");
     tab.go("/lineage/default/other");
-    tab.wait_for_text("h1", "You may not see this");
+    tab.wait_for_text("h1", "Access denied");
 
     cluster.write("trial.sh", "echo loss=${1#--lr=}; sleep 1");
     let search = "--search lr=0.1..1.0 --minimize loss --trials 500";
     run(&cluster, &format!("run --detach --image busybox --name tune {search} -- sh trial.sh"));
     tab.go("/Experiment/vision/tune");
-    tab.wait_for_text("h1", "The best loss of tune is");
+    tab.wait_for_text("h1", "tune best loss");
     tab.click(".head button", "Suspend");
     tab.wait_for_text(".lead", "Suspended");
     tab.click(".head button", "Resume");

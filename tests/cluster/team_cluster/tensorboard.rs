@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::browser::{PAGE, at_gateway, publish};
 use super::notebook_owners::map_member;
+use super::results_table::sign_in;
 use super::{apply, run};
 
 const SERVER_PACKAGES: &str = "tensorboard, setuptools<82";
@@ -44,7 +45,8 @@ fn wait_for_loss(tab: &Tab<'_>, run: &str, values: &str) {
 #[ignore = "long: TensorBoard in a browser"]
 fn tensorboard_follows_a_job_and_ends_with_its_command() {
     environment_with(SERVER_PACKAGES);
-    let Some(cluster) = TeamCluster::up() else { return };
+    let Some(mut cluster) = TeamCluster::up() else { return };
+    publish(&mut cluster);
     map_member(&cluster);
     cluster.write("train.py", WRITER);
     let job = ["run", "--detach", "--name", "train", "--image", "python", "--packages"];
@@ -69,6 +71,19 @@ fn tensorboard_follows_a_job_and_ends_with_its_command() {
 
     let missing = cluster.muster(&["tensorboard", "train:nothing", "--no-open"]);
     assert!(missing.code == 1 && missing.stderr.contains("nothing"), "{missing:#?}");
+
+    let page = sign_in(&browser, &cluster);
+    page.go("/PyTorchJob/vision/train");
+    page.click(".head a", "TensorBoard");
+    page.click("button", "Create");
+    page.wait_for_text("h1", "train Ready");
+    page.go("/PyTorchJob/vision/train");
+    page.click(".head a", "TensorBoard");
+    page.run("window.open = (url) => { window.opened = url }");
+    page.click("button", "Open");
+    page.wait("window.opened != null");
+    page.load(page.run("opened").as_str().unwrap());
+    wait_for_loss(&page, "logs/first", "0.5,0.25");
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn other_pages_and_old_links_get_nothing() {
     tab.run("localStorage.clear()");
     tab.load(&used);
     tab.wait_for_text("main", "This link was used already");
-    log_in(&browser, &instance).wait_for_text("h1", "nobody waits");
+    log_in(&browser, &instance).wait_for_text("h1", ", 0 queued");
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
     let tab = log_in(&browser, &instance);
-    tab.wait_for_text("h1", "0 of 4 GPUs reserved, nobody waits");
+    tab.wait_for_text("h1", "0 queued, 0 of 4 GPUs reserved");
     tab.click("nav a", "Submit");
     tab.fill("textarea", INVALID_MANIFEST);
     tab.click("button", "Submit");
@@ -54,9 +54,9 @@ fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
         "textarea",
         &manifest(&instance, with_gpus(Job::new("ddp", 2, &["bash", "-c", script]), 1)),
     );
-    tab.wait_for_text("h1", "ddp would start now");
+    tab.wait_for_text("h1", "\"ddp\" would start now");
     tab.click("button", "Submit");
-    tab.wait_for_text("h1", "ddp is running");
+    tab.wait_for_text("h1", "ddp Running");
     tab.click(".ranks button", "2");
     tab.wait_for_text(".log", "rank 2 is process");
     let pid =
@@ -66,28 +66,28 @@ fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
     tab.go("/");
     kill_process(Pid::from_raw(pid).expect("a pid"), Signal::KILL).expect("it runs");
     tab.click(".gpus a", "ddp");
-    tab.wait_for_text("h1", "ddp runs again after worker-1 failed");
-    tab.wait_for_text("h2", "Last words of worker-1 (rank 2), generation 1");
+    tab.wait_for_text("h1", "ddp Running restarted after worker-1 failed");
+    tab.wait_for_text("h2", "Log before the failure of worker-1 (rank 2), generation 1");
     tab.wait_for_text(".log", &format!("rank 2 is process {pid} here"));
     tab.wait_for_text(".odd", "2");
     tab.wait_for_text("dt", "GPU time lost");
 
-    tab.click("a", "Submit again");
-    tab.wait_for_text("h1", "would have to wait");
+    tab.click("a", "Clone");
+    tab.wait_for_text("h1", "would be queued");
     tab.click("button", "Submit");
-    tab.wait_for_text("h1", "waits, number 1 in the queue");
+    tab.wait_for_text("h1", "Queued position 1");
     tab.click("nav a", "Queue");
     tab.wait_for_text("td", "It needs 3 GPUs at once, and 1 is free.");
     tab.click("button", "Delete");
     tab.click("dialog button", "Delete");
-    tab.wait_for_text("h1", "Nobody waits");
+    tab.wait_for_text("h1", "Queue 0 queued");
 
     tab.go("/PyTorchJob/default/ddp");
     tab.click("button", "Suspend");
-    tab.wait_for_text("h1", "ddp is suspended");
+    tab.wait_for_text("h1", "ddp Suspended");
     instance.wait_for_phase("ddp", "Suspended");
     tab.click("button", "Resume");
-    tab.wait_for_text("h1", "ddp is running");
+    tab.wait("document.querySelector('h1').innerText == 'ddp Running'");
     tab.wait_for_text(".facts div", "Restarts\n1");
 
     tab.click("nav a", "Nodes");
@@ -117,20 +117,20 @@ fn a_page_keeps_its_picture_and_its_session_while_the_coordinator_is_dead() {
     submit(&instance, Job::shell("steady", 0, &script));
     let tab = browser.open(&link(&instance, &["steady"]));
     tab.wait_for_text(".log", "before");
-    tab.wait_for_text("h1", "steady is running");
+    tab.wait_for_text("h1", "steady Running");
     browser.expect_errors(FAILED_REQUEST);
     instance.kill(Role::Up);
-    tab.wait_for_text(".banner", "Muster does not answer");
-    tab.wait_for_text("h1", "steady is running");
+    tab.wait_for_text(".banner", "Muster is not responding");
+    tab.wait_for_text("h1", "steady Running");
     tab.click("button", "Suspend");
-    tab.wait_for_text("dialog", "Changing steady has failed");
+    tab.wait_for_text("dialog", "Cannot update \"steady\"");
     tab.click("dialog button", "Close");
     instance.start(Role::Up);
     tab.wait_for_text(".status", "live");
     fs::write(flag, "").expect("the file system is writable");
     tab.wait_for_text(".log", "before\nafter");
     instance.muster(&["delete", "steady"]).ok();
-    tab.wait_for_text("main", "PyTorchJob steady was deleted");
+    tab.wait_for_text("main", "PyTorchJob \"steady\" was not found");
 }
 
 #[test]
@@ -153,17 +153,17 @@ fn odd_logs_links_and_clocks_do_no_harm() {
     tab.wait_for_text("td", "<img src=x>");
     tab.run("{ const now = Date.now; Date.now = () => now() + 3600e3 }");
     tab.click("td a", "odd");
-    tab.wait_for_text("h1", "odd has failed because of master-0");
+    tab.wait_for_text("h1", "odd Failed caused by master-0");
     tab.wait_for_text(".log", "xxx […]\n<img src=x> \"'\nred\n100%\nbad���end");
     assert_eq!(tab.run("document.images.length"), 0);
     assert_eq!(tab.run("document.body.innerText.length < 5000"), true);
-    assert_eq!(tab.run(r"/Ended\n(\d+ s|1?\d min) ago/.test(document.body.innerText)"), true);
+    assert_eq!(tab.run(r"/Finished\n(\d+ s|1?\d min) ago/.test(document.body.innerText)"), true);
 
     tab.call(
         "Page.setDownloadBehavior",
         json!({"behavior": "allow", "downloadPath": instance.data()}),
     );
-    tab.click("button", "Save the whole log");
+    tab.click("button", "Download log");
     let saved = instance.data().join("odd-master-0-1.log");
     until("all of it is saved", || fs::read(&saved).ok().filter(|saved| saved.ends_with(&printed)));
 
@@ -171,12 +171,12 @@ fn odd_logs_links_and_clocks_do_no_harm() {
         ("/nowhere", "There is no such page"),
         ("/Secret/default/key", "no pages for the kind"),
         ("/Job/%zz/a", "There is no namespace"),
-        ("/Job/default/<b>", "never was in namespace default"),
+        ("/Job/default/<b>", "was not found in namespace \"default\""),
         ("/runs/details/1", "The run 1 was deleted"),
     ] {
         tab.go(route);
         tab.wait_for_text("main", sentence);
-        tab.wait_for_text("a", "Back to the cluster");
+        tab.wait_for_text("a", "Back to overview");
     }
     assert_eq!(instance.muster(&["web", "--no-open", "absent"]).code, 3);
 }

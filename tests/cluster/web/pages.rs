@@ -8,7 +8,7 @@ use super::{apply, four_gpus, log_in, manifest, submit, with_gpus};
 /// Asserts that nothing overflows and axe-core finds no violations, in a narrow dark and a wide
 /// light window.
 #[track_caller]
-pub(super) fn check_layout(tab: &Tab<'_>) {
+pub(crate) fn check_layout(tab: &Tab<'_>) {
     if tab.run("typeof axe") == "undefined" {
         tab.run(concat!(include_str!("../../vendor/axe.min.js"), "; null"));
     }
@@ -49,11 +49,11 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
     for (route, text) in [
         ("/queue", "nvidia.com/gpu"),
         ("/usage", "GPU hours in the last 30 days"),
-        ("/jobs", "There are 2 jobs"),
+        ("/jobs", "Jobs 2 total"),
         ("/models", "muster model add"),
         ("/nodes", "1 node is ready"),
-        ("/submit", "Would it run?"),
-        ("/", "2 of 4 GPUs reserved, 1 job waits"),
+        ("/submit", "Submit a manifest"),
+        ("/", "1 queued, 2 of 4 GPUs reserved"),
     ] {
         tab.go(route);
         tab.wait_for_text("main", text);
@@ -91,15 +91,15 @@ fn long_lists_come_in_pages_and_twelve_tabs_are_live() {
     first.click("a", "Next");
     first.wait_for_text("main", "51 to 60 of 60");
     first.fill("[type=search]", "JOB-6");
-    first.wait_for_text("h1", "There is 1 suspended job with");
+    first.wait_for_text("h1", "Jobs 1 matching");
     for _ in 1..12 {
         browser
             .open(&format!("http://{}/#/queue", instance.http()))
-            .wait_for_text("h1", "Nobody waits");
+            .wait_for_text("h1", "Queue 0 queued");
     }
     submit(&instance, job(60));
     first.call("Page.bringToFront", json!({}));
-    first.wait_for_text("h1", "There are 2 suspended jobs with");
+    first.wait_for_text("h1", "Jobs 2 matching");
 }
 
 #[test]
@@ -110,24 +110,24 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     apply(&instance, include_str!("experiment.yaml"));
     let tab = log_in(&browser, &instance);
     tab.click("nav a", "Experiments");
-    tab.wait_for_text("h1", "There is 1 experiment");
+    tab.wait_for_text("h1", "Experiments 1 total");
     tab.click("td a", "depth");
     tab.wait_for_text(".lead", "Succeeded with 2 trials");
     tab.fill("[name=count]", "6");
     tab.press("Enter");
     tab.wait_for_text(".lead", "Succeeded with 6 trials, 1 failed");
-    tab.wait_for_text("h1", "The best loss of depth is 2");
+    tab.wait_for_text("h1", "depth best loss 2");
     tab.wait_for_text(".log", "diverged");
     tab.wait_for_text(".lead", "do not show which parameters matter");
     assert_eq!(tab.run("document.querySelectorAll('.chart circle').length"), 5);
     check_layout(&tab);
     tab.click("th a", "loss");
     tab.wait_for_text("tbody tr:first-child b", "4");
-    tab.click("a", "Open the trial");
-    tab.wait_for_text("h1", "has succeeded");
+    tab.click("a", "View trial");
+    tab.wait_for_text("h1", "Succeeded");
     tab.wait_for_text(".facts div", "loss (min)\n2");
-    tab.click("a", "Open its manifest");
-    tab.wait_for_text("main", "Job depth-");
+    tab.click("a", "View manifest");
+    tab.wait_for_text("main", "Job \"depth-");
     tab.click("button", "Submit");
     tab.wait_for_text(".log", "loss=2");
 }
@@ -152,22 +152,22 @@ fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
     let second = start("second");
     let tab = log_in(&browser, &instance);
     tab.go("/experiments/details/group-second");
-    tab.wait_for_text("h1", "There is 1 pipeline run");
+    tab.wait_for_text("h1", "Pipeline runs 1 total");
     tab.click("td a", "second");
-    tab.wait_for_text("h1", "has failed");
+    tab.wait_for_text("h1", "Failed");
     // This is the URL format that kfp.Client prints.
     tab.load(&format!(
         "http://{}/#/runs/details/{first}",
         instance.http().replace("127.0.0.1", "localhost")
     ));
-    tab.wait_for_text("h1", "<i>first</i> has failed at evaluate");
+    tab.wait_for_text("h1", "<i>first</i> Failed at step \"evaluate\"");
     tab.wait_for_text(".log", "accuracy too low");
     tab.wait_for_text(".step", "train\n3 of 3 succeeded");
     tab.wait_for_text(".step", "publish\nskipped");
     check_layout(&tab);
     std::fs::write(&flag, "").expect("the file system is writable");
     tab.click("button", "Retry");
-    tab.wait_for_text("h1", "has succeeded");
+    tab.wait_for_text("h1", "Succeeded");
     tab.click(".step", "publish");
     tab.wait_for_text(".artifact", "/model");
     tab.go(&format!("/runs/details/{first}?with={second}"));
@@ -179,10 +179,11 @@ fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
     tab.click("button", "Cordon");
     tab.wait_for_text("h1", "cordoned");
     tab.go("/PipelineRun/default/first");
-    tab.click("a", "Submit again");
+    tab.click("a", "Clone");
     tab.wait_for_text("h1", "would be created");
     tab.click("button", "Submit");
     tab.wait_for_text(".step", "train\npending");
+    tab.wait_for_text(".notice", "is queued: ");
     tab.click("button", "Terminate");
     tab.click("dialog button", "Terminate");
     tab.wait_for_text("button", "Retry");

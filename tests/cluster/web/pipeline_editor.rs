@@ -41,7 +41,7 @@ fn versions(instance: &Instance, pipeline: &str) -> Vec<Value> {
 fn edit(tab: &Tab<'_>, pipeline: &str) {
     tab.go(&format!("/Pipeline/default/{pipeline}"));
     tab.click(".head a", "Edit");
-    tab.wait_for_text("h1", &format!("Edit {pipeline}"));
+    tab.wait_for_text("h1", &format!("Pipeline editor {pipeline}"));
 }
 
 fn download(tab: &Tab<'_>, instance: &Instance, name: &str) -> PathBuf {
@@ -75,7 +75,7 @@ fn open_and_save(tab: &Tab<'_>, instance: &Instance, file: &Path, name: &str) ->
     tab.wait_for_text(".head button[aria-disabled=true]", "Undo");
     let downloaded = download(tab, instance, name);
     tab.click(".head button[aria-disabled=false]", "Save");
-    tab.wait_for_text("h1", "has 2 versions");
+    tab.wait_for_text("h1", " 2 versions");
 
     // `Value` tells 1 from 1.0.
     let [uploaded, saved] = <[Value; 2]>::try_from(versions(instance, name)).expect("two versions");
@@ -101,7 +101,7 @@ fn bad_input_gets_a_message_in_place_and_no_draft_is_lost() {
     tab.drop_file(&write(&instance, "notes.yaml", "kind: Note"));
     tab.wait_for_text(".notice", "notes.yaml: this is not a compiled pipeline");
     tab.drop_file(&chain);
-    tab.wait_for_text("h1", "chain has 1 version");
+    tab.wait_for_text("h1", "chain 1 version");
     tab.fill("[name=cron]", "30 2 * * *");
     tab.wait("document.querySelector('.next-times').innerText.match(/02:30 UTC/g).length == 3");
 
@@ -144,7 +144,7 @@ fn bad_input_gets_a_message_in_place_and_no_draft_is_lost() {
     tab.wait_for_text(".notice", "already has the version v2");
     assert_eq!(versions(&instance, "chain").len(), 2);
     tab.click(".notice button", "Save as a newer version");
-    tab.wait_for_text("h1", "chain has 3 versions");
+    tab.wait_for_text("h1", "chain 3 versions");
     let tasks = &versions(&instance, "chain")[2]["pipelineSpec"]["root"]["dag"]["tasks"];
     assert_eq!(tasks["first"]["taskInfo"]["name"], MARKUP);
     let constant = &tasks["fit-a-model"]["inputs"]["parameters"]["n"]["runtimeValue"]["constant"];
@@ -223,10 +223,10 @@ fn a_setting_changes_only_its_step_and_a_draft_survives_other_tabs_and_a_full_st
     tab.fill("[name=image]", "python:3.11");
     tab.wait_for_text(".notice", "no room");
     tab.go("/editor");
-    tab.wait_for_text("h1", "Edit new-pipeline");
+    tab.wait_for_text("h1", "Pipeline editor new-pipeline");
     edit(&tab, "shared");
     tab.click(".head button", "Save");
-    tab.wait_for_text("h1", "has 2 versions");
+    tab.wait_for_text("h1", " 2 versions");
 
     let saved = &versions(&instance, "shared")[1];
     let pipeline = &saved["pipelineSpec"];

@@ -61,7 +61,10 @@ impl Drop for Proxy {
 fn assert_read_only_view(tab: &Tab<'_>) {
     let sent = tab.run("import('/assets/connection.js').then(({connection}) => connection.view)");
     assert!(sent.is_object() && !sent.to_string().contains("hidden"), "{sent}");
-    assert_eq!(tab.run(r"/Suspend\b|Delete|Submit|Nodes/.test(document.body.innerText)"), false);
+    assert_eq!(
+        tab.run(r"/Suspend\b|Delete|Submit|Clone|Nodes/.test(document.body.innerText)"),
+        false
+    );
 }
 
 #[test]
@@ -84,23 +87,23 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
     }
     let proxy = Proxy::start(&instance, "viewer:team");
     let tab = browser.open(&proxy.link);
-    tab.wait_for_text("h1", "3 of 4 GPUs reserved, 2 jobs wait");
+    tab.wait_for_text("h1", "2 queued, 3 of 4 GPUs reserved");
     for (route, text) in [
         ("/", "other teams"),
-        ("/queue", "2 jobs wait, 1 of other teams"),
-        ("/jobs", "There are 2 jobs"),
-        ("/usage?by=team", "In all"),
-        ("/PyTorchJob/team/next", "number 2 in the queue"),
+        ("/queue", "2 queued, 1 from other teams"),
+        ("/jobs", "Jobs 2 total"),
+        ("/usage?by=team", "Totals"),
+        ("/PyTorchJob/team/next", "Queued position 2"),
         ("/PyTorchJob/team/ours", "hello"),
-        ("/nodes", "You may not see this"),
-        ("/nodes/any", "You may not see this"),
+        ("/nodes", "Access denied"),
+        ("/nodes/any", "Access denied"),
     ] {
         tab.go(route);
         tab.wait_for_text("main", text);
         assert_read_only_view(&tab);
     }
     tab.go("/PyTorchJob/hidden/hidden-a");
-    tab.wait_for_text("h1", "You may not see this");
+    tab.wait_for_text("h1", "Access denied");
     tab.go("/submit?kind=PyTorchJob&namespace=team&name=ours");
     tab.wait_for_text(".warns", "needs the role editor");
 
@@ -152,6 +155,6 @@ fn a_page_goes_on_when_the_leader_dies_that_the_user_has_logged_in_at() {
     for other in [1, 2] {
         tab.load("about:blank");
         tab.load(&super::link(&members.instances[(leader + other) % 3], &["later"]));
-        tab.wait_for_text("h1", "later is suspended");
+        tab.wait_for_text("h1", "later Suspended");
     }
 }

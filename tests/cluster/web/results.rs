@@ -85,7 +85,7 @@ fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     tab.wait_for_text("label [role=alert]", "many");
     check_layout(&tab);
     start("title", "Defaults");
-    tab.wait_for_text("h1", "Defaults has succeeded");
+    tab.wait_for_text("h1", "Defaults Succeeded");
     let first =
         tab.run("import('/assets/connection.js').then(page => page.connection.view.run.uid)");
     tab.wait_for_text("h2", "Step Final evaluation");
@@ -107,16 +107,16 @@ fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     }
 
     start("parameters.epochs", "5");
-    tab.wait_for_text("h1", "has succeeded");
+    tab.wait_for_text("h1", "Succeeded");
     tab.run(&format!("location.hash += '?with=' + {first}"));
     tab.wait_for_text("tbody tr:first-child", "parameter epochs\t5\t3");
     tab.wait_for_text("summary", "2 values are equal");
 
     start("cron", "0 3 1 1 *");
-    tab.wait_for_text("h1", "runs next in");
+    tab.wait_for_text("h1", "next run in");
     tab.wait_for_text(".panel", "03:00 UTC");
     tab.click("button", "Suspend");
-    tab.wait_for_text("h1", "is suspended");
+    tab.wait_for_text("h1", "Suspended");
     tab.click("nav a", "Schedules");
     tab.wait_for_text("tr", "\t0 3 1 1 *");
 }

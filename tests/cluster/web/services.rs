@@ -31,7 +31,7 @@ fn a_service_shows_its_revision_and_a_notebook_is_created_stopped_and_started() 
     tab.click("td a", "files");
     tab.wait_for_text("h2", "Revisions");
     tab.wait_for_text("tr", "files-predictor-00001");
-    tab.wait_for_text("h1", "files is ready with 1 replica");
+    tab.wait_for_text("h1", "files Ready 1 replica");
     check_layout(&tab);
 
     // No node has this many GPUs, so no environment is built.
@@ -44,10 +44,10 @@ fn a_service_shows_its_revision_and_a_notebook_is_created_stopped_and_started() 
     check_layout(&tab);
     tab.fill("[name=memory]", "64Mi");
     tab.click("button", "Create");
-    tab.wait_for_text("h1", "scratch waits");
+    tab.wait_for_text("h1", "scratch Waiting");
     tab.click("button", "Stop");
     tab.click("dialog button", "Stop");
-    tab.wait_for_text("h1", "scratch is stopped");
+    tab.wait_for_text("h1", "scratch Stopped");
     tab.click("button", "Start");
-    tab.wait_for_text("h1", "scratch waits");
+    tab.wait_for_text("h1", "scratch Waiting");
 }

@@ -51,7 +51,7 @@ fn a_token_opens_a_session_at_a_follower_that_allows_only_the_calls_of_the_page(
     tab.wait_for_text("[role=alert]", "not a user token");
     assert_eq!(tab.run("document.body.innerText.includes('Sign in with')"), false);
     paste(&tab, &token);
-    tab.wait_for_text("h1", "deep is suspended");
+    tab.wait_for_text("h1", "deep Suspended");
 
     let session = super::session(&tab);
     for path in ["/api/v1/namespaces/vision/secrets", "/apis/v2beta1/runs?namespace=vision"] {
@@ -88,7 +88,7 @@ fn a_token_opens_a_session_at_a_follower_that_allows_only_the_calls_of_the_page(
     // The session outlives its leader, and a sign-out at a follower ends it.
     members.instances[leader].kill(Role::Coordinator);
     tab.go("/PyTorchJob/vision/deep");
-    tab.wait_for_text("h1", "deep is suspended");
+    tab.wait_for_text("h1", "deep Suspended");
     tab.click("button", "Account");
     tab.click("button", "Sign out");
     tab.wait_for_text("h1", "Sign in");
@@ -97,7 +97,7 @@ fn a_token_opens_a_session_at_a_follower_that_allows_only_the_calls_of_the_page(
     });
 
     paste(&tab, &create_token(&members.instances[members.leader()], "20s"));
-    tab.wait_for_text("h1", "deep is suspended");
+    tab.wait_for_text("h1", "deep Suspended");
     tab.wait_for_text("[role=alert]", "expired");
     assert_eq!(tab.run("location.hash"), "#/PyTorchJob/vision/deep");
 }
@@ -130,7 +130,7 @@ fn single_sign_on_returns_to_the_link_that_was_opened() {
     sign_in_as("eve");
     tab.wait_for_text("[role=alert]", "verified");
     sign_in_as("ada");
-    tab.wait_for_text("h1", "deep is suspended");
+    tab.wait_for_text("h1", "deep Suspended");
     tab.wait_for_text(".status", "ada@example.org");
     assert_eq!(tab.run("location.href"), format!("{public_url}/#/PyTorchJob/vision/deep"));
 

@@ -98,7 +98,7 @@ fn the_page_stays_quick_with_ten_thousand_jobs() {
     apply_copies(&instance, suspended("old-NUMBER", 0, true), 10_000);
     let frame = longest_frame(&tab, || {
         apply_copies(&instance, suspended("gang-NUMBER", 99, false), 20);
-        tab.wait_for_text("h1", "20 jobs wait");
+        tab.wait_for_text("h1", "20 queued");
     });
     check("longest frame, 2,000 pods at once, ms", frame, 50.0);
     check("first picture, 10,000 jobs, ms", time_to_first_render(&tab), 500.0);
@@ -114,7 +114,10 @@ fn the_page_stays_quick_with_ten_thousand_jobs() {
         tab.run("headings = {}");
         instance.muster(&["suspend", &format!("gang-{n}")]).ok();
         let committed = UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64() * 1000.0;
-        number(&tab, &format!("headings['0 of 4 GPUs reserved, {} jobs wait']", 19 - n)) - committed
+        number(
+            &tab,
+            &format!("headings['Overview 0 running, {} queued, 0 of 4 GPUs reserved']", 19 - n),
+        ) - committed
     });
     check("from a commit to the page, ms", delay, 100.0);
     large_pages(&instance, &tab);
@@ -139,7 +142,7 @@ fn large_pages(instance: &Instance, tab: &Tab<'_>) {
     );
     let frame = longest_frame(tab, || {
         tab.click(".head button", "Suspend");
-        tab.wait_for_text("h1", "wide is suspended");
+        tab.wait_for_text("h1", "wide Suspended");
     });
     check("later frames, 1,000 ranks, ms", frame, 50.0);
     check(

@@ -96,6 +96,10 @@ impl Index {
         std::iter::from_fn(move || Some((self.encoded.len() - rest.len(), take_entry(&mut rest)?)))
     }
 
+    pub fn all_entries(&self) -> impl Iterator<Item = Entry> {
+        self.entries().map(|(_, entry)| entry)
+    }
+
     pub fn directories(&self) -> impl Iterator<Item = PathBuf> {
         self.entries().filter_map(|(_, it)| (it.kind == EntryKind::Directory).then_some(it.path))
     }
@@ -112,6 +116,17 @@ impl Index {
             next_part += content.digests().len();
             Some(ListedFile { offset, path, content, mode, first_part })
         })
+    }
+
+    /// Selects the parts of the file at `path`, or of all files in the directory there.
+    pub fn parts_below(&self, path: &Path) -> Parts {
+        let mut parts = Parts::default();
+        for file in self.listed_files().filter(|file| file.path.starts_with(path)) {
+            for (number, _) in file.parts() {
+                parts.set(number, true);
+            }
+        }
+        parts
     }
 
     /// Returns the size of some parts.

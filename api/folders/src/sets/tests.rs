@@ -50,6 +50,28 @@ fn only_missing_parts_are_sent_after_an_interruption_or_a_change() {
 }
 
 #[test]
+fn an_archive_has_only_the_requested_path_and_no_damaged_part() {
+    let source = tempfile::tempdir().unwrap();
+    fs::create_dir(source.path().join("b")).unwrap();
+    for (path, text) in [("a", "before"), ("b/empty", ""), ("b/text", "wanted"), ("b2", "after")] {
+        fs::write(source.path().join(path), text).unwrap();
+    }
+    let index = scan(source.path(), Links::All).unwrap();
+    let path = Path::new("b");
+    let mut parts = Vec::new();
+    send(&index, source.path(), Access::Writable, &index.parts_below(path), &mut parts).unwrap();
+    assert_eq!(parts, b"wanted");
+
+    let mut archive = Vec::new();
+    index.write_archive(&parts[..], path, Path::new("top"), &mut archive).unwrap();
+    let target = tempfile::tempdir().unwrap();
+    tar::Archive::new(&archive[..]).unpack(target.path()).unwrap();
+    assert_eq!(fs::read_dir(target.path().join("top")).unwrap().count(), 2);
+    assert_eq!(fs::read(target.path().join("top/text")).unwrap(), b"wanted");
+    assert!(index.write_archive(&b"edited"[..], path, path, io::sink()).is_err());
+}
+
+#[test]
 fn paths_stay_in_the_folder() {
     for paths in [&["../a"][..], &["/a"], &[""], &["a", "a"], &["a", "a/b"], &["b", "a"]] {
         let mut index = IndexBuilder::default();

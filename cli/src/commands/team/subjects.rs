@@ -5,9 +5,9 @@ use std::fmt;
 
 use clap::Args;
 use muster_client::{Client, api};
-use muster_controllers::OWNER_BINDING;
 use muster_coordinator::canonical_user_name;
 use muster_model::{PersonName, check_group_name};
+use muster_web::role_of_binding;
 use serde_json::{Value, json};
 
 use crate::args::{Format, stored_name};
@@ -20,7 +20,7 @@ pub(crate) struct Subjects {
     /// The names of the users.
     #[arg(required_unless_present = "groups", value_name = "USER", value_parser = stored_name)]
     pub(crate) users: Vec<String>,
-    /// A group, which stands for everybody in it. Can be repeated.
+    /// A group of users. Can be repeated.
     #[arg(long = "group", value_name = "GROUP")]
     pub(crate) groups: Vec<String>,
 }
@@ -106,16 +106,7 @@ pub(crate) fn roles<'b>(
 ) -> BTreeMap<Subject<'b>, BTreeSet<&'b str>> {
     let mut roles: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for binding in bindings {
-        let is_cluster_wide = binding["kind"] == "ClusterRoleBinding";
-        let role = match binding["roleRef"]["name"].as_str().unwrap_or_default() {
-            _ if !is_cluster_wide && binding["metadata"]["name"] == OWNER_BINDING => "owner",
-            "cluster-admin" if is_cluster_wide => "admin",
-            // Bound in the whole cluster, `admin` gives no more than `edit`.
-            "admin" | "kubeflow-admin" if is_cluster_wide => "editor",
-            "edit" | "kubeflow-edit" => "editor",
-            "view" | "kubeflow-view" => "viewer",
-            other => other.trim_start_matches("kubeflow-"),
-        };
+        let role = role_of_binding(binding);
         for subject in subjects_of(binding) {
             roles.entry(subject).or_default().insert(role);
         }
