@@ -63,6 +63,7 @@ use crate::mounts::Namespaces;
 use crate::network::Network;
 use crate::output::Output;
 use crate::ports::FreePort;
+use crate::program::Program;
 use crate::progress::ProgressThrottle;
 use crate::protocol::Order;
 use crate::record::Launch;
@@ -125,8 +126,8 @@ pub(super) struct Supervisor {
     /// The address to which the program pushes metrics, if it does.
     metrics_address: Option<Ipv4Addr>,
     event_files: EventFiles,
-    /// The working directory of the main container, once it has started.
-    main_directory: PathBuf,
+    /// The first process of the main container, once it has started without an engine.
+    main_program: Option<Program>,
     execs: Execs,
     /// The socket for the agent's requests about private ports, until they are served.
     port_requests: Option<UnixListener>,
@@ -209,7 +210,7 @@ impl Supervisor {
             metrics: None,
             metrics_address: None,
             event_files: EventFiles::Ignored,
-            main_directory: PathBuf::new(),
+            main_program: None,
             execs: parts.execs,
             port_requests: parts.port_requests,
             network: parts.network,

@@ -1,6 +1,6 @@
 //! Records and reports the curves of the replica.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use muster_agent_core::training::sanitize_text;
@@ -134,13 +134,14 @@ impl Supervisor {
     fn search_scope(&self, started: SystemTime) -> std::io::Result<SearchScope> {
         let pod = &self.launch.spec.role.pod;
         let mounts = pod.main_container().mounts.iter().filter(|mount| !mount.read_only);
-        let mut folders = vec![self.main_directory.clone()];
+        let directory = Path::new(self.main_program.as_ref().map_or("", |main| &main.directory));
+        let mut folders = vec![directory.to_owned()];
         folders.extend(mounts.map(|mount| PathBuf::from(&mount.path)));
         let namespace = self.namespaces.of(self.main_index());
         Ok(SearchScope {
             namespace: namespace.map(|namespace| namespace.try_clone_to_owned()).transpose()?,
             folders,
-            own_folder: pod.options().event_files().map(|path| self.main_directory.join(path)),
+            own_folder: pod.options().event_files().map(|path| directory.join(path)),
             groups: self.launch.groups.clone(),
             started,
         })

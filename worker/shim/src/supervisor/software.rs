@@ -8,7 +8,7 @@ use muster_model::run_record::{Python, Software, SoftwareSource, THREADS_VARIABL
 
 use super::Supervisor;
 use crate::installed::{SearchPath, python_at};
-use crate::program::{ProcessContext, Program, is_python};
+use crate::program::{Program, is_python};
 
 impl Supervisor {
     pub(super) fn report_software(&mut self) {
@@ -33,12 +33,11 @@ impl Supervisor {
         let index = self.main_index();
         let plan = &self.launch.containers[index];
         let is_measured = spec.id.rank == Rank(0) || spec.metrics.is_some();
-        if !is_measured || spec.role.pod.is_service() || plan.engine.is_some() {
+        if !is_measured || spec.role.pod.is_service() {
             return None;
         }
 
-        let process = ProcessContext { opened: self.opened.as_ref(), local_rank: 0 };
-        let program = self.resolve(index, process).ok()?;
+        let program = self.main_program.as_ref()?;
         let variable = |name| value_of(&program.environment, name);
         let source = match (&plan.image, variable("MUSTER_LAYER")) {
             (Some(_), _) => SoftwareSource::Image,
@@ -47,7 +46,7 @@ impl Supervisor {
         };
         Some(Software {
             source,
-            python: self.namespaces.within(index, || python_of(&program)).ok()?,
+            python: self.namespaces.within(index, || python_of(program)).ok()?,
             threads: variable(THREADS_VARIABLE).and_then(|text| text.parse().ok()),
         })
     }

@@ -499,8 +499,8 @@ impl Supervisor {
         if let Some(user) = &program.user {
             self.chown_output_dirs(user);
         }
-        if index == self.main_index() {
-            self.main_directory = program.directory.clone().into();
+        if index == self.main_index() && process.local_rank == 0 {
+            self.main_program = Some(program.clone());
         }
         let started = self.spawn(index, &program, Input::Nothing);
         started.map_err(|(step, error)| {
