@@ -369,7 +369,7 @@ pub(crate) struct Lines {
 
 impl Lines {
     pub(crate) fn push(&mut self, mut chunk: &[u8], mut line: impl FnMut(&[u8])) {
-        while let Some(end) = memchr::memchr2(b'\n', b'\r', chunk) {
+        while let Some(end) = chunk.iter().position(|byte| matches!(byte, b'\n' | b'\r')) {
             if self.rest.is_empty() {
                 line(&chunk[..end]);
             } else {

@@ -1,7 +1,5 @@
 //! Recognizes the warnings and errors of libraries, whose numbers are no measurements.
 
-use memchr::{memchr, memchr3};
-
 use crate::metrics::without_colours;
 
 /// The levels of glog and its imitations above INFO, at which scripts log real values.
@@ -12,6 +10,8 @@ const MAX_PREFIX_WORDS: usize = 4;
 const SEVERE_PREFIXES: [&str; 2] = ["[WARNING|", "[ERROR|"];
 /// A traceback indents source code by four spaces, of which one may go with the label of a rank.
 const SOURCE_INDENT: &str = "   ";
+/// The first line of each kind has a colon, a quote, a bar, or the C of NCCL.
+const MARKS: &[u8] = b":\"|C";
 
 /// What the previous line was, because Python quotes source code on the lines that follow.
 #[derive(Debug, Default, Clone, Copy)]
@@ -25,9 +25,7 @@ pub(super) enum Diagnostics {
 impl Diagnostics {
     /// Reads the next line of output, and returns whether it is part of a warning or an error.
     pub(super) fn includes(&mut self, line: &[u8]) -> bool {
-        // Each kind begins with a line that has a colon, a quote, a bar, or the C of NCCL.
-        let may_begin = || memchr3(b':', b'"', b'|', line).or_else(|| memchr(b'C', line)).is_some();
-        if matches!(self, Self::Outside) && !may_begin() {
+        if matches!(self, Self::Outside) && !MARKS.iter().any(|mark| line.contains(mark)) {
             return false;
         }
 

@@ -26,7 +26,7 @@ fn index(first: u8, second: u8) -> usize {
 }
 
 pub(super) fn occur_in(mut text: &[u8]) -> bool {
-    if memchr::memchr(b'=', text).is_some() {
+    if text.contains(&b'=') {
         return true;
     }
     let beginnings = &*BEGINNINGS;

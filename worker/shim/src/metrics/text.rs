@@ -62,7 +62,7 @@ impl Filters {
 
 /// Removes the control sequences with which terminals are given colours.
 pub(crate) fn without_colours(line: &[u8]) -> Cow<'_, [u8]> {
-    if memchr::memchr(ESCAPE, line).is_none() {
+    if !line.contains(&ESCAPE) {
         return Cow::Borrowed(line);
     }
     let mut parts = line.split(|byte| *byte == ESCAPE);
