@@ -19,7 +19,7 @@ from .listener import socket_path
 from .model import summary
 from .revision import is_of_0_3
 from .transformers_folder import Folder, read_json
-from .transformers_serve import MEDIA, SAMPLING
+from .transformers_serve import MEDIA, NO_REASONING, SAMPLING
 
 DTYPES = {"half": "float16", "float": "float32"}
 """The names that KServe and vLLM have besides those of torch."""
@@ -145,6 +145,8 @@ def _refused_fields(folder: Folder, tokenizer: Any, is_batching: bool) -> dict[s
     template = getattr(tokenizer, "chat_template", None)
     if template and "tools" not in str(template):
         refused["tools"] = "the model's chat template has no place for tools"
+    if any(word in str(template).lower() for word in ("think", "reasoning")):
+        refused[NO_REASONING] = "the model's chat template decides whether it reasons"
     if not any(map(folder.has, ("preprocessor_config.json", "processor_config.json"))):
         refused[MEDIA] = "the model has no processor for it"
     if is_batching:

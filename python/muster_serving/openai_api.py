@@ -47,8 +47,7 @@ _VLLM_FIELDS: dict[str, tuple[Any, ...]] = {
     "n": (1,),
     "presence_penalty": (0,),
     "previous_response_id": (),
-    "reasoning": ({},),
-    "reasoning_effort": (),
+    "reasoning_effort": ("medium", "none"),
     "response_format": ({"type": "text"},),
     "tool_choice": ("auto",),
     "top_logprobs": (0,),
@@ -86,9 +85,15 @@ def check_model(body: Body, names: Sequence[str]) -> str:
     return str(name)
 
 
+def reasoning_effort(body: Body) -> Any:
+    """Reads the field of `chat/completions`, or its equivalent in `responses`."""
+    reasoning = body.get("reasoning")
+    return reasoning.get("effort") if isinstance(reasoning, dict) else body.get("reasoning_effort")
+
+
 def refuse_unsupported(body: Body) -> None:
     """Refuses the fields that transformers would ignore, although they change the answer."""
-    asked = dict(body)
+    asked = {**body, "reasoning_effort": reasoning_effort(body)}
     if not body.get("tools") and body.get("tool_choice") == "none":
         del asked["tool_choice"]
     if isinstance(body.get("text"), dict):

@@ -14,6 +14,7 @@ RESPONSES_PATH = "/v1/responses"
 # A model may refuse these like the fields of a request.
 MEDIA = "content other than text"
 SAMPLING = "sampling (temperature, top_p or top_k)"
+NO_REASONING = 'the reasoning effort "none"'
 
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text", "refusal")
 _DATA = b"data: "
@@ -26,6 +27,7 @@ def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> B
     sampling = openai_api.sampling_settings(request)
     has_media = any(kind not in _TEXT_PARTS for kind in _part_types(request))
     asked = {**request, MEDIA: has_media, SAMPLING: sampling.get("do_sample")}
+    asked[NO_REASONING] = openai_api.reasoning_effort(request) == "none"
 
     problems = [
         f"{name} is not supported: {why}" for name, why in refused.items() if asked.get(name)

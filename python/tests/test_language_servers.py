@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shlex
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,7 @@ from muster_serving import language, language_adapter, openai_api, vllm_command
 from muster_serving.arguments import split
 from muster_serving.model import RequestError
 from muster_serving.transformers_folder import Folder
-from muster_serving.transformers_serve import AnswerTranslator, StopFilter
+from muster_serving.transformers_serve import AnswerTranslator, StopFilter, translate_request
 
 
 def command(folder, arguments, gpus=1, base=None):
@@ -122,6 +123,20 @@ def test_fields_that_transformers_would_ignore_are_refused_unless_they_ask_for_n
     ):
         with pytest.raises(RequestError, match="needs vLLM"):
             openai_api.refuse_unsupported(body)
+
+
+def test_a_reasoning_effort_is_refused_only_if_it_would_change_the_answer():
+    def translate(template, body):
+        folder = SimpleNamespace(has=lambda name: False)
+        refused = language._refused_fields(folder, SimpleNamespace(chat_template=template), False)
+        return translate_request(body, "/v1/responses", refused)
+
+    for template, effort in (("plain", "none"), ("<think>", "medium"), ("<think>", None)):
+        for body in ({"reasoning_effort": effort}, {"reasoning": {"effort": effort}}):
+            assert translate(template, body) == {**body, "generation_config": "{}"}
+    for template, effort in (("plain", "high"), ("<think>", "none")):
+        with pytest.raises(RequestError, match="effort"):
+            translate(template, {"reasoning": {"effort": effort}})
 
 
 @pytest.mark.parametrize(
