@@ -508,8 +508,6 @@ pub(crate) fn rsh(words: Vec<String>) -> Result<ExitCode, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -298,8 +298,8 @@ mod tests {
             let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
             first_program_option(&arguments).cloned()
         };
-        assert_eq!(first_option("run -d -o json --quiet job.yaml"), None);
-        for option in ["-N2", "-e", "--nnodes=2", "--dry-run", "--mem"] {
+        assert_eq!(first_option("run -d -o json --quiet --dry-run job.yaml"), None);
+        for option in ["-N2", "-e", "--nnodes=2", "--pty", "--mem"] {
             assert_eq!(first_option(&format!("run -d {option} job.yaml")).as_deref(), Some(option));
         }
     }
