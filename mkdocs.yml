@@ -1,6 +1,6 @@
 # `cargo xtask manual` serves the site, and `cargo xtask verify manual` builds and checks it.
 site_name: Muster
-site_description: Runs distributed training from the manifest that you already have
+site_description: Runs training jobs, searches, pipelines, model servers and notebooks
 site_dir: target/manual
 # Links name files, so that they work wherever the site is put.
 use_directory_urls: false
