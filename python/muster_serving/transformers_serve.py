@@ -39,6 +39,9 @@ def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> B
         problems.append("parallel_tool_calls can be turned off only for chat/completions")
     if request.get("prompt") and path == RESPONSES_PATH:
         problems.append("a stored prompt is not supported; send its text as the input")
+    settings = json.loads(request.get("generation_config") or "{}")
+    if "custom_generate" in settings:
+        problems.append("generation_config must not have custom_generate, which loads code")
     if problems:
         raise RequestError("; ".join(problems))
 
@@ -48,7 +51,6 @@ def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> B
     if stops := openai_api.stop_sequences(request):
         body["stop"] = stops
 
-    settings = json.loads(request.get("generation_config") or "{}")
     body["generation_config"] = json.dumps({**settings, **sampling})
     return body
 

@@ -125,6 +125,11 @@ def test_fields_that_transformers_would_ignore_are_refused_unless_they_ask_for_n
             openai_api.refuse_unsupported(body)
 
 
+def test_a_request_cannot_name_code_for_its_generation():
+    with pytest.raises(RequestError, match="custom_generate"):
+        translate_request({"generation_config": '{"custom_generate": "a"}'}, "/v1/completions", {})
+
+
 def test_a_reasoning_effort_is_refused_only_if_it_would_change_the_answer():
     def translate(template, body):
         folder = SimpleNamespace(has=lambda name: False)
