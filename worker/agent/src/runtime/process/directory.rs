@@ -17,7 +17,7 @@
 //! mount-points.json               where jobs have found other file systems
 //! parts/                          cached parts of sent folders
 //! models/                         the cache of models
-//! module/<random name>/           a copy of the Python module, to which replicas have links
+//! modules/<random name>/          a copy of the Python module, to which replicas have links
 //! warm/                           the program and the sockets of fork servers
 //! accounts/<job uid>              the account that a job runs as; stays as long as its logs
 //! homes/<uid>/                    the home of an account that has no other
@@ -124,8 +124,9 @@ impl DataDirectory {
         self.folder_of(job).join("tmp")
     }
 
-    pub(super) fn module(&self) -> PathBuf {
-        self.0.join("module")
+    /// An agent of 0.4 empties `module` when it starts, whatever replicas are running.
+    pub(super) fn modules(&self) -> PathBuf {
+        self.0.join("modules")
     }
 
     pub(super) fn accounts(&self) -> PathBuf {

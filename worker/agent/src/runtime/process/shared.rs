@@ -161,7 +161,7 @@ impl Shared {
         let (events_tx, events) = Events::channel();
         let shared = Self {
             devices: Mutex::new(Devices::new(config.gpus.clone())),
-            module: ModuleCopy::create(&data.module(), &data.replicas()).ok(),
+            module: ModuleCopy::create(&data.modules(), &data.replicas()).ok(),
             config,
             data,
             cgroups,
