@@ -179,6 +179,8 @@ fn a_built_in_runtime_downloads_a_model_and_a_data_set_once() {
     assert!(logs.contains("Downloaded hf://team/it to /workspace/model"), "{logs}");
     let requests = cluster.wait_for_logs("hub", "/resolve/main/content", 2);
     assert_eq!(requests.matches("/resolve/main/content").count(), 2, "{requests}");
+    let description = run(&cluster, "describe tune").stdout;
+    assert!(!description.contains("Warning"), "{description}");
 }
 
 #[test]

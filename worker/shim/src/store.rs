@@ -18,7 +18,7 @@ use crate::store_access::OPEN_STORE_VARIABLE;
 /// How many notices are queued between two reads. Further notices are dropped.
 const MAX_NOTICES: usize = 16;
 
-/// If no rank connects this long after torch was loaded, the job's owner gets a notice.
+/// If no rank connects this long after the last import, the job's owner gets a notice.
 const NO_CONNECTION_WARNING_DELAY: Duration = Duration::from_secs(60);
 /// The shortest time between two inspections of processes that have not connected.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,9 +41,10 @@ pub(super) struct Store {
 #[derive(Debug)]
 struct AwaitedRanks {
     since: Instant,
-    /// When a process was first seen with torch. Other programs have no reason to connect.
+    /// When a process with torch last loaded a library. Other programs have no reason to connect.
     torch_since: Option<Instant>,
     check_at: Instant,
+    libraries: usize,
     has_warned: bool,
 }
 
@@ -104,8 +105,13 @@ impl Store {
     /// Starts to watch whether the ranks connect.
     pub(super) fn await_ranks(&mut self, now: Instant) {
         let check_at = now + MIN_CHECK_INTERVAL;
-        self.awaited =
-            Some(AwaitedRanks { since: now, torch_since: None, check_at, has_warned: false });
+        self.awaited = Some(AwaitedRanks {
+            since: now,
+            torch_since: None,
+            check_at,
+            libraries: 0,
+            has_warned: false,
+        });
     }
 
     /// Returns a descriptor that is readable while notices are queued.
@@ -143,8 +149,11 @@ impl Store {
             self.awaited = None;
         }
         let awaited = self.awaited.as_mut()?;
-        if torch == TorchUse::Loaded {
-            awaited.torch_since.get_or_insert(now);
+        if let TorchUse::Loaded(libraries) = torch
+            && libraries > awaited.libraries
+        {
+            awaited.libraries = libraries;
+            awaited.torch_since = Some(now);
         }
 
         awaited.check_at = now + MIN_CHECK_INTERVAL.max((now - awaited.since) / 10);
@@ -153,7 +162,7 @@ impl Store {
         }
         awaited.has_warned = true;
         Some(format!(
-            "no rank has connected to MASTER_ADDR and MASTER_PORT {} s after loading torch; \
+            "no rank has connected to MASTER_ADDR and MASTER_PORT {} s after its imports; \
              {CONNECTION_ADVICE}",
             NO_CONNECTION_WARNING_DELAY.as_secs()
         ))
@@ -202,8 +211,8 @@ mod tests {
     fn a_gang_whose_ranks_do_not_meet_is_told_once() {
         let start = Instant::now();
         for (torch, connects, is_told) in [
-            (TorchUse::Loaded, false, true),
-            (TorchUse::Loaded, true, false),
+            (TorchUse::Loaded(1), false, true),
+            (TorchUse::Loaded(1), true, false),
             (TorchUse::InGroup, false, false),
             (TorchUse::NotLoaded, false, false),
         ] {

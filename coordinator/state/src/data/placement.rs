@@ -485,6 +485,8 @@ impl State {
                     }
                     format!("{replica} runs on {} and sees its files", names(self, &nodes))
                 }
+                // Every node gets what the initializers write into a new claim.
+                Ok(None) if is_written_earlier(spec, name) => continue,
                 Ok(None) => format!("later jobs see the files on the node of {replica}"),
                 Err(_) => format!("{replica} waits for the node that has its files"),
             };

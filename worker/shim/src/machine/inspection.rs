@@ -39,23 +39,26 @@ pub(crate) fn is_in_torch_group(process: &Process) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TorchUse {
     NotLoaded,
-    Loaded,
+    /// With the number of mappings of shared libraries, which grows during imports.
+    Loaded(usize),
     InGroup,
 }
 
 impl TorchUse {
     pub(crate) fn of(processes: &[Process]) -> Self {
-        let has_torch = |process: &Process| {
-            let maps = fs::read(format!("/proc/{}/maps", process.pid.as_raw_pid()));
-            maps.is_ok_and(|maps| String::from_utf8_lossy(&maps).contains("/libtorch"))
-        };
         if processes.iter().any(is_in_torch_group) {
-            Self::InGroup
-        } else if processes.iter().any(has_torch) {
-            Self::Loaded
-        } else {
-            Self::NotLoaded
+            return Self::InGroup;
         }
+
+        for process in processes {
+            let path = format!("/proc/{}/maps", process.pid.as_raw_pid());
+            let Ok(maps) = fs::read(path) else { continue };
+            let maps = String::from_utf8_lossy(&maps);
+            if maps.contains("/libtorch") {
+                return Self::Loaded(maps.matches(".so").count());
+            }
+        }
+        Self::NotLoaded
     }
 }
 
