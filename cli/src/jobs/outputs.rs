@@ -139,14 +139,18 @@ pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
     let listing = match known(client, job).await {
         Known::Listed(listing) => listing,
         Known::Unknown => {
-            return print_message(format!("warning: any files that {name} wrote are deleted too"));
+            return print_message(format!(
+                "warning: any output files of job {name:?} are deleted too"
+            ));
         }
         Known::Nothing => return,
     };
 
     if listing.files().next().is_some() {
         let files = listing.summary();
-        print_message(format!("warning: the files that {name} wrote are deleted with it: {files}"));
+        print_message(format!(
+            "warning: the output files of job {name:?} are deleted with it: {files}"
+        ));
     }
     warn_of_unseen_files(job, &listing);
 }
@@ -154,7 +158,10 @@ pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
 /// Names the nodes whose files the deletion of a job takes along unseen.
 pub(crate) fn warn_of_unseen_files(job: &api::Ref, listing: &Listing) {
     if let Err(error) = listing.require_all_nodes() {
-        print_message(format!("warning: further files may be deleted with {}: {error}", job.name));
+        print_message(format!(
+            "warning: more files may be deleted with job {:?}: {error}",
+            job.name
+        ));
     }
 }
 

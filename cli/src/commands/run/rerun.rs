@@ -115,7 +115,7 @@ pub(super) async fn create_as(
             NameHolder::Ended(run, object) => {
                 if let Some(files) = run.unfinished_files(client).await {
                     print_message(format!(
-                        "this run starts without the files that {} wrote ({files}); only `muster \
+                        "this run starts without the output files of {:?} ({files}); only `muster \
                          run --resume` keeps them in a job's folder",
                         job.name
                     ));
@@ -177,8 +177,8 @@ async fn must_stay(
         && let Some(files) = run.unfinished_files(client).await
     {
         print_message(format!(
-            "this run starts without the files that {name} wrote ({files}); `--resume {name}` \
-             continues with them"
+            "this run starts without the output files of \"{name}\" ({files}); `--resume \
+             {name}` continues with them"
         ));
         return Ok(true);
     }
