@@ -43,8 +43,10 @@ pub(super) struct Program {
     pub(super) directory: String,
     /// The user to run as, if not the shim's.
     pub(super) user: Option<User>,
-    /// A remark for the job's events, in case the program fails.
+    /// A remark for the job's events.
     pub(super) notice: Option<String>,
+    /// A remark that calls for an action only if the program fails.
+    pub(super) failure_notice: Option<String>,
 }
 
 /// Resolves the program of a container. `work_dir` is the fallback working directory.
@@ -146,7 +148,7 @@ fn locate(
     crate::hosts::set_hostname(&mut environment, launch, namespaces.has_hosts);
     check_lengths(launch, &container.spec.name, &argv, &environment)?;
     let resolve_in_namespace = || -> Result<Program, Failure> {
-        let (user, directory, notice) = match &container.plan.image {
+        let (user, directory, failure_notice) = match &container.plan.image {
             Some(image) => {
                 let security = &container.spec.security;
                 let mut user = image::user(&image.user, security)
@@ -180,12 +182,9 @@ fn locate(
             }
         };
 
-        let replaced = replace_missing_python(launch, container, &mut argv[0]);
-        let notices: Vec<String> = notice.into_iter().chain(replaced).collect();
-        let notice = (!notices.is_empty()).then(|| notices.join("; "));
-
+        let notice = replace_missing_python(launch, container, &mut argv[0]);
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
-        Ok(Program { file, argv, environment, directory, user, notice })
+        Ok(Program { file, argv, environment, directory, user, notice, failure_notice })
     };
 
     namespaces

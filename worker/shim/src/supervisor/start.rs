@@ -257,6 +257,9 @@ impl Supervisor {
             }
             let program = self.resolve(index, process)?;
             if let Some(notice) = program.notice {
+                self.control.notice(notice);
+            }
+            if let Some(notice) = program.failure_notice {
                 self.failure_notice.get_or_insert(notice);
             }
         }
