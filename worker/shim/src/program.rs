@@ -45,8 +45,6 @@ pub(super) struct Program {
     pub(super) user: Option<User>,
     /// A remark for the job's events.
     pub(super) notice: Option<String>,
-    /// A remark that calls for an action only if the program fails.
-    pub(super) failure_notice: Option<String>,
 }
 
 /// Resolves the program of a container. `work_dir` is the fallback working directory.
@@ -148,7 +146,7 @@ fn locate(
     crate::hosts::set_hostname(&mut environment, launch, namespaces.has_hosts);
     check_lengths(launch, &container.spec.name, &argv, &environment)?;
     let resolve_in_namespace = || -> Result<Program, Failure> {
-        let (user, directory, failure_notice) = match &container.plan.image {
+        let (user, directory, notice) = match &container.plan.image {
             Some(image) => {
                 let security = &container.spec.security;
                 let mut user = image::user(&image.user, security)
@@ -182,9 +180,12 @@ fn locate(
             }
         };
 
-        let notice = replace_missing_python(launch, container, &mut argv[0]);
+        let replaced = replace_missing_python(launch, container, &mut argv[0]);
+        let notices: Vec<String> = notice.into_iter().chain(replaced).collect();
+        let notice = (!notices.is_empty()).then(|| notices.join("; "));
+
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
-        Ok(Program { file, argv, environment, directory, user, notice, failure_notice })
+        Ok(Program { file, argv, environment, directory, user, notice })
     };
 
     namespaces

@@ -144,8 +144,6 @@ pub(super) struct Supervisor {
     keeper: Option<KeeperLink>,
     namespaces: Namespaces,
     free_port: Option<FreePort>,
-    /// A notice that calls for an action only if the replica fails.
-    failure_notice: Option<String>,
     store: Option<Store>,
     /// Set while the replica runs, if another replica holds the gang's store.
     store_verifier: Option<muster_rendezvous::Verifier>,
@@ -222,7 +220,6 @@ impl Supervisor {
             keeper: parts.keeper,
             namespaces: Namespaces::default(),
             free_port: None,
-            failure_notice: None,
             store: None,
             store_verifier: None,
             phase: Phase::Preparing { started: 0 },

@@ -265,11 +265,6 @@ async fn a_container_starts_where_its_manifest_or_its_submitter_was() {
     spec = at_rank(spec, 5);
     spec.submit_dir = Some("/no/such/dir".into());
     assert!(node.run(&spec).await.is_success());
-
-    // The owner is told if the program then fails.
-    spec = at_rank(replica(&lab.job, script("main", "cat data.txt")), 6);
-    spec.submit_dir = Some("/no/such/dir".into());
-    assert!(!node.run(&spec).await.is_success());
     assert!(node.notice(&spec).await.contains("/no/such/dir"));
     node.finish(&lab).await;
 }

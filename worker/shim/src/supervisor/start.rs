@@ -259,9 +259,6 @@ impl Supervisor {
             if let Some(notice) = program.notice {
                 self.control.notice(notice);
             }
-            if let Some(notice) = program.failure_notice {
-                self.failure_notice.get_or_insert(notice);
-            }
         }
         Ok(())
     }

@@ -230,10 +230,6 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.stop_requested;
-        if has_failed && let Some(notice) = self.failure_notice.take() {
-            self.control.notice(notice);
-        }
-
         let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or_else(|| {
