@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use muster_client::Client;
 use muster_client::api::applied::Outcome;
 use serde_json::{Value, json};
 
-use super::pipeline::{dry_run, start};
 use crate::args::{Format, Global, Output};
 use crate::cluster::recording::Recording;
 use crate::cluster::submit::{
@@ -16,7 +16,7 @@ use crate::cluster::submit::{
 use crate::cluster::workspace::{self, Submitter, WorkspaceOptions};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::files;
+use crate::files::{self, Manifest};
 use crate::output::{line, print_value};
 
 /// `muster apply`
@@ -36,15 +36,16 @@ pub(crate) struct Apply {
 
 pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
-    let mut results: Vec<Value> = Vec::new();
-    let mut manifests = files::read_all(&args.files)?;
-    if let [manifest] = &manifests[..]
-        && args.dry_run
-        && start::is_pipeline(manifest)
-    {
-        return dry_run::run_file(&client, global, manifest, args.output).await;
-    }
+    apply_all(client, global, args, files::read_all(&args.files)?).await
+}
 
+pub(super) async fn apply_all(
+    client: Client,
+    global: &Global,
+    args: &Apply,
+    mut manifests: Vec<Manifest>,
+) -> Result<ExitCode, Failure> {
+    let mut results: Vec<Value> = Vec::new();
     check_all(&client, &global.namespace, &manifests).await?;
     let mut recording = Recording::default();
     if !args.dry_run {

@@ -25,7 +25,7 @@ use crate::json::decode;
 use crate::output::age;
 use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_message, print_rows, print_value,
-    table_of,
+    printable, table_of,
 };
 use crate::resolve::{Family, Intent, notebook_pod, resolve};
 use crate::target::get_request;
@@ -113,7 +113,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         None if object["kind"] == "Experiment" => {
             let status = ExperimentStatus::of(&object)?;
             for warning in &status.warnings {
-                print_field("Warning:", warning);
+                print_field("Warning:", &printable(warning));
             }
             print_conditions(&object)?;
             if let Some(failure) = &status.first_failure {

@@ -39,7 +39,7 @@ use self::args::Run;
 use self::existing::{Existing, delete_ended, job_with_name, jobs_of, replace};
 use self::resume::Source;
 use super::cp;
-use super::pipeline::start;
+use super::pipeline::{dry_run, start};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::recording::Recording;
@@ -153,10 +153,17 @@ async fn check_files(
     files: Vec<PathBuf>,
 ) -> Result<ExitCode, Failure> {
     // Unlike `muster apply`, `muster run` starts a coordinator if there is none.
-    Reconnect::new(global).client().await?;
+    let client = Reconnect::new(global).client().await?;
+    let manifests = files::read_all(&files)?;
+    if let [manifest] = &manifests[..]
+        && start::is_pipeline(manifest)
+    {
+        return dry_run::run_file(&client, global, manifest, args.output).await;
+    }
+
     let workspace = args.workspace.clone();
     let apply = super::apply::Apply { files, dry_run: true, workspace, output: args.output };
-    super::apply::run(global, &apply).await
+    super::apply::apply_all(client, global, &apply, manifests).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {

@@ -531,7 +531,7 @@ pub(crate) fn status_line(summary: &api::JobSummary) -> String {
     if !summary.detail.is_empty() && !summary.is_finished() {
         line.push_str(&format!(" - {}", summary.detail));
     }
-    if !summary.outlook.is_empty() {
+    if !summary.outlook.is_empty() && !summary.is_finished() {
         line.push_str(&format!("; {}", summary.outlook));
     }
 
@@ -545,10 +545,9 @@ impl Ended {
         match self {
             Self::Succeeded(summary) => {
                 let outcome = format!("{name} succeeded{}", format_duration_and_restarts(summary));
-                // The first line of the detail only says that the job has succeeded.
-                match summary.detail.split_once('\n') {
-                    Some((_, message)) => format!("{outcome}; {}", printable(message)),
-                    None => outcome,
+                match summary.outlook.as_str() {
+                    "" => outcome,
+                    message => format!("{outcome}; {}", printable(message)),
                 }
             }
             Self::Failed(summary) => {
@@ -650,6 +649,21 @@ mod tests {
         assert_eq!(describe_failures(1, &replicas[..2]), named);
         let many = describe_failures(7, &replicas);
         assert!(many.ends_with("worker-5 (exit code 5), and 2 more"), "{many}");
+    }
+
+    #[test]
+    fn a_closing_message_is_only_in_the_last_line() {
+        let summary = api::JobSummary {
+            phase: "Succeeded".into(),
+            outlook: "never connected".into(),
+            ..Default::default()
+        };
+        assert!(!status_line(&summary).contains("never"));
+
+        let job = api::Ref::default();
+        let ended = Ended::Succeeded(summary);
+        assert!(ended.describe(&job).ends_with("succeeded; never connected"));
+        assert!(!ended.to_json(&job).to_string().contains("never"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The warnings of jobs, for the experiments and pipeline runs that own them.
 
-use muster_model::{EventId, JobId};
+use muster_model::{EventId, JobId, Millis, Timestamp};
 use muster_state::State;
 
 /// The maximum number of warnings of an experiment or a run.
@@ -11,13 +11,24 @@ pub(crate) const MAX_WARNINGS: usize = 10;
 const REASONS: [&str; 5] =
     ["AgentTooOld", "ClaimCopies", "MixedGpuModels", "PackagesDiffer", "Replica"];
 
-/// Returns the warnings of a job without the names of their ranks.
+/// Returns the warnings of a job without the names of their ranks. What replicas reported while a
+/// generation ran is outdated once that generation has failed, unless a later one repeats it.
 pub(crate) fn of_job(state: &State, id: JobId) -> impl Iterator<Item = (EventId, &str)> {
     let events = state.events_of(id).filter(|event| REASONS.contains(&&*event.reason.0));
-    events.map(|event| match event.message.split_once(": ") {
+    let failures = state.status(id).map(|status| status.failures.as_slice()).unwrap_or_default();
+    let current = events.filter(move |event| {
+        event.rank.is_none() || !failures.iter().any(|it| is_during(event.last, it.at, it.lasted))
+    });
+
+    current.map(|event| match event.message.split_once(": ") {
         Some((_, text)) if event.rank.is_some() => (event.id, text),
         _ => (event.id, event.message.as_str()),
     })
+}
+
+/// Whether a generation was running at a time. Its preparation does not count.
+fn is_during(time: Timestamp, end: Timestamp, lasted: Option<Millis>) -> bool {
+    time <= end && lasted.is_some_and(|lasted| end.since(time) < lasted)
 }
 
 /// Adds a warning to a list, unless the list has it or is full.

@@ -24,6 +24,7 @@ use muster_sessions::AgentCalls;
 use muster_state::State;
 use serde_json::json;
 use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
 use super::artifact::{self, Chunks};
@@ -36,6 +37,11 @@ use super::{models, outputs, volumes};
 const MAX_INDEX_BYTES: usize = 64 << 20;
 /// The name of a directory in its archive. It is short, so that its entry is the first block.
 const ARCHIVE_ROOT: &str = "files";
+
+/// Limits the memory of downloads, which hold the index of a data set for as long as their clients
+/// take. A permit stands for one entry. Listings do not need any.
+static DOWNLOADED_ENTRIES: Semaphore = Semaphore::const_new(MAX_DOWNLOADED_ENTRIES as usize);
+const MAX_DOWNLOADED_ENTRIES: u32 = 3_000_000;
 
 type Pieces = BoxStream<'static, tonic::Result<DataSetPiece>>;
 
@@ -261,6 +267,15 @@ pub(super) async fn list(web: &WebService, caller: &Caller, query: &Query) -> Re
     Ok(json!({"fileBytes": contents.file_bytes, "entries": entries, "warnings": source.warnings()}))
 }
 
+/// Refuses instead of waiting, because a waiting download would hold its index too.
+fn reserve_memory(index: &Index) -> Result<SemaphorePermit<'static>> {
+    let entries = u32::try_from(index.all_entries().count()).unwrap_or(u32::MAX);
+    DOWNLOADED_ENTRIES.try_acquire_many(entries.min(MAX_DOWNLOADED_ENTRIES)).map_err(|_| {
+        let message = "Too many data sets are being downloaded. Retry later, or use `muster cp`.";
+        ApiStatus::new(StatusReason::TooManyRequests, message)
+    })
+}
+
 /// Serves the file at `path`, or an archive of the directory there.
 pub(super) async fn open(web: &WebService, caller: &Caller, query: &Query) -> Result<HttpResponse> {
     let path = requested_path(query)?;
@@ -275,10 +290,14 @@ pub(super) async fn open(web: &WebService, caller: &Caller, query: &Query) -> Re
             write_stream(chunk, move |output| store.write_archive(&list, &path, root, output))
         }
         Source::DataSet(id, index) => {
-            let selecting = spawn_blocking(move || (index.parts_below(&path), index, path));
-            let (parts, index, path) = selecting.await.map_err(unreadable)?;
+            let selecting = spawn_blocking(move || {
+                (reserve_memory(&index), index.parts_below(&path), index, path)
+            });
+            let (permit, parts, index, path) = selecting.await.map_err(unreadable)?;
+            let permit = permit?;
             let parts = read_data_set(web, &id, Some(parts.0)).await?;
             write_stream(chunk, move |output| {
+                let _permit = permit;
                 let write =
                     move |input: &mut ChunkReader| index.write_archive(input, &path, root, output);
                 Handle::current().block_on(read_stream(parts, write))?

@@ -32,6 +32,9 @@ pub(super) struct JobRow<'s> {
     uid: &'s Uid,
     phase: String,
     detail: String,
+    /// The closing message of a job that has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remark: Option<String>,
     gpus: f64,
     /// The number of replicas.
     ranks: u32,
@@ -90,6 +93,8 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         uid: &job.uid,
         phase: if summary.deleting { "Deleting".into() } else { summary.phase },
         detail: truncate_text(&cause.unwrap_or(summary.detail)),
+        remark: (status.phase == JobPhase::Succeeded && !summary.outlook.is_empty())
+            .then(|| truncate_text(&summary.outlook)),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
         processes: job

@@ -243,7 +243,7 @@ export function job(view) {
       ],
     ),
     isTroubled && lead ? html`<p class="notice ${job.phase}">${sentence(lead)}</p>` : null,
-    job.phase === 'Succeeded' ? warningList(job.detail.split('\n').slice(1)) : null,
+    job.remark ? warningList([job.remark]) : null,
     html`<div class="summary">${figures(view)}${trainingFigures(view)}</div>`,
     ahead && jobSection('Running jobs', ahead.running, 'running'),
     // The log of a failed rank matters more than the curves.

@@ -54,10 +54,11 @@ fn a_dry_run_lists_all_obstacles_and_creates_nothing() {
     ];
 
     let file = write(&instance, &[&spec, &platform]);
-    for command in [&["pipeline", "run"][..], &["run"], &["apply", "-f"]] {
+    for command in [&["pipeline", "run"][..], &["run"]] {
         let words = [command, &[file.as_str(), "--dry-run"]].concat();
         assert_once(&instance.muster(&words).ok().stderr, &warnings);
     }
+    assert_ne!(instance.muster(&["apply", "--dry-run", "-f", &file]).code, 0);
     assert_eq!(instance.muster(&["get", "pipelineruns", "-o", "name"]).ok().stdout, "");
 
     let refusal = |documents: &[&Value], command: &[&str]| {

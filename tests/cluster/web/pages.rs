@@ -92,6 +92,7 @@ fn long_lists_come_in_pages_and_twelve_tabs_are_live() {
     first.wait_for_text("main", "51 to 60 of 60");
     first.fill("[type=search]", "JOB-6");
     first.wait_for_text("h1", "Jobs 1 matching");
+    assert_eq!(first.run("location.hash.includes('only=suspended')"), true);
     for _ in 1..12 {
         browser
             .open(&format!("http://{}/#/queue", instance.http()))

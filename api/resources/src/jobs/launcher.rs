@@ -75,6 +75,8 @@ pub(crate) struct Inspection {
     /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
     pub(crate) single_node: Option<SingleNodeLaunch>,
+    /// Whether any of its launches can span nodes. A script may choose between several.
+    pub(crate) can_span_nodes: bool,
 }
 
 /// Maximum nesting of wrappers and shells that is followed.
@@ -133,7 +135,8 @@ pub fn is_launcher(command: &[String]) -> bool {
 
 /// Returns why a command cannot span several nodes, if its words show that.
 pub fn single_node_launch(command: &[String]) -> Option<SingleNodeLaunch> {
-    inspect(command).single_node
+    let found = inspect(command);
+    if found.can_span_nodes { None } else { found.single_node }
 }
 
 /// Warns about a gang of several replicas whose command would not connect them.
@@ -149,11 +152,25 @@ pub(crate) fn warn_about_single_node(replica_specs: &[ReplicaSpec<'_>], findings
     }
 
     for role in replica_specs {
-        let Some(main) = role.pod.containers.get(role.pod.main) else { continue };
-        if let Some(cause) = single_node_launch(&[&main.command[..], &main.args[..]].concat()) {
+        let command = main_command(role);
+        let peers = replica_specs.iter().filter(|other| main_command(other) == command);
+        if let Some(cause) = unconnected_launch(&command, peers.map(ReplicaSpec::count).sum()) {
             return findings.note(role.node.path(), cause.to_string());
         }
     }
+}
+
+fn main_command(role: &ReplicaSpec<'_>) -> Vec<String> {
+    let main = role.pod.containers.get(role.pod.main);
+    main.map(|main| [&main.command[..], &main.args[..]].concat()).unwrap_or_default()
+}
+
+/// Returns why a command does not connect a gang in which this many replicas run it.
+fn unconnected_launch(command: &[String], replicas: u32) -> Option<SingleNodeLaunch> {
+    let cause = single_node_launch(command)?;
+    // The other launchers may reach their peers over SSH, or read their rank from the role's file.
+    let minimum = if matches!(cause, SingleNodeLaunch::Torchrun(_)) { 1 } else { 2 };
+    (replicas >= minimum).then_some(cause)
 }
 
 /// Whether the program of a command is the Python interpreter.
@@ -300,7 +317,10 @@ impl Inspection {
                 SingleNodeLaunch::Accelerate
             }
             Launcher::DeepSpeed if is_literal && !has("--node-rank") => SingleNodeLaunch::DeepSpeed,
-            _ => return,
+            _ => {
+                self.can_span_nodes = true;
+                return;
+            }
         };
         self.single_node.get_or_insert(cause);
     }

@@ -33,14 +33,18 @@ pub fn porting_warnings(pipeline: &Value) -> Vec<String> {
     warnings
 }
 
-/// Returns the lines of all strings in a value, except for comments.
+/// Returns the lines of all strings in a value, except for comments and descriptions.
 fn code_lines(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => {
             text.lines().filter(|it| !it.trim_start().starts_with('#')).collect()
         }
         Value::Array(items) => items.iter().flat_map(code_lines).collect(),
-        Value::Object(fields) => fields.values().flat_map(code_lines).collect(),
+        Value::Object(fields) => {
+            // A parameter of that name is an object.
+            let code = fields.iter().filter(|(name, it)| *name != "description" || !it.is_string());
+            code.flat_map(|(_, field)| code_lines(field)).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -76,7 +80,10 @@ mod tests {
             ("if self.svc: get('https://www.kubeflow.org')", 0),
         ] {
             let executors = json!({"exec-a": {"container": {"command": [code]}}});
-            let pipeline = json!({"deploymentSpec": {"executors": executors}});
+            let pipeline = json!({
+                "pipelineInfo": {"description": "Formerly at http://old.tools.svc"},
+                "deploymentSpec": {"executors": executors},
+            });
             assert_eq!(porting_warnings(&pipeline).len(), expected, "{code}");
         }
     }

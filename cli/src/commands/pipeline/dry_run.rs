@@ -39,7 +39,7 @@ struct Checker<'c> {
     args: &'c PipelineFile,
 }
 
-/// Checks a compiled pipeline that was passed to `muster run` or `muster apply`.
+/// Checks a compiled pipeline that was passed to `muster run`.
 pub(crate) async fn run_file(
     client: &Client,
     global: &Global,

@@ -12,7 +12,7 @@ use super::graph;
 use crate::args::{Format, Global};
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::json::decode;
-use crate::output::{LiveView, line, print_message, print_value};
+use crate::output::{LiveView, line, print_message, print_value, printable};
 
 /// The changes of a run's progress, across restarts of the coordinator.
 pub(super) struct Updates<'u> {
@@ -80,7 +80,7 @@ pub(super) async fn follow(
         let Some(next) = next else { break };
         for warning in &next.warnings {
             if !shown_warnings.contains(warning) {
-                view.print_message(&format!("warning: {run}: {warning}"));
+                view.print_message(&format!("warning: {run}: {}", printable(warning)));
                 shown_warnings.push(warning.clone());
             }
         }

@@ -118,7 +118,7 @@ pub(crate) async fn describe(
     print_field("Created:", &summary.created);
     print_field("State:", &format!("{}, {}", summary.state, summary.duration()));
     progress.error.lines().for_each(|text| print_field("", text));
-    progress.warnings.iter().for_each(|text| print_field("Warning:", text));
+    progress.warnings.iter().for_each(|text| print_field("Warning:", &printable(text)));
     print_field("Root:", object["status"]["pipelineRoot"].as_str().unwrap_or("-"));
     for (title, values) in summary.sections().into_iter().filter(|(_, values)| !values.is_empty()) {
         line(format!("\n{title}:"));

@@ -29,7 +29,7 @@ use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::jobs::outputs;
 use crate::json::decode;
-use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
+use crate::output::{Spinner, line, print_message, print_value, printable, stderr_is_terminal};
 use crate::project::{fetched, written};
 use crate::target::Target;
 use crate::target::is_job;
@@ -301,7 +301,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
     let mut last_progress = String::new();
     let mut last_printed = None::<Instant>;
     let mut has_shown_failure = false;
-    let mut shown_warnings = 0;
+    let mut shown_warnings: Vec<String> = Vec::new();
     let mut was_waiting = false;
 
     let mut events = client.watch(request.clone()).await?;
@@ -323,10 +323,12 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         let Some(object) = event.object else { continue };
         let object: Value = decode(&object.json)?;
         let status = ExperimentStatus::of(&object)?;
-        for warning in status.warnings.iter().skip(shown_warnings) {
-            spinner.println(&format!("warning: {}: {warning}", experiment.name));
+        for warning in &status.warnings {
+            if !shown_warnings.contains(warning) {
+                spinner.println(&format!("warning: {}: {}", experiment.name, printable(warning)));
+                shown_warnings.push(warning.clone());
+            }
         }
-        shown_warnings = status.warnings.len();
 
         if let Some(failure) = &status.first_failure
             && !has_shown_failure

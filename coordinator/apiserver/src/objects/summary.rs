@@ -52,6 +52,13 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         if status.phase.is_final() { None } else { state.time_limit_per_index(id, current) };
 
     let reader = Reader::Namespace(&job.key.namespace);
+    // Scripts read the detail, whereas the outlook is only displayed.
+    let outlook = if status.phase == JobPhase::Succeeded {
+        closing_message(state, job).map(|text| text.replace(char::is_control, " "))
+    } else {
+        pending.map(|pending| outlook_text(state, pending, reader))
+    };
+
     Some(wire::JobSummary {
         time_limit_ms: time_left.map(|left| left.limit.0),
         deadline_ms: time_left.and_then(|left| left.deadline).map(|at| at.0),
@@ -62,7 +69,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         priority,
         position: pending.and_then(|pending| pending.position),
         estimated_start_ms: pending.and_then(|pending| pending.estimated_start).map(|at| at.0),
-        outlook: pending.map(|pending| outlook_text(state, pending, reader)).unwrap_or_default(),
+        outlook: outlook.unwrap_or_default(),
         phase: status.phase.as_str().into(),
         gang_phase: gang_phase(gang.phase).into(),
         attempt: gang.attempt.0,
@@ -128,10 +135,7 @@ fn detail(
 
     match (status.phase, gang.phase) {
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
-        (JobPhase::Succeeded, _) => match closing_message(state, job) {
-            Some(message) => format!("{}\n{message}", message_of(ConditionType::Succeeded)),
-            None => message_of(ConditionType::Succeeded),
-        },
+        (JobPhase::Succeeded, _) => message_of(ConditionType::Succeeded),
         (JobPhase::Suspended, GangPhase::Released) => {
             format!("it does not start until `muster resume {}`", job.key.name)
         }

@@ -5,7 +5,7 @@
 
 use muster_kinds::experiments::{ExperimentStatus, TrialPhase};
 use muster_model::{GangPhase, JobId, Millis, Timestamp};
-use muster_state::{Owned, State};
+use muster_state::{Level, Owned, State};
 
 use super::Experiment;
 use crate::warnings;
@@ -37,9 +37,14 @@ impl Experiment<'_> {
         self.waits?.of_job(state, self.unfinished_jobs().next()?)
     }
 
-    /// Adds the warnings of the oldest running trial, the best one, and the first without a result.
+    /// Sets the warnings of the oldest running trial, the best one, and the first without a result.
     pub(super) fn collect_warnings(&self, status: &mut ExperimentStatus) {
         let state = self.view.state;
+        status.warnings.clear();
+        if state.meta().level < Level::V0_5 {
+            return;
+        }
+
         let best = status.best_trial().map(|name| self.trial_key(name));
         let phases = [TrialPhase::Running, TrialPhase::Failed, TrialPhase::MetricsUnavailable];
         let oldest = phases.into_iter().filter_map(|phase| self.trials_in(phase).next());
@@ -51,6 +56,8 @@ impl Experiment<'_> {
                 warnings::add(&mut status.warnings, text.replace(key.name.as_str(), "TRIAL"));
             }
         }
+        // Another order is not worth a commit.
+        status.warnings.sort();
     }
 
     /// Returns when to look at the jobs again.

@@ -171,7 +171,22 @@ fn commands_that_cannot_span_nodes_are_recognized() {
         ("mpirun -np 2 python x.py", Some(Mpi)),
         ("uv run mpiexec python x.py", Some(Mpi)),
         ("python x.py --launcher mpirun", None),
+        ("if [ $N = 1 ]; then torchrun --standalone x.py; else torchrun x.py; fi", None),
     ] {
-        assert_eq!(argv(&["sh", "-c", script]).single_node, expected, "{script}");
+        let command = ["sh", "-c", script].map(str::to_owned);
+        assert_eq!(unconnected_launch(&command, 2), expected, "{script}");
+    }
+}
+
+#[test]
+fn only_torchrun_is_wrong_in_a_single_replica_of_a_gang() {
+    for (script, is_wrong) in [
+        ("torchrun --standalone x.py", true),
+        ("mpirun -np 2 python x.py", false),
+        ("deepspeed --hostfile hosts x.py", false),
+        ("accelerate launch --config_file master.yaml x.py", false),
+    ] {
+        let command = ["sh", "-c", script].map(str::to_owned);
+        assert_eq!(unconnected_launch(&command, 1).is_some(), is_wrong, "{script}");
     }
 }
