@@ -43,8 +43,8 @@ pub enum SingleNodeLaunch {
     Torchrun(&'static str),
     /// `accelerate launch` is not told its node's rank.
     #[error(
-        "accelerate launch has no --machine_rank, so it cannot tell the job's nodes apart; run \
-         the script with python instead, or add the options in docs/guides/launchers.md"
+        "accelerate launch has no --machine_rank that differs between the job's nodes; run the \
+         script with python instead, or add the options in docs/guides/launchers.md"
     )]
     Accelerate,
     /// `deepspeed` is not told its node's rank.
@@ -306,13 +306,14 @@ impl Inspection {
 
         // A variable may hold the options that seem to be missing.
         let is_literal = !launcher_args.iter().any(|word| word.starts_with('$'));
+        let varies = |name: &str| values(name).iter().any(|value| value.parse::<u32>().is_err());
         let cause = match launcher {
             Launcher::Torchrun if has("--standalone") => SingleNodeLaunch::Torchrun("--standalone"),
             Launcher::Torchrun if values("--nnodes") == ["1"] => {
                 SingleNodeLaunch::Torchrun("--nnodes 1")
             }
             Launcher::Accelerate
-                if is_literal && !has("--machine-rank") && backends != ["c10d"] =>
+                if is_literal && !varies("--machine-rank") && backends != ["c10d"] =>
             {
                 SingleNodeLaunch::Accelerate
             }

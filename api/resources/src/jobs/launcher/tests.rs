@@ -165,6 +165,7 @@ fn commands_that_cannot_span_nodes_are_recognized() {
         ("accelerate launch --config_file two.yaml x.py", Some(Accelerate)),
         ("accelerate launch --machine_rank=$RANK x.py", None),
         ("accelerate launch --rdzv_backend c10d x.py", None),
+        ("accelerate launch --machine_rank 0 x.py", Some(Accelerate)),
         ("accelerate launch $OPTIONS x.py", None),
         ("deepspeed x.py", Some(DeepSpeed)),
         ("deepspeed --no_ssh --node_rank 1 x.py", None),
