@@ -85,9 +85,40 @@ fn an_experiment_says_why_its_trials_are_queued() {
         assert!(text.contains(&reason), "{text}");
     }
 
+    let text = instance.muster(&["describe", "rate"]).ok().stdout;
+    assert!(text.contains("Trials:      3 Queued\n"), "{text}");
+
     instance.muster(&["nodes", "label", "one", "pool=compute"]).ok();
     instance.muster(&["wait", "experiment/rate"]).ok();
     assert!(status()["waitingFor"].is_null());
+
+    // A warning about the template is printed once, and kept.
+    let unknown =
+        EXPERIMENT.replace("restartPolicy", "favouriteColour: {a: b}\n            restartPolicy");
+    let file = write(&instance, &unknown.replace("name: rate", "name: odd"));
+    let run = instance.muster(&["run", &file]).ok();
+    assert_eq!(run.stderr.matches("favouriteColour").count(), 1, "{run:#?}");
+    for command in ["explain", "describe"] {
+        let text = instance.muster(&[command, "odd"]).ok().stdout;
+        assert!(text.contains("favouriteColour"), "{text}");
+    }
+
+    // The quota has room for one of the three trials.
+    instance.muster(&["queue", "create", "team", "-n", "default", "--cpus", "1"]).ok();
+    let command = "resources: {requests: {cpu: 600m}}\n              command:";
+    let slow = EXPERIMENT.replace("command:", command).replace("name: rate", "name: part");
+    let slow = slow.replace("BEGIN {", "BEGIN {system(\"sleep 600\"); ");
+    instance.muster(&["apply", "-f", &write(&instance, &slow)]).ok();
+    for command in ["explain", "describe"] {
+        until("two trials wait for the quota", || {
+            let text = instance.muster(&[command, "part"]).ok().stdout;
+            text.split_once("2 trials queued: ")?.1.lines().next()?.contains("team").then_some(())
+        });
+    }
+    let text = instance.muster(&["describe", "part"]).ok().stdout;
+    assert!(text.contains("2 Queued, 1 Running"), "{text}");
+    let part = instance.muster(&["get", "experiment/part", "-o", "json"]).ok().json();
+    assert_eq!(part["status"]["runningTrialList"].as_array().map(Vec::len), Some(3));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use muster_kinds::{CommonStatus, ResourceStatus};
 use muster_model::run_record::{Code, RunRecord};
 use serde_json::{Value, json};
 
+use super::experiment::queued::QueuedTrials;
 use super::experiment::{front, metrics, results};
 use super::pipeline::summary;
 use crate::args::{Format, Global, NamedObject};
@@ -111,18 +112,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             inference::describe(&client, global, &object).await?;
         }
         None if object["kind"] == "Experiment" => {
-            let status = ExperimentStatus::of(&object)?;
-            for warning in &status.warnings {
-                print_field("Warning:", &printable(warning));
-            }
-            print_conditions(&object)?;
-            if let Some(failure) = &status.first_failure {
-                line(format!("\nFirst trial without a result: {failure}"));
-            }
-            crate::commands::experiment::summary::show(
-                &results::Results::fetch(&client, &object).await?,
-            );
-            front::show_front(&status.pareto_front);
+            print_experiment(&client, global, &object).await?;
         }
         None => {
             print_remaining_fields(&object)?;
@@ -138,6 +128,27 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
 
     print_events(&events)?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn print_experiment(client: &Client, global: &Global, object: &Value) -> Result<(), Failure> {
+    let status = ExperimentStatus::of(object)?;
+    let results = results::Results::fetch(client, object).await?;
+    let queued = QueuedTrials::fetch(client, &global.namespace, &results).await?;
+
+    if let Some(text) = queued.describe() {
+        print_field("Waiting:", &printable(&text));
+    }
+    for warning in &status.warnings {
+        print_field("Warning:", &printable(warning));
+    }
+    print_conditions(object)?;
+    if let Some(failure) = &status.first_failure {
+        line(format!("\nFirst trial without a result: {failure}"));
+    }
+
+    super::experiment::summary::show(&results, &queued);
+    front::show_front(&status.pareto_front);
+    Ok(())
 }
 
 fn print_header(object: &Value, code: Option<&Code>) {
@@ -228,8 +239,13 @@ fn print_job(
 
     let phase = if summary.deleting { "Deleting" } else { &summary.phase };
     print_field("Phase:", &format!("{phase} (gang: {})", summary.gang_phase));
-    for text in [&summary.detail, &summary.outlook].into_iter().filter(|text| !text.is_empty()) {
-        print_field("", text);
+    if !summary.detail.is_empty() {
+        print_field("", &summary.detail);
+    }
+    if !summary.outlook.is_empty() {
+        // The outlook of a job that has ended is its closing message.
+        let label = if summary.is_finished() { "Note:" } else { "" };
+        print_field(label, &printable(&summary.outlook));
     }
 
     if let Some(limit) = time_limit::describe(summary) {

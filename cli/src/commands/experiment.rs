@@ -6,6 +6,7 @@ mod export;
 pub(crate) mod front;
 pub(crate) mod metrics;
 mod page;
+pub(crate) mod queued;
 pub(crate) mod results;
 pub(crate) mod summary;
 

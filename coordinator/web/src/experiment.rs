@@ -7,7 +7,7 @@ use muster_controllers::{ExperimentResults, Trial};
 use muster_driver::Clock;
 use muster_kinds::experiments::{ConditionType, ExperimentStatus, Observed, TRIALS, TrialStatus};
 use muster_kinds::timestamp;
-use muster_model::{ObjectKey, Timestamp};
+use muster_model::{JobId, ObjectKey, Timestamp};
 use muster_state::{Job, Object, Owned, OwnedIndex};
 use serde_json::{Value, json};
 
@@ -25,8 +25,11 @@ const DEFAULT_OVERLAID: usize = 5;
 /// How many parameters and further metrics the table of trials shows until the user chooses.
 const DEFAULT_COLUMNS: usize = 12;
 
-#[derive(Clone, Copy, Default)]
-struct Times {
+/// The displayed state of a trial. Unlike Katib's, it tells queued trials from running ones.
+#[derive(Clone, Copy)]
+struct Progress {
+    phase: &'static str,
+    queued_job: Option<JobId>,
     started: Option<Timestamp>,
     ended: Option<Timestamp>,
 }
@@ -35,15 +38,29 @@ struct Times {
 struct ListedTrial<'t> {
     number: usize,
     trial: &'t Trial,
-    times: Times,
+    progress: Progress,
 }
 
-impl Times {
-    fn of(status: &TrialStatus) -> Self {
+impl Progress {
+    fn of(view: View<'_>, trial: Option<&Object>, status: &TrialStatus) -> Self {
+        let state = status.conditions.state();
+        if state == ConditionType::Running
+            && let Some(job) = trial.and_then(|trial| job_of(view, trial))
+            && jobs::is_queued(view, job.id)
+        {
+            return Self { phase: "Queued", queued_job: Some(job.id), started: None, ended: None };
+        }
+
         Self {
+            phase: state.as_str(),
+            queued_job: None,
             started: status.start_time.as_deref().and_then(timestamp),
             ended: status.completion_time.as_deref().and_then(timestamp),
         }
+    }
+
+    fn wait_reason(self, view: View<'_>) -> Option<String> {
+        Some(jobs::row(view, self.queued_job?)?.detail)
     }
 }
 
@@ -124,8 +141,12 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 
     let numbered = (1..).zip(&results.trials);
     let mut listed: Vec<ListedTrial<'_>> = numbered
-        .map(|(number, trial)| ListedTrial { number, trial, times: Times::of(&trial.status) })
+        .map(|(number, trial)| {
+            let object = stored_trial(view, subject, &trial.name);
+            ListedTrial { number, trial, progress: Progress::of(view, object, &trial.status) }
+        })
         .collect();
+    let queued = queued_trials(view, &listed);
     let failed = listed.iter().filter(|one| one.trial.state == ConditionType::Failed).count();
     let trial_row = |listed: &ListedTrial<'_>| trial_row(view, subject, listed);
     let last_failed =
@@ -145,6 +166,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "strategies": experiment["spec"]["objective"]["metricStrategies"],
         "started": results.trials.len(),
         "failed": failed,
+        "queued": queued,
         "lastFailed": last_failed,
         "best": best,
         "points": points.collect::<Vec<_>>(),
@@ -156,6 +178,14 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     }))
 }
 
+/// Returns the number of queued trials with the first one's reason, once the scheduler has one.
+fn queued_trials(view: View<'_>, listed: &[ListedTrial<'_>]) -> Option<Value> {
+    let queued: Vec<JobId> = listed.iter().filter_map(|one| one.progress.queued_job).collect();
+    let first = *queued.first()?;
+    view.leader.waits.get(first)?;
+    Some(json!({"count": queued.len(), "reason": jobs::row(view, first)?.detail}))
+}
+
 /// `listed` has the trials in the order of their numbers.
 fn trial_table(
     view: View<'_>,
@@ -163,15 +193,15 @@ fn trial_table(
     results: &ExperimentResults,
     listed: &[ListedTrial<'_>],
 ) -> Value {
-    let entry = |&ListedTrial { number, trial, times }: &ListedTrial<'_>| {
+    let entry = |&ListedTrial { number, trial, progress }: &ListedTrial<'_>| {
         Entry::from(Record {
             id: number.to_string(),
             number: Some(number),
             name: trial.name.clone(),
-            phase: trial.state.as_str().to_owned(),
-            created: times.started,
-            started: times.started,
-            ended: times.ended,
+            phase: progress.phase.to_owned(),
+            created: progress.started,
+            started: progress.started,
+            ended: progress.ended,
             result: trial.result,
             values: Values::from_texts(&trial.values, &trial.metrics),
             ..Record::default()
@@ -279,7 +309,7 @@ fn job_of<'v>(view: View<'v>, trial: &Object) -> Option<&'v Job> {
 }
 
 fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> Option<Value> {
-    let ListedTrial { number, trial, times } = *listed;
+    let ListedTrial { number, trial, progress } = *listed;
     let object = stored_trial(view, experiment, &trial.name)?;
     let has_failed = trial.state == ConditionType::Failed;
     let detail = if has_failed { trial.status.conditions.message() } else { None };
@@ -289,12 +319,12 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
         "namespace": experiment.namespace,
         "name": trial.name,
         "number": number,
-        "phase": trial.state,
-        "detail": detail.map(truncate_text),
+        "phase": progress.phase,
+        "detail": detail.map(truncate_text).or_else(|| progress.wait_reason(view)),
         "values": trial.values,
         "result": trial.result,
-        "started": times.started,
-        "ended": times.ended,
+        "started": progress.started,
+        "ended": progress.ended,
         "log": job.and_then(|job| log::most_relevant(view, job)),
     }))
 }
@@ -304,21 +334,22 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let trial = parse_object(object);
     let spec = &trial["spec"];
     let status: TrialStatus = status_of(&subject.key(), object)?;
-    let times = Times::of(&status);
+    let progress = Progress::of(view, Some(object), &status);
+    let message = status.conditions.message().map(truncate_text);
     let job = job_of(view, object);
     Ok(json!({
         "trial": {
             "kind": "Trial",
             "namespace": subject.namespace,
             "name": subject.name,
-            "phase": status.conditions.state(),
-            "detail": status.conditions.message().map(truncate_text),
+            "phase": progress.phase,
+            "detail": progress.wait_reason(view).or(message),
             "metric": spec["objective"]["objectiveMetricName"],
             "strategies": spec["objective"]["metricStrategies"],
             "assignments": spec["parameterAssignments"],
             "metrics": observed(&spec["objective"], status.metrics()),
-            "started": times.started,
-            "ended": times.ended,
+            "started": progress.started,
+            "ended": progress.ended,
             "verbs": subject.verbs(view.caller),
         },
         "owner": view.owner(Owned::Object(subject.key())).map(|owner| owner.reference()),

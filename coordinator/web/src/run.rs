@@ -6,7 +6,7 @@ use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
-use muster_model::{GangPhase, ObjectKey, Uid};
+use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
 use muster_state::{Job, Object, Owned};
 use serde::Deserialize;
@@ -107,9 +107,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 
     let tasks_of = |path: &str| by_step.get(path).map_or(&[][..], Vec::as_slice);
     let counts = graph.iter().map(|step| {
-        let mut counts: BTreeMap<TaskState, usize> = BTreeMap::new();
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for task in tasks_of(&step.path) {
-            *counts.entry(task.state).or_default() += 1;
+            *counts.entry(displayed_state(view, task)).or_default() += 1;
         }
         counts
     });
@@ -185,7 +185,7 @@ fn queued_steps(view: View<'_>, run: &RunProgress) -> Vec<Value> {
 
     let queued = run.progress.tasks.iter().filter_map(|task| {
         let job = job_of(view, task).filter(|job| Reader::Caller(view.caller).may_list(job))?;
-        if view.state.gang(job.id)?.phase != GangPhase::Waiting {
+        if !is_queued(view, task) {
             return None;
         }
         // A job has no reason until the scheduler has looked at it.
@@ -242,9 +242,19 @@ fn job_of<'v>(view: View<'v>, task: &TaskProgress) -> Option<&'v Job> {
     view.state.job(view.state.job_by_uid(&Uid(task.step.as_ref()?.0.clone()))?)
 }
 
+fn is_queued(view: View<'_>, task: &TaskProgress) -> bool {
+    task.state == TaskState::Running
+        && job_of(view, task).is_some_and(|job| jobs::is_queued(view, job.id))
+}
+
+fn displayed_state(view: View<'_>, task: &TaskProgress) -> &'static str {
+    if is_queued(view, task) { "QUEUED" } else { task.state.as_str() }
+}
+
 /// Returns when a task's job started and ended. A reused result has taken no time in this run.
 fn times(view: View<'_>, task: &TaskProgress) -> Value {
-    let job = if task.state != TaskState::Cached { job_of(view, task) } else { None };
+    let has_run = task.state != TaskState::Cached && !is_queued(view, task);
+    let job = if has_run { job_of(view, task) } else { None };
     let status = job.and_then(|job| view.state.status(job.id));
     status
         .map_or(Value::Null, |status| json!({"started": status.started, "ended": status.completed}))
@@ -256,7 +266,7 @@ fn task_row(view: View<'_>, origins: &Origins<'_>, task: &TaskProgress) -> Value
         "path": task.path,
         "label": task_label(task),
         "items": items.iter().map(display_value).collect::<Vec<_>>(),
-        "phase": task.state,
+        "phase": displayed_state(view, task),
         "detail": task.error.as_deref().map(summarize_error),
         "times": times(view, task),
     })

@@ -149,6 +149,13 @@ const bestTrial = (experiment, best) =>
     </div>
   </div>`;
 
+function waits({ experiment: { waitingFor }, queued }) {
+  return [
+    waitingFor && waitingFor !== queued?.reason && `Waiting: ${waitingFor}`,
+    queued && `${count(queued.count, 'trial')} queued: ${queued.reason}`,
+  ].filter(Boolean);
+}
+
 export function experiment(view) {
   const { experiment, best, objective, started, failed, lastFailed } = view;
   const note = best && `best ${objective.metric} ${number(best.result)}`;
@@ -166,7 +173,7 @@ export function experiment(view) {
       againButton(experiment),
       deleteButton(experiment, 'Its trials stop, and all their results are deleted.'),
     ]),
-    experiment.waitingFor && warningList([`Waiting: ${experiment.waitingFor}`]),
+    warningList(waits(view)),
     warningList(experiment.warnings),
     best && bestTrial(experiment, best),
     section('Trials', started, () => {

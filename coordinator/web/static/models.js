@@ -112,11 +112,12 @@ function makerCards({ origin, job, run }) {
 }
 
 /**
+ * @param {string} namespace
  * @param {string} name
  * @param {Version} version
  * @param {boolean} isModel
  */
-function versionDetails(name, version, isModel) {
+function versionDetails(namespace, name, version, isModel) {
   const { origin, services, run } = version;
   const own = {
     kind: isModel ? 'Model version' : 'Data set version',
@@ -150,8 +151,8 @@ function versionDetails(name, version, isModel) {
     ...Object.fromEntries(parameters),
     'Stored on': storage(version, isModel),
     Digest: command(version.digest),
-    Serve: isModel && command(`muster serve ${name}`),
-    Mount: !isModel && command(`muster run --volume ${name}:/data -- COMMAND`),
+    Serve: isModel && command(`muster serve -n ${namespace} ${name}`),
+    Mount: !isModel && command(`muster run -n ${namespace} --volume ${name}:/data -- COMMAND`),
   };
   return [
     facts(Object.fromEntries(metrics)),
@@ -201,7 +202,7 @@ export function model({ model: { kind, name, namespace, versions }, version, tab
       `${isModel ? 'Model' : 'Data set'} in namespace "${namespace}"`,
     ),
     versions ? html`<div class="brief">${resultTable(table, layout)}</div>` : null,
-    section(title, version, () => versionDetails(title, version, isModel)),
+    section(title, version, () => versionDetails(namespace, title, version, isModel)),
     version && !version.missing
       ? fileSection({ kind, namespace, name, version: version.number }, seesFiles)
       : null,

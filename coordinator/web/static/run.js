@@ -24,8 +24,9 @@ import { comparePicker, pager, table } from './lists.js';
 import { logView } from './log.js';
 import { withOptions } from './route.js';
 
+const ACTIVE_STATES = ['RUNNING', 'QUEUED', 'PENDING'];
 /** A step in a loop shows the first of these states that any iteration has. */
-const STATES = ['FAILED', 'RUNNING', 'PENDING', 'CANCELED', 'SUCCEEDED', 'CACHED', 'SKIPPED'];
+const STATES = ['FAILED', ...ACTIVE_STATES, 'CANCELED', 'SUCCEEDED', 'CACHED', 'SKIPPED'];
 const MAX_OTHER_RUNS = 4;
 
 function describeStep(view, step) {
@@ -84,7 +85,7 @@ function taskDetails({ run, task, failure }) {
   // A step that has succeeded is opened for its results, and any other for its log.
   const hasResults = ['SUCCEEDED', 'CACHED'].includes(state);
   // The top of the page already shows the error that has failed the run.
-  const reason = detail ?? (state === 'RUNNING' ? job?.detail : '');
+  const reason = detail ?? (['RUNNING', 'QUEUED'].includes(state) ? job?.detail : '');
   const isShownAbove = state === 'FAILED' && reason === leadOf(run, failure);
   const plots = curves && overlaidCurves([curves], { first: 'loss' });
   return html`${facts({ Status: phase(state), Duration: took(times), Job: job && link(job) }, 'inline')}
@@ -173,7 +174,7 @@ export function run(view) {
       : null;
   const steps = view.counts.filter((_, index) => !view.graph[index].frame);
   const done = steps.filter(
-    (counts) => Object.keys(counts).length && !counts.PENDING && !counts.RUNNING,
+    (counts) => Object.keys(counts).length && !ACTIVE_STATES.some((state) => counts[state]),
   );
   const notes = {
     RUNNING: `${done.length} of ${steps.length} steps finished`,

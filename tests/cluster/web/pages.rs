@@ -131,6 +131,18 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     tab.wait_for_text("main", "Job \"depth-");
     tab.click("button", "Submit");
     tab.wait_for_text(".log", "loss=2");
+
+    tab.click("nav a", "Nodes");
+    tab.click("button", "Cordon");
+    tab.wait_for_text("h1", "cordoned");
+    apply(&instance, &include_str!("experiment.yaml").replacen("name: depth", "name: held", 1));
+    tab.go("/Experiment/default/held");
+    tab.wait_for_text(".notice", " queued: ");
+    tab.wait_for_text("td", "Queued");
+    tab.click("td a", "held-");
+    tab.wait_for_text("h1", "Queued");
+    tab.wait_for_text(".lead", "cordoned");
+    assert_eq!(tab.run("document.querySelector('main').innerText.includes('Duration')"), false);
 }
 
 #[test]
@@ -185,6 +197,7 @@ fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
     tab.click("button", "Submit");
     tab.wait_for_text(".step", "train\npending");
     tab.wait_for_text(".notice", "is queued: ");
+    tab.wait("[...document.querySelectorAll('.step')].some(it => /queued$/m.test(it.innerText))");
     tab.click("button", "Terminate");
     tab.click("dialog button", "Terminate");
     tab.wait_for_text("button", "Retry");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::queued::QueuedTrials;
 use super::results::Results;
 use crate::output::{TextTable, line, print_rows};
 
@@ -12,10 +13,12 @@ const SPARKLINE_WIDTH: usize = 60;
 const BAR_LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Prints the progress of the best result, the best trials, and the importance of each parameter.
-pub(crate) fn show(results: &Results) {
+pub(crate) fn show(results: &Results, queued: &QueuedTrials) {
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
     for trial in &results.trials {
-        *states.entry(trial.state.as_str()).or_default() += 1;
+        let state =
+            if queued.names.contains(&trial.name) { "Queued" } else { trial.state.as_str() };
+        *states.entry(state).or_default() += 1;
     }
     let states: Vec<String> =
         states.iter().map(|(state, count)| format!("{count} {state}")).collect();

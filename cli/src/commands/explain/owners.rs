@@ -11,6 +11,8 @@ use serde_json::json;
 
 use crate::args::{Format, Global};
 use crate::cluster::objects;
+use crate::commands::experiment::queued::QueuedTrials;
+use crate::commands::experiment::results::Results;
 use crate::commands::pipeline::fetch::progress;
 use crate::exit::Failure;
 use crate::output::{line, print_value, printable};
@@ -36,18 +38,25 @@ impl<'e> Explanation<'e> {
         name: &'e str,
     ) -> Result<Self, Failure> {
         let object = client.get(get_request(EXPERIMENTS, &global.namespace, name)).await?;
-        let status = ExperimentStatus::of(&objects::parse(&object)?)?;
-        let detail = match &status.waiting_for {
-            Some(reason) => format!("its trials are waiting: {reason}"),
-            None => status.conditions.message().unwrap_or_default().to_owned(),
-        };
+        let object = objects::parse(&object)?;
+        let status = ExperimentStatus::of(&object)?;
+        let results = Results::fetch(client, &object).await?;
+        let queued = QueuedTrials::fetch(client, &global.namespace, &results).await?;
+
+        let mut lines: Vec<String> = Vec::new();
+        match &status.waiting_for {
+            Some(_) if status.waiting_for == queued.reason => {}
+            Some(reason) => lines.push(format!("its trials are waiting: {reason}")),
+            None => lines.extend(status.conditions.message().map(str::to_owned)),
+        }
+        lines.extend(queued.describe());
 
         Ok(Self {
             kind: "Experiment",
             namespace: &global.namespace,
             name,
             phase: status.conditions.state().to_string(),
-            detail,
+            detail: lines.join("\n"),
             warnings: status.warnings,
         })
     }

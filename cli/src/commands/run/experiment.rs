@@ -118,6 +118,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let shared = in_place.map(SharedFolder::new);
     let mut experiments = Vec::new();
+    let mut warned: Vec<String> = Vec::new();
     for manifest in manifests {
         make_way(client, global, manifest).await?;
         let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
@@ -125,10 +126,11 @@ pub(super) async fn run(
             return Err(refused(manifest, &reply.refused));
         }
         reply.applied.iter().for_each(show_warnings);
+        warned.extend(reply.applied.iter().flat_map(|applied| applied.warnings.clone()));
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
         experiments.extend(applied.filter(|reference| reference.kind == "Experiment"));
     }
-    Box::pin(follow_all(client, global, args, &experiments, shared.as_ref())).await
+    Box::pin(follow_all(client, global, args, &experiments, &warned, shared.as_ref())).await
 }
 
 /// Deletes the ended experiments that a manifest runs again.
@@ -172,12 +174,14 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
     Ok(())
 }
 
-/// Follows experiments one after the other, and prints their results.
+/// Follows experiments one after the other, and prints their results. `warned` has the warnings
+/// that were printed at submission.
 pub(super) async fn follow_all(
     client: &Client,
     global: &Global,
     args: &Run,
     experiments: &[api::Ref],
+    warned: &[String],
     shared: Option<&SharedFolder>,
 ) -> Result<ExitCode, Failure> {
     let mut results = Vec::new();
@@ -188,7 +192,7 @@ pub(super) async fn follow_all(
             continue;
         }
 
-        let ended = follow(client, experiment).await?;
+        let ended = follow(client, experiment, warned).await?;
         let status = ExperimentStatus::of(&ended)?;
         let failed = status.failure();
         if let Some(reason) = failed {
@@ -289,7 +293,11 @@ async fn clean_up(
 }
 
 /// Shows the progress of an experiment until it ends, and returns the final object.
-async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure> {
+async fn follow(
+    client: &Client,
+    experiment: &api::Ref,
+    warned: &[String],
+) -> Result<Value, Failure> {
     let request = api::WatchRequest {
         kind: EXPERIMENTS.into(),
         namespace: experiment.namespace.clone(),
@@ -301,7 +309,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
     let mut last_progress = String::new();
     let mut last_printed = None::<Instant>;
     let mut has_shown_failure = false;
-    let mut shown_warnings: Vec<String> = Vec::new();
+    let mut shown_warnings = warned.to_vec();
     let mut was_waiting = false;
 
     let mut events = client.watch(request.clone()).await?;

@@ -111,10 +111,12 @@ pub(super) async fn run(
     }
 
     reply.applied.iter().for_each(show_warnings);
+    let warned: Vec<String> = reply.applied.iter().flat_map(|it| it.warnings.clone()).collect();
     let created = reply.applied.into_iter().find_map(|applied| applied.r#ref).unwrap_or_default();
     attachments::create_or_delete_job(&training.attachments, client, &created).await?;
 
     print_message(format!("{name}: {}", search.describe()));
 
-    Box::pin(experiment::follow_all(client, global, args, &[created], shared.as_ref())).await
+    Box::pin(experiment::follow_all(client, global, args, &[created], &warned, shared.as_ref()))
+        .await
 }

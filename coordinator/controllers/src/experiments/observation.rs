@@ -4,11 +4,13 @@
 //! are all made from one template.
 
 use muster_kinds::experiments::{ExperimentStatus, TrialPhase};
+use muster_kinds::{Warning, WarningKind};
 use muster_model::{GangPhase, JobId, Millis, Timestamp};
 use muster_state::{Level, Owned, State};
 
 use super::Experiment;
-use crate::warnings;
+use crate::admission::admit;
+use crate::warnings::{self, MAX_WARNINGS};
 
 /// The interval grows between these limits while nothing changes.
 const MIN_POLL_INTERVAL: Millis = Millis(2_000);
@@ -18,6 +20,14 @@ const MAX_POLL_INTERVAL: Millis = Millis(30_000);
 pub trait WaitReasons: std::fmt::Debug + Send + Sync {
     /// Returns why a job cannot be placed, for the readers of its namespace.
     fn of_job(&self, state: &State, job: JobId) -> Option<String>;
+}
+
+/// The warnings about an experiment's manifest, cached so that each version is admitted once.
+#[derive(Default)]
+struct ManifestWarnings(Option<Vec<String>>);
+
+fn calls_for_action(warning: &Warning) -> bool {
+    !matches!(&warning.kind, WarningKind::NotActedOn { advice, .. } if advice.is_empty())
 }
 
 impl Experiment<'_> {
@@ -37,13 +47,26 @@ impl Experiment<'_> {
         self.waits?.of_job(state, self.unfinished_jobs().next()?)
     }
 
-    /// Sets the warnings of the oldest running trial, the best one, and the first without a result.
+    fn manifest_warnings(&self) -> Vec<String> {
+        // If the template is no longer admitted, the trials fail and say why.
+        let Ok(admission) = admit(self.view, self.object) else { return Vec::new() };
+        let relevant = admission.warnings().iter().filter(|warning| calls_for_action(warning));
+        // Leave room for the warnings of jobs, which nobody has seen at submission.
+        relevant.take(MAX_WARNINGS / 2).map(ToString::to_string).collect()
+    }
+
+    /// Sets the warnings of the manifest, the oldest running trial, the best one, and the first
+    /// without a result.
     pub(super) fn collect_warnings(&self, status: &mut ExperimentStatus) {
         let state = self.view.state;
         status.warnings.clear();
         if state.meta().level < Level::V0_5 {
             return;
         }
+
+        status.warnings = self.view.cache.with(|cached: &mut ManifestWarnings| {
+            cached.0.get_or_insert_with(|| self.manifest_warnings()).clone()
+        });
 
         let best = status.best_trial().map(|name| self.trial_key(name));
         let phases = [TrialPhase::Running, TrialPhase::Failed, TrialPhase::MetricsUnavailable];
