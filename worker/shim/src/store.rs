@@ -24,7 +24,8 @@ const NO_CONNECTION_WARNING_DELAY: Duration = Duration::from_secs(60);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const CONNECTION_ADVICE: &str = "to train together, call torch.distributed.init_process_group(), \
-    or give Lightning's Trainer strategy=\"ddp\" and num_nodes (docs/guides/launchers.md)";
+    remove torchrun's --standalone, or give Lightning's Trainer strategy=\"ddp\" and num_nodes \
+    (docs/guides/launchers.md)";
 
 #[derive(Debug)]
 pub(super) struct Store {
