@@ -182,6 +182,7 @@ def _publish(
         body.update(max_tokens=32, prompt="Hello")
 
     chosen = {**options.chosen, **chosen, **folder.chosen()}
+    config = read_json(loaded / "config.json")
     settings = Settings(
         service=options.model_name,
         names=names,
@@ -190,6 +191,7 @@ def _publish(
         max_body_bytes=options.max_body_bytes,
         example={"path": f"/openai/v1/{path}", "body": body, "chosen": chosen},
         refused=refused,
+        vocabulary_size=(config.get("text_config") or config).get("vocab_size"),
     )
     os.environ[SETTINGS_VARIABLE] = json.dumps(settings._asdict())
 

@@ -33,6 +33,7 @@ class Settings(NamedTuple):
     example: dict[str, Any]
     refused: Mapping[str, str] = {}
     """The fields that this model cannot obey, each with its reason."""
+    vocabulary_size: int | None = None
 
 
 class _Adapter:
@@ -132,7 +133,9 @@ class TransformersAdapter(_Adapter):
         request = json_body.parse(body)
         name = openai_api.check_model(request, self._settings.names)
         path = scope["path"]
-        translated = guarded(lambda: translate_request(request, path, self._settings.refused))
+        refused = self._settings.refused
+        vocabulary_size = self._settings.vocabulary_size
+        translated = guarded(lambda: translate_request(request, path, refused, vocabulary_size))
         answer = AnswerTranslator(request, path)
 
         folder = self._settings.folder

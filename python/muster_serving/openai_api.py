@@ -32,6 +32,9 @@ _SAMPLING_NUMBERS: dict[str, tuple[type, float, float]] = {
 }
 SAMPLING_FIELDS = (*_SAMPLING_NUMBERS, "logit_bias")
 
+_TOKEN_LIMITS = ("max_tokens", "max_completion_tokens", "max_output_tokens")
+# What `torch.manual_seed` accepts.
+_SEEDS = range(-(2**63), 2**64)
 _DEFAULT_MAX_TOKENS = 16
 # Fields that only vLLM acts on, with the values that ask for nothing.
 _VLLM_FIELDS: dict[str, tuple[Any, ...]] = {
@@ -138,6 +141,24 @@ def sampling_settings(body: Body) -> dict[str, Any]:
             [[int(token)], _number("logit_bias", bias)] for token, bias in biases.items()
         ]
     return settings
+
+
+def range_problems(body: Body, vocabulary_size: int | None) -> list[str]:
+    """Finds the values that `generate` would refuse only after a stream has begun."""
+    problems = []
+    for name in _TOKEN_LIMITS:
+        if body.get(name) is not None and _number(name, body[name]) < 1:
+            problems.append(f'"{name}" must be a positive integer')
+
+    if (seed := body.get("seed")) is not None:
+        _number("seed", seed)
+        if int(seed) not in _SEEDS:
+            problems.append(f'"seed" must be between {_SEEDS[0]} and {_SEEDS[-1]}')
+
+    tokens = body.get("logit_bias") or ()
+    if vocabulary_size and not all(0 <= int(token) < vocabulary_size for token in tokens):
+        problems.append(f'the tokens of "logit_bias" must be between 0 and {vocabulary_size - 1}')
+    return problems
 
 
 def _number(name: str, value: Any) -> float:

@@ -21,7 +21,9 @@ _DATA = b"data: "
 _END_OF_EVENT = b"\n\n"
 
 
-def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> Body:
+def translate_request(
+    request: Body, path: str, refused: Mapping[str, str], vocabulary_size: int | None = None
+) -> Body:
     """Returns the body for the server. `refused` has a reason for each field it would drop."""
     openai_api.refuse_unsupported(request)
     sampling = openai_api.sampling_settings(request)
@@ -32,6 +34,7 @@ def translate_request(request: Body, path: str, refused: Mapping[str, str]) -> B
     problems = [
         f"{name} is not supported: {why}" for name, why in refused.items() if asked.get(name)
     ]
+    problems += openai_api.range_problems(request, vocabulary_size)
     tools = request.get("tools") or ()
     if any(tool.get("type", "function") != "function" for tool in tools):
         problems.append('tools must have the type "function"')
@@ -95,7 +98,8 @@ class AnswerTranslator:
     def __init__(self, request: Body, path: str) -> None:
         self._filter = StopFilter(openai_api.stop_sequences(request))
         self._allows_one_call = request.get("parallel_tool_calls") is False
-        self._has_named_events = path == RESPONSES_PATH
+        self._is_responses_api = path == RESPONSES_PATH
+        self._token_limit = request.get("max_output_tokens")
         self._unread = b""
 
     def feed_json(self, data: bytes, is_last: bool) -> bytes:
@@ -103,9 +107,6 @@ class AnswerTranslator:
         return self._translate(self._unread) if is_last else b""
 
     def feed_events(self, data: bytes, is_last: bool) -> bytes:
-        if self._has_named_events:
-            return data
-
         *events, self._unread = (self._unread + data).split(_END_OF_EVENT)
         translated = b""
         for event in events:
@@ -114,7 +115,9 @@ class AnswerTranslator:
             if event.startswith(_DATA):
                 event = _DATA + self._translate(event.removeprefix(_DATA))
             translated += event + _END_OF_EVENT
-        return translated + openai_api.END_OF_STREAM if is_last else translated
+        if is_last and not self._is_responses_api:
+            translated += openai_api.END_OF_STREAM
+        return translated
 
     def _translate(self, data: bytes) -> bytes:
         answer = json.loads(data)
@@ -125,7 +128,23 @@ class AnswerTranslator:
 
         for choice in answer.get("choices", ()):
             self._translate_choice(choice)
+        if self._is_responses_api:
+            self._mark_if_incomplete(answer)
         return json_body.dump(answer)
+
+    def _mark_if_incomplete(self, answer: Body) -> None:
+        """The server reports a response as completed even if the token limit has cut it."""
+        response = answer.get("response", answer)
+        if self._token_limit is None or response.get("status") != "completed":
+            return
+        if response["usage"]["output_tokens"] < int(self._token_limit):
+            return
+
+        response.update(status="incomplete", incomplete_details={"reason": "max_output_tokens"})
+        if response["output"]:
+            response["output"][-1]["status"] = "incomplete"
+        if response is not answer:
+            answer["type"] = "response.incomplete"
 
     def _translate_choice(self, choice: dict[str, Any]) -> None:
         message = choice.get("message", choice.get("delta", choice))

@@ -115,6 +115,12 @@ ERRORS = [
     ({"messages": [1]}, "cannot use this input"),
     ({"input": PROMPT * 20}, "The prompt has 320 tokens"),
     ({"messages": [{"role": "user", "content": PROMPT * 20}]}, "The prompt has 320 tokens"),
+    ({"max_tokens": 0}, "max_tokens"),
+    ({"max_completion_tokens": 0}, "max_completion_tokens"),
+    ({"max_output_tokens": 0}, "max_output_tokens"),
+    ({"logit_bias": {"27": 1}}, "between 0 and 26"),
+    ({"logit_bias": {"-1": 1}}, "between 0 and 26"),
+    ({"seed": 2**70}, "seed"),
     ({"model": "other"}, "this service has m"),
 ]
 
@@ -179,14 +185,24 @@ def is_ready(client):
         return False
 
 
+def finish_reason(response):
+    """Returns the status of a response as the finish reason of the other APIs."""
+    details = response.incomplete_details
+    reasons = {("completed", None): "stop", ("incomplete", "max_output_tokens"): "length"}
+    return reasons[response.status, details and details.reason]
+
+
 def ask(client, api, stream, fields):
-    """Returns the text and the finish reason, which `responses` does not have."""
+    """Returns the text and the finish reason."""
     common = {"model": "m", "stream": stream, "extra_body": fields}
     if api == RESPONSES:
         answer = client.responses.create(input=PROMPT, max_output_tokens=TOKENS, **common)
         if not stream:
-            return answer.output_text, None
-        return "".join(event.delta for event in answer if event.type.endswith("text.delta")), None
+            return answer.output_text, finish_reason(answer)
+        *events, last = answer
+        assert last.type == f"response.{last.response.status}", last
+        text = "".join(event.delta for event in events if event.type.endswith("text.delta"))
+        return text, finish_reason(last.response)
 
     if api == CHAT:
         messages = [{"role": "user", "content": PROMPT}]
@@ -211,7 +227,7 @@ def calls(fields):
 def assert_answers(client, fields, expected, reason="length"):
     for api, stream in calls(fields):
         answer = ask(client, api, stream, fields)
-        wanted = (expected, None if api == RESPONSES else reason)
+        wanted = (expected, reason)
         assert answer == wanted, (api, stream, fields, answer, wanted)
 
 
@@ -248,6 +264,10 @@ def check_fields(model, tokenizer):
         for fields, part in ERRORS:
             assert_refuses(client, fields, part)
         check_stop_sequences(client, greedy)
+
+        end = tokenizer.convert_tokens_to_ids(greedy[3])
+        fields = {"generation_config": f'{{"eos_token_id": {end}}}'}
+        assert_answers(client, fields, generate(model, tokenizer, eos_token_id=end), "stop")
 
 
 def check_continuous_batching(model, tokenizer):
