@@ -13,6 +13,8 @@ const SYNONYMS: [&[&str]; 3] =
     [&["delete", "remove", "rm"], &["list", "ls"], &["describe", "show"]];
 const STOP_TIP: &str = "to stop a job, run `muster stop NAME`; to remove it, `muster delete NAME`";
 const DESCRIBE_TIP: &str = "for the status of a job or another object, run `muster describe NAME`";
+pub(crate) const VOLUME_WORDS: [&str; 2] = ["volume", "volumes"];
+pub(crate) const VOLUMES_TIP: &str = "to list volumes, run `muster get pvc`";
 
 /// Adds hidden aliases, except where a family gives two synonyms different meanings.
 pub(crate) fn add_synonyms(family: Command) -> Command {
@@ -84,6 +86,9 @@ fn tip(command: Option<&str>, error: &clap::Error) -> Option<String> {
         (None, "create" | "launch" | "start" | "submit" | "train") => {
             "to start a job, run `muster run -- python train.py` or `muster run job.yaml`"
         }
+        (None, "sweep") => "to search for hyperparameters, run `muster search`",
+        (None, "restart") => "to continue a stopped or failed job, run `muster resume NAME`",
+        (None, kind) if VOLUME_WORDS.contains(&kind) => VOLUMES_TIP,
         (None, "dashboard" | "ui") => "to open the web UI, run `muster web`",
         (None, "services") => "to list served models, run `muster get inferenceservices`",
         (None, kind) if kind == "runs" || !Resource::named(kind).is_empty() => {

@@ -22,6 +22,7 @@ REPLACEMENTS = {
     "add_env_variable": "set_env_variable",
     "execution_options": "set_caching_options",
     "ResourceOp": "a step with the pod annotation muster.dev/api-access",
+    "kfp.v2": "kfp, and call components with keyword arguments",
 }
 
 file, output, *wanted = sys.argv[1:]
@@ -79,16 +80,27 @@ def choose(components: dict[str, Any]) -> Any:
     return next(iter(candidates.values()))
 
 
+def names_in(node: ast.AST) -> list[str]:
+    """Returns the dotted names that a node imports or uses."""
+    if isinstance(node, ast.Import):
+        return [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        return [f"{node.module}.{alias.name}" for alias in node.names]
+    if isinstance(node, ast.Attribute):
+        return [f"{node.value.id}.{node.attr}" if isinstance(node.value, ast.Name) else node.attr]
+    return [node.id] if isinstance(node, ast.Name) else []
+
+
 def explain_version_1() -> None:
     """Lists all uses of Kubeflow Pipelines 1 in the file; a traceback shows only the first."""
-    uses = set()
+    uses: set[tuple[int, str]] = set()
     # The traceback already explains a file that cannot be parsed.
     with contextlib.suppress(OSError, SyntaxError, ValueError), open(file, "rb") as source:
         for node in ast.walk(ast.parse(source.read())):
-            if isinstance(node, (ast.Attribute, ast.Name)):
-                name = node.attr if isinstance(node, ast.Attribute) else node.id
-                if name in REPLACEMENTS:
-                    uses.add((node.lineno, name))
+            if not isinstance(node, (ast.stmt, ast.expr)):
+                continue
+            for name in names_in(node):
+                uses.update((node.lineno, old) for old in REPLACEMENTS if f".{old}." in f".{name}.")
 
     if uses:
         print(f"{file} uses Kubeflow Pipelines 1 (KFP 1); port it to kfp 2:", file=sys.stderr)

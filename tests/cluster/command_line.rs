@@ -6,13 +6,18 @@ use muster_tests::{Instance, Job, Outcome, replica_processes, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Command lines, each with its exit code and a part of its message.
-const MISTAKES: [(&str, i32, &str); 15] = [
+const MISTAKES: [(&str, i32, &str); 20] = [
     ("", 2, "`muster --help` describes all commands"),
     ("model", 2, "Examples:"),
     ("cancel one", 2, "`muster stop NAME`"),
     ("-n default kill one", 2, "`muster stop NAME`"),
     ("status one", 2, "`muster describe NAME`"),
     ("pods", 2, "`muster get pods`"),
+    ("sweep", 2, "`muster search`"),
+    ("restart one", 2, "`muster resume NAME`"),
+    ("volume list", 2, "`muster get pvc`"),
+    ("get volumes", 3, "`muster get pvc`"),
+    ("get runs absent", 0, "`muster pipeline list`"),
     ("model delete absent@1", 3, "absent"),
     ("team rm vision", 2, "unrecognized subcommand"),
     ("serve list", 3, "`muster get inferenceservices`"),
@@ -64,6 +69,14 @@ fn jobs_may_be_named_as_with_kubectl() {
         let outcome = instance.muster(&line.split_whitespace().collect::<Vec<_>>());
         assert!(outcome.code == code && outcome.stderr.contains(expected), "{line}: {outcome:#?}");
     }
+
+    let file = path(&instance, "selective.yaml");
+    let manifest = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: selective}\n\
+        spec: {template: {spec: {nodeSelector: {pool: a}, restartPolicy: Never, \
+        containers: [{name: main, image: busybox, command: [date]}]}}}";
+    std::fs::write(&file, manifest).unwrap();
+    let checked = instance.muster(&["run", "--dry-run", &file]).ok();
+    assert!(checked.stderr.contains("no ready node matches the selector pool=a"), "{checked:#?}");
 
     // Existing jobs are deleted, and the missing one is reported.
     let deleted = instance.muster(&["delete", "jobs", "one", "missing", "two"]);

@@ -86,7 +86,7 @@ def nightly() -> str:
     for (name, text) in [
         ("flows/steps.py", STEPS),
         ("flows/nightly.py", PIPELINE),
-        ("old.py", "from kfp import dsl\ndsl.VolumeOp()\ndsl.ContainerOp()"),
+        ("old.py", "from kfp.v2 import dsl\nfrom kfp.dsl import VolumeOp\ndsl.ContainerOp()"),
         ("kfp.py", "raise RuntimeError('the project hides the SDK')"),
     ] {
         std::fs::write(project.path().join(name), text).unwrap();
@@ -99,7 +99,9 @@ def nightly() -> str:
 
     let mut command = instance.command(&["pipeline", "run", "--dry-run", "old.py"]);
     let old = Outcome::of(command.current_dir(project.path()).env("PATH", bin).output().unwrap());
-    assert!(old.stderr.contains("line 3: replace ContainerOp"), "{old:#?}");
+    for advice in ["1: replace kfp.v2", "2: replace VolumeOp", "3: replace ContainerOp"] {
+        assert!(old.stderr.contains(&format!("line {advice}")), "{old:#?}");
+    }
 }
 
 #[test]

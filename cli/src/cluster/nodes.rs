@@ -1,6 +1,6 @@
 //! Lists the nodes that a training could use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_client::{Client, Error, api};
@@ -42,6 +42,40 @@ pub(crate) struct Outline {
     pub(crate) has_no_gpus: bool,
     /// The selected nodes, with only the selector's labels and their GPU model.
     pub(crate) nodes: Vec<LabelledNode>,
+}
+
+impl Outline {
+    /// Returns a warning if the selector that this outline was requested for matches no node.
+    pub(crate) fn selector_warning(&self, selector: &[String]) -> Option<String> {
+        if selector.is_empty() || !self.nodes.is_empty() {
+            return None;
+        }
+        let labels = selector.join(",");
+        Some(format!("no ready node matches the selector {labels}; remove it, or label a node"))
+    }
+}
+
+/// Returns a `nodeSelector` as `KEY=VALUE` labels, without those that a trial's parameters fill in.
+pub(crate) fn selector_labels(selector: &Value) -> Vec<String> {
+    let mut labels = Vec::new();
+    for (key, value) in selector.as_object().into_iter().flatten() {
+        labels.extend(value.as_str().map(|value| format!("{key}={value}")));
+    }
+    labels.retain(|label| !label.contains("${"));
+    labels
+}
+
+/// Returns the node selectors of an object's pods, which each kind nests differently.
+pub(crate) fn selectors_in(value: &Value) -> BTreeSet<Vec<String>> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(selectors_in).collect(),
+        // The selector of a maintenance window places no pod.
+        Value::Object(fields) if value["kind"] != "MaintenanceWindow" => {
+            let own = fields.get("nodeSelector").map(selector_labels);
+            fields.values().flat_map(selectors_in).chain(own).collect()
+        }
+        _ => BTreeSet::new(),
+    }
 }
 
 /// Asks for the sizes of the nodes with some `KEY=VALUE` labels. A coordinator that is too old, or
@@ -200,6 +234,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn nested_selectors_are_found_once_and_without_placeholders() {
+        let pod = json!({"nodeSelector": {"pool": "a", "zone": "${trialParameters.zone}"}});
+        let object = json!({"trialSpec": {"roles": [pod, pod]}});
+
+        assert_eq!(selectors_in(&object), BTreeSet::from([vec!["pool=a".to_owned()]]));
+    }
 
     #[test]
     fn amd_gpus_that_an_agent_only_counts_are_left_out() {

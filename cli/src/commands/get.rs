@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::guesses::{VOLUME_WORDS, VOLUMES_TIP};
 use crate::json::decode;
 use crate::output::{
     PodListPrinter, Spinner, TableOptions, print_list, print_message, print_one, print_table,
@@ -160,6 +161,9 @@ async fn select_by_name(
     }
     let target = Target::parse(word);
     let found = resolve::find(client, global, &target, Intent::Show, Family::ALL).await?;
+    if found.is_none() && VOLUME_WORDS.contains(&word) {
+        print_message(format!("tip: {VOLUMES_TIP}"));
+    }
     Ok(found.map(|Target { kind, name }| Selection { kind, names: vec![name] }))
 }
 

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use muster_client::api::applied::Outcome;
 use muster_client::{Client, api};
+use muster_kinds::parse_documents;
 use muster_launch::search::SearchSpec;
 use muster_launch::threads;
 use muster_model::ErrorCode;
@@ -42,6 +43,7 @@ use super::cp;
 use super::pipeline::{dry_run, start};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::nodes;
 use crate::cluster::recording::Recording;
 use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
 use crate::cluster::workspace::{self, Submitter};
@@ -51,7 +53,7 @@ use crate::files::{self, Manifest};
 use crate::interrupts::Interrupts;
 use crate::jobs::follow::{Ended, Follower};
 use crate::jobs::training::{self, Aborted};
-use crate::output::{StatusBar, line, print_message, print_value, stderr_is_terminal};
+use crate::output::{StatusBar, line, print_message, print_value, printable, stderr_is_terminal};
 use crate::project::fetched;
 use crate::runs::history::RunHistory;
 use crate::target::Target;
@@ -161,9 +163,27 @@ async fn check_files(
         return dry_run::run_file(&client, global, manifest, args.output).await;
     }
 
+    for manifest in &manifests {
+        warn_about_selectors(&client, manifest).await?;
+    }
+
     let workspace = args.workspace.clone();
     let apply = super::apply::Apply { files, dry_run: true, workspace, output: args.output };
     super::apply::apply_all(client, global, &apply, manifests).await
+}
+
+async fn warn_about_selectors(client: &Client, manifest: &Manifest) -> Result<(), Failure> {
+    // The coordinator explains why a manifest cannot be read.
+    let Ok(documents) = parse_documents(&manifest.bytes) else { return Ok(()) };
+    for document in documents {
+        for selector in nodes::selectors_in(&document.value) {
+            let outline = nodes::outline(client, &selector).await?;
+            if let Some(warning) = outline.selector_warning(&selector) {
+                print_message(format!("warning: {}: {}", manifest.name, printable(&warning)));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {

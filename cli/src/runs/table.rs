@@ -32,7 +32,9 @@ pub(crate) async fn print(
     let mut runs = Spinner::show_during("listing", listing).await?;
     runs.retain(|run| name.map_or_else(|| is_shown(run), |name| is_named(run, name)));
     match format {
-        Format::Table | Format::Wide if runs.is_empty() => print_message("nothing found"),
+        Format::Table | Format::Wide if runs.is_empty() => {
+            print_message("nothing found; `muster pipeline list` lists pipeline runs");
+        }
         Format::Table | Format::Wide => print_rows(&table(&runs, format)),
         Format::Name => runs.iter().for_each(|run| line(format!("run/{}", run.record.name))),
         Format::Json | Format::Yaml => {

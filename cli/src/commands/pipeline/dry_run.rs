@@ -210,18 +210,10 @@ impl Checker<'_> {
             found.warnings.extend(self.require(kind, name).await?);
         }
 
-        let mut selector = Vec::new();
-        let labels = settings.pod.get("nodeSelector").and_then(Value::as_object);
-        for (key, value) in labels.into_iter().flatten() {
-            selector.extend(value.as_str().map(|value| format!("{key}={value}")));
-        }
+        let selector =
+            settings.pod.get("nodeSelector").map(nodes::selector_labels).unwrap_or_default();
         let outline = nodes::outline(self.client, &selector).await?;
-        if !selector.is_empty() && outline.nodes.is_empty() {
-            found.warnings.push(format!(
-                "no ready node matches the selector {}; remove it, or label a node",
-                selector.join(",")
-            ));
-        }
+        found.warnings.extend(outline.selector_warning(&selector));
         if container["resources"]["accelerator"].is_object() && outline.has_no_gpus {
             found
                 .warnings
