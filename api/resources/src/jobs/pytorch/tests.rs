@@ -184,7 +184,9 @@ fn a_deepspeed_that_listens_where_all_do_is_warned_of() {
     let command = |words| with(job(), &[("C.command", words)]);
     let found = warnings(&command(json!(["deepspeed", "train.py"]))).join("\n");
     assert!(found.contains("29500") && found.contains("--master_port=$(MASTER_PORT)"), "{found}");
-    let with_port = command(json!(["deepspeed", "--master_port=$(MASTER_PORT)", "train.py"]));
+    let port = "--master_port=$(MASTER_PORT)";
+    let with_port =
+        command(json!(["deepspeed", "--no_ssh", "--node_rank=$(RANK)", port, "train.py"]));
     assert_eq!(warnings(&with_port), Vec::<String>::new());
 }
 
