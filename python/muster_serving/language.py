@@ -192,6 +192,7 @@ def _publish(
         example={"path": f"/openai/v1/{path}", "body": body, "chosen": chosen},
         refused=refused,
         vocabulary_size=(config.get("text_config") or config).get("vocab_size"),
+        max_new_tokens=read_json(loaded / "generation_config.json").get("max_new_tokens"),
     )
     os.environ[SETTINGS_VARIABLE] = json.dumps(settings._asdict())
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
+import sys
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
@@ -11,7 +13,7 @@ from typing import Any, NamedTuple
 from . import json_body, openai_api
 from .api import guarded, health, list_models
 from .model import RequestError, summary
-from .transformers_serve import AnswerTranslator, translate_request
+from .transformers_serve import AnswerTranslator, request_warnings, translate_request
 
 _Message = dict[str, Any]
 _Receive = Callable[[], Awaitable[_Message]]
@@ -34,6 +36,7 @@ class Settings(NamedTuple):
     refused: Mapping[str, str] = {}
     """The fields that this model cannot obey, each with its reason."""
     vocabulary_size: int | None = None
+    max_new_tokens: int | None = None
 
 
 class _Adapter:
@@ -136,7 +139,9 @@ class TransformersAdapter(_Adapter):
         refused = self._settings.refused
         vocabulary_size = self._settings.vocabulary_size
         translated = guarded(lambda: translate_request(request, path, refused, vocabulary_size))
-        answer = AnswerTranslator(request, path)
+        answer = guarded(lambda: AnswerTranslator(request, path, self._settings.max_new_tokens))
+        for warning in guarded(lambda: list(request_warnings(request))):
+            _warn_once(warning)
 
         folder = self._settings.folder
         body = json.dumps({**translated, "model": folder}).encode()
@@ -176,6 +181,11 @@ class TransformersAdapter(_Adapter):
             status = 500
         if status == 500:
             raise RequestError("the model has failed; the replica's log says why", 500)
+
+
+@functools.cache
+def _warn_once(warning: str) -> None:
+    print(f"warning: {warning}", file=sys.stderr)
 
 
 def _replay(body: bytes, receive: _Receive) -> _Receive:

@@ -17,6 +17,8 @@ SAMPLING = "sampling (temperature, top_p or top_k)"
 NO_REASONING = 'the reasoning effort "none"'
 
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text", "refusal")
+# The server's token limit, unless the request sets one or the model has a higher one.
+_MIN_DEFAULT_TOKENS = 1024
 _DATA = b"data: "
 _END_OF_EVENT = b"\n\n"
 
@@ -58,6 +60,23 @@ def translate_request(
     return body
 
 
+def token_limit(request: Body, model_limit: int | None) -> int:
+    """Returns the number of tokens after which the server cuts an answer of `responses`."""
+    settings = json.loads(request.get("generation_config") or "{}")
+    requested = request.get("max_output_tokens") or settings.get("max_new_tokens")
+    return int(requested or max(model_limit or 0, _MIN_DEFAULT_TOKENS))
+
+
+def request_warnings(request: Body) -> Iterator[str]:
+    """Names the fields without effect that clients send by default, and so are not refused."""
+    if any(tool.get("function", tool).get("strict") for tool in request.get("tools") or ()):
+        yield '"strict" is not enforced, so validate the arguments of tool calls in the client'
+
+    reasoning = request.get("reasoning")
+    if isinstance(reasoning, dict) and reasoning.get("summary"):
+        yield '"reasoning.summary" has no effect; read the content of the reasoning item instead'
+
+
 def _part_types(request: Body) -> Iterator[str]:
     items = request.get("messages") or request.get("input")
     for item in items if isinstance(items, list) else ():
@@ -95,11 +114,11 @@ class StopFilter:
 class AnswerTranslator:
     """Corrects the body of one answer while it is being sent."""
 
-    def __init__(self, request: Body, path: str) -> None:
+    def __init__(self, request: Body, path: str, model_limit: int | None = None) -> None:
         self._filter = StopFilter(openai_api.stop_sequences(request))
         self._allows_one_call = request.get("parallel_tool_calls") is False
         self._is_responses_api = path == RESPONSES_PATH
-        self._token_limit = request.get("max_output_tokens")
+        self._token_limit = token_limit(request, model_limit)
         self._unread = b""
 
     def feed_json(self, data: bytes, is_last: bool) -> bytes:
@@ -135,9 +154,9 @@ class AnswerTranslator:
     def _mark_if_incomplete(self, answer: Body) -> None:
         """The server reports a response as completed even if the token limit has cut it."""
         response = answer.get("response", answer)
-        if self._token_limit is None or response.get("status") != "completed":
+        if response.get("status") != "completed":
             return
-        if response["usage"]["output_tokens"] < int(self._token_limit):
+        if response["usage"]["output_tokens"] < self._token_limit:
             return
 
         response.update(status="incomplete", incomplete_details={"reason": "max_output_tokens"})

@@ -11,7 +11,12 @@ from muster_serving import language, language_adapter, openai_api, vllm_command
 from muster_serving.arguments import split
 from muster_serving.model import RequestError
 from muster_serving.transformers_folder import Folder
-from muster_serving.transformers_serve import AnswerTranslator, StopFilter, translate_request
+from muster_serving.transformers_serve import (
+    AnswerTranslator,
+    StopFilter,
+    request_warnings,
+    translate_request,
+)
 
 
 def command(folder, arguments, gpus=1, base=None):
@@ -164,3 +169,14 @@ def test_only_the_first_tool_call_is_kept_if_parallel_calls_are_off():
     assert kept("message", [{"id": "a"}, {"id": "b"}]) == [{"id": "a"}]
     assert kept("delta", [{"index": 0}]) == [{"index": 0}]
     assert kept("delta", [{"index": 1}]) == []
+
+
+def test_fields_that_are_accepted_without_effect_get_a_warning():
+    assert not list(request_warnings({"tools": [{"strict": False}], "reasoning": {}}))
+    for request, name in (
+        ({"tools": [{"strict": True}]}, "strict"),
+        ({"tools": [{"function": {"strict": True}}]}, "strict"),
+        ({"reasoning": {"summary": "auto"}}, "reasoning.summary"),
+    ):
+        [warning] = request_warnings(request)
+        assert name in warning

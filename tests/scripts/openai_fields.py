@@ -264,6 +264,8 @@ def check_fields(model, tokenizer):
         for fields, part in ERRORS:
             assert_refuses(client, fields, part)
         check_stop_sequences(client, greedy)
+        # This model has no end token, so only the server's default limit ends its answer.
+        assert finish_reason(client.responses.create(model="m", input=PROMPT)) == "length"
 
         end = tokenizer.convert_tokens_to_ids(greedy[3])
         fields = {"generation_config": f'{{"eos_token_id": {end}}}'}
