@@ -1,6 +1,6 @@
 //! The warnings of jobs, for the experiments and pipeline runs that own them.
 
-use muster_model::{EventId, JobId, Millis, Timestamp};
+use muster_model::{EventId, JobId, JobPhase, Millis, Timestamp};
 use muster_state::State;
 
 /// The maximum number of warnings of an experiment or a run.
@@ -12,10 +12,15 @@ const REASONS: [&str; 5] =
     ["AgentTooOld", "ClaimCopies", "MixedGpuModels", "PackagesDiffer", "Replica"];
 
 /// Returns the warnings of a job without the names of their ranks. What replicas reported while a
-/// generation ran is outdated once that generation has failed, unless a later one repeats it.
+/// generation ran is outdated after a restart, unless a later generation repeats it.
 pub(crate) fn of_job(state: &State, id: JobId) -> impl Iterator<Item = (EventId, &str)> {
     let events = state.events_of(id).filter(|event| REASONS.contains(&&*event.reason.0));
-    let failures = state.status(id).map(|status| status.failures.as_slice()).unwrap_or_default();
+    let failures = match state.status(id).map(|status| (status.phase, &status.failures[..])) {
+        // The warnings of the last generation may explain why the job has failed.
+        Some((JobPhase::Failed, [earlier @ .., _])) => earlier,
+        Some((_, all)) => all,
+        None => &[],
+    };
     let current = events.filter(move |event| {
         event.rank.is_none() || !failures.iter().any(|it| is_during(event.last, it.at, it.lasted))
     });

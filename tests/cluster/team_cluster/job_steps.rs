@@ -180,7 +180,7 @@ fn a_built_in_runtime_downloads_a_model_and_a_data_set_once() {
     let requests = cluster.wait_for_logs("hub", "/resolve/main/content", 2);
     assert_eq!(requests.matches("/resolve/main/content").count(), 2, "{requests}");
     let description = run(&cluster, "describe tune").stdout;
-    assert!(!description.contains("not shared between nodes"), "{description}");
+    assert!(!description.contains("Warning"), "{description}");
 }
 
 #[test]

@@ -47,6 +47,7 @@ mod shim;
 mod signals;
 mod spawn;
 pub mod standby;
+mod start_directory;
 mod store;
 mod store_access;
 mod supervisor;

@@ -45,6 +45,8 @@ pub(super) struct Program {
     pub(super) user: Option<User>,
     /// A remark for the job's events.
     pub(super) notice: Option<String>,
+    /// Set if `directory` replaces a submit directory that the node lacks.
+    pub(super) directory_warning: Option<String>,
 }
 
 /// Resolves the program of a container. `work_dir` is the fallback working directory.
@@ -146,7 +148,7 @@ fn locate(
     crate::hosts::set_hostname(&mut environment, launch, namespaces.has_hosts);
     check_lengths(launch, &container.spec.name, &argv, &environment)?;
     let resolve_in_namespace = || -> Result<Program, Failure> {
-        let (user, directory, notice) = match &container.plan.image {
+        let (user, directory, directory_warning) = match &container.plan.image {
             Some(image) => {
                 let security = &container.spec.security;
                 let mut user = image::user(&image.user, security)
@@ -175,17 +177,14 @@ fn locate(
                 (user, directory_in(image, container.spec, &argv)?, None)
             }
             None => {
-                let (directory, notice) = directory(launch, container.spec, work_dir)?;
-                (None, directory, notice)
+                let (directory, warning) = directory(launch, container.spec, work_dir)?;
+                (None, directory, warning)
             }
         };
 
-        let replaced = replace_missing_python(launch, container, &mut argv[0]);
-        let notices: Vec<String> = notice.into_iter().chain(replaced).collect();
-        let notice = (!notices.is_empty()).then(|| notices.join("; "));
-
+        let notice = replace_missing_python(launch, container, &mut argv[0]);
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
-        Ok(Program { file, argv, environment, directory, user, notice })
+        Ok(Program { file, argv, environment, directory, user, notice, directory_warning })
     };
 
     namespaces

@@ -69,6 +69,7 @@ use crate::protocol::Order;
 use crate::record::Launch;
 use crate::signals::{Received, Signals};
 use crate::standby::Interpreters;
+use crate::start_directory::SubstituteDirectory;
 use crate::store::Store;
 use crate::training::Training;
 use crate::watch::Watch;
@@ -170,6 +171,8 @@ pub(super) struct Supervisor {
     killed: bool,
     /// How many processes of a notebook were reported as killed for lack of memory.
     reported_oom_kills: u64,
+    /// Set until the warning about it has been sent.
+    substitute_directory: Option<SubstituteDirectory>,
 }
 
 /// The arguments of [`Supervisor::new`].
@@ -234,6 +237,7 @@ impl Supervisor {
             early_start: None,
             killed: false,
             reported_oom_kills: 0,
+            substitute_directory: None,
         }
     }
 
@@ -257,6 +261,9 @@ impl Supervisor {
             self.poll_curves();
             self.run_probes();
             self.report_oom_kills();
+            if let Some(used) = self.substitute_directory.take_if(|it| it.poll(Instant::now())) {
+                self.control.notice(used.warning);
+            }
             self.execs.poll();
             self.start_execs();
             self.check_lease()?;
@@ -300,6 +307,7 @@ impl Supervisor {
             self.forecaster.as_ref().map(|forecaster| forecaster.next_inspection),
             self.interpreters.as_ref().and_then(Interpreters::deadline),
             self.watch.as_ref().map(Watch::deadline),
+            self.substitute_directory.as_ref().map(|directory| directory.next_check),
             self.output.deadline(),
             self.progress.deadline(),
             self.training.deadline(),

@@ -266,6 +266,11 @@ async fn a_container_starts_where_its_manifest_or_its_submitter_was() {
     spec.submit_dir = Some("/no/such/dir".into());
     assert!(node.run(&spec).await.is_success());
     assert!(node.notice(&spec).await.contains("/no/such/dir"));
+
+    let mut failing = at_rank(replica(&lab.job, script("main", "cat settings.yaml")), 6);
+    failing.submit_dir = spec.submit_dir;
+    assert!(!node.run(&failing).await.is_success());
+    assert!(node.notice(&failing).await.contains("/no/such/dir"));
     node.finish(&lab).await;
 }
 

@@ -30,6 +30,7 @@ use crate::record::{GpuIsolation, REPORTS_DIR, WORK_DIR};
 use crate::signals::parse_signal;
 use crate::spawn::{self, Input, SpawnOptions, SpawnStage, Started};
 use crate::standby::{PortUse, preferred_port};
+use crate::start_directory::SubstituteDirectory;
 use crate::store::{self, Store};
 use crate::store_access;
 
@@ -258,6 +259,10 @@ impl Supervisor {
             let program = self.resolve(index, process)?;
             if let Some(notice) = program.notice {
                 self.control.notice(notice);
+            }
+            if let Some(warning) = program.directory_warning {
+                let directory = SubstituteDirectory::new(program.directory.into(), warning);
+                self.substitute_directory.get_or_insert(directory);
             }
         }
         Ok(())

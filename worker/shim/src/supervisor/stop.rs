@@ -230,6 +230,12 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.stop_requested;
+        if let Some(directory) = self.substitute_directory.take()
+            && (has_failed || directory.may_have_files())
+        {
+            self.control.notice(directory.warning);
+        }
+
         let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or_else(|| {
