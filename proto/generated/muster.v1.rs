@@ -2113,7 +2113,8 @@ pub struct JobSummary {
     /// When the job starts if the jobs before it run to their time limits.
     #[prost(uint64, optional, tag = "18")]
     pub estimated_start_ms: ::core::option::Option<u64>,
-    /// The position, the jobs ahead and the estimated start, for display.
+    /// The position, the jobs ahead and the estimated start, for display. For a job that has
+    /// succeeded, its closing message, if it has one.
     #[prost(string, tag = "19")]
     pub outlook: ::prost::alloc::string::String,
     /// The time limit that an unfinished job reaches first. That of its queue counts while it is placed.

@@ -11,7 +11,7 @@ use crate::exit::Failure;
 use crate::target::Target;
 
 /// How long an error may wait for its suggestion.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ENDED: u32 = 500;
 
 /// Runs a command. If it does not find `name`, its error names the job with the closest name.
@@ -22,7 +22,9 @@ pub(crate) async fn suggesting_job<T>(
 ) -> Result<T, Failure> {
     match (Box::pin(command).await, name) {
         (Err(failure), Some(name)) if failure.code() == Some(ErrorCode::NOT_FOUND) => {
-            let Ok(Some(job)) = tokio::time::timeout(TIMEOUT, closest(global, name)).await else {
+            let Ok(Some(job)) =
+                tokio::time::timeout(SUGGESTION_TIMEOUT, closest(global, name)).await
+            else {
                 return Err(failure);
             };
             Err(failure.map(|message| format!("{message}. Did you mean the job \"{job}\"?")))

@@ -49,8 +49,8 @@ pub enum SingleNodeLaunch {
     Accelerate,
     /// `deepspeed` is not told its node's rank.
     #[error(
-        "deepspeed has no --no_ssh and --node_rank, so each node starts a separate training; run \
-         the script with python instead, or add the options in docs/guides/launchers.md"
+        "deepspeed has no --no_ssh and --node_rank that differs between the job's nodes; run the \
+         script with python instead, or add the options in docs/guides/launchers.md"
     )]
     DeepSpeed,
     /// The launcher of MPI expects to be started once.
@@ -317,7 +317,9 @@ impl Inspection {
             {
                 SingleNodeLaunch::Accelerate
             }
-            Launcher::DeepSpeed if is_literal && !has("--node-rank") => SingleNodeLaunch::DeepSpeed,
+            Launcher::DeepSpeed if is_literal && !varies("--node-rank") => {
+                SingleNodeLaunch::DeepSpeed
+            }
             _ => {
                 self.can_span_nodes = true;
                 return;

@@ -129,6 +129,14 @@ impl DataDirectory {
         self.0.join("modules")
     }
 
+    /// Removes the module of 0.4. Its replicas have their own hard links to the files.
+    pub(super) fn remove_old_module(&self) -> io::Result<()> {
+        match fs::remove_dir_all(self.0.join("module")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
     pub(super) fn accounts(&self) -> PathBuf {
         self.0.join(ACCOUNTS_DIR)
     }

@@ -147,6 +147,9 @@ impl Shared {
             directory::create_private(&path).map_err(|source| Error::Directory { path, source })?;
         }
 
+        if let Err(error) = data.remove_old_module() {
+            warn!(%error, "cannot remove the Python module of an earlier version");
+        }
         for index in &config.private_indexes {
             warn!("{index}");
         }
