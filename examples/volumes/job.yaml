@@ -38,14 +38,14 @@ spec:
         - sh
         - -c
         - |
-          grep epochs /etc/training/train.yaml
+          grep epochs /settings/train.yaml
           echo "a key of ${#TOKEN} characters"
           date >> /data/runs && echo "run $(wc -l < /data/runs) with this data"
         env:
         - name: TOKEN
           valueFrom: {secretKeyRef: {name: training-key, key: token}}
         volumeMounts:
-        - {name: settings, mountPath: /etc/training}
+        - {name: settings, mountPath: /settings}
         - {name: data, mountPath: /data}
       volumes:
       - name: settings
