@@ -1,4 +1,4 @@
-//! Follows the quick start of the manual with its own commands.
+//! Follows the quick start of the manual and the example of the README with their own commands.
 
 use std::fs;
 
@@ -59,4 +59,21 @@ fn a_killed_training_and_one_on_two_nodes_end_with_the_loss_of_an_undisturbed_on
     assert_eq!(word_after(&distributed, last_step), expected, "{distributed}");
     machines.run(0, "muster get pods -o wide | grep -w node-2");
     follow(&machines, "muster delete");
+}
+
+#[test]
+#[ignore = "long: needs root and torch"]
+fn the_example_of_the_readme_resumes_compares_and_fetches() {
+    let Some(machines) = Machines::new(1) else { return };
+    Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md")).unwrap();
+    let commands: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+
+    machines.run(0, &format!("cd examples/checkpoints\n{}", commands.join("\n")));
+
+    let output = machines.output(0);
+    let first_step: u32 = word_after(&output, "starts at step ").parse().unwrap();
+    assert!(first_step > 500, "{output}");
+    assert_eq!(word_after(&output, "restarts   0"), "1", "{output}");
+    assert!(machines.home(0).join("examples/checkpoints/model/state.pt").is_file(), "{output}");
 }
