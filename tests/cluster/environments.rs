@@ -149,7 +149,7 @@ fn later_releases_reach_only_the_users_packages_and_what_they_need() {
 }
 
 #[test]
-#[ignore = "verify: downloads uv"]
+#[ignore = "long: downloads uv"]
 fn pip_installs_the_tested_versions_too() {
     let site = Site::new();
     site.publish_later_releases();

@@ -50,7 +50,7 @@ fn read_until(mut command: Command, text: &str) {
 }
 
 #[test]
-#[ignore = "verify: needs kubectl"]
+#[ignore = "long: needs kubectl"]
 fn lists_and_watches_of_thousands_of_large_pods_take_little_memory() {
     let Some(mut clients) = Clients::of(Instance::up()) else { return };
     let file = clients.instance.data().join("job.json");

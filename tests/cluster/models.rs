@@ -216,7 +216,7 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
 }
 
 #[test]
-#[ignore = "verify: needs scikit-learn and curl"]
+#[ignore = "long: needs scikit-learn and curl"]
 fn the_guide_leads_from_a_training_to_a_prediction() {
     if !has_programs(&["curl"]) {
         return;

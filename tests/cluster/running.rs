@@ -40,7 +40,7 @@ impl Project {
 }
 
 #[test]
-#[ignore = "verify: needs torch"]
+#[ignore = "long: needs torch"]
 fn a_script_for_torchrun_trains_with_one_command_and_its_manifest_does_the_same() {
     let script = "import os, sys, torch, torch.distributed as dist\n\
                   dist.init_process_group('gloo')\n\
@@ -193,7 +193,7 @@ fn a_program_is_told_before_its_time_is_up() {
 }
 
 #[test]
-#[ignore = "verify: starts daemons"]
+#[ignore = "long: starts daemons"]
 fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
     let project = Project::new("job.yaml", "");
     let fails = ["--", "false"];

@@ -220,7 +220,7 @@ fn fetched_results_are_sent_again_only_if_something_names_them() {
 }
 
 #[test]
-#[ignore = "verify: installs kfp"]
+#[ignore = "long: installs kfp"]
 fn a_step_gets_the_code_that_it_imports_and_only_that_step_runs_again() {
     let project = Project::new();
     project.write("features.py", "def scale(x): return 2 * x\n");

@@ -117,7 +117,7 @@ fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
 
 /// The others notice because the dead leader's machine closes its connections.
 #[test]
-#[ignore = "verify: simulates many faults"]
+#[ignore = "long: simulates many faults"]
 fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
     let rates = Rates { member_crash: 200, ..Rates::default() };
     let mut deaths = 0;
@@ -177,7 +177,7 @@ fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
 }
 
 #[test]
-#[ignore = "verify: simulates many faults"]
+#[ignore = "long: simulates many faults"]
 fn a_large_gang_survives_the_death_of_ranks_agents_and_leaders() {
     let size = if std::env::var_os("MUSTER_TEST_LONG").is_some() { 1000 } else { 24 };
     let plan = Plan::quiet(1);

@@ -118,7 +118,7 @@ fn gpu_job(name: &str, nodes: u32, script: &str) -> Job {
 }
 
 #[test]
-#[ignore = "verify: compiles a stand-in for the GPU driver"]
+#[ignore = "long: compiles a stand-in for the GPU driver"]
 fn a_faulty_gpu_is_found_on_its_own_and_a_faulty_network_in_pairs() {
     let verbose = Node::new(1).env("NCCL_DEBUG", "INFO");
     let cluster = Cluster::start([Node::new(1), Node::new(2), verbose, Node::new(0)]);

@@ -70,7 +70,7 @@ fn active_pods(job: &Value) -> u64 {
 }
 
 #[test]
-#[ignore = "verify: needs root and a Kubernetes cluster"]
+#[ignore = "long: needs root and a Kubernetes cluster"]
 fn jobs_that_fail_pass_their_deadline_or_are_suspended_say_so_and_have_no_active_pods() {
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.apply_generated(&["crds"]);

@@ -281,7 +281,7 @@ fn as_a_user_without_namespaces() {
 }
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn on_nodes_that_share_a_folder() {
     let Some(mut machines) = Machines::start(1, 3) else { return };
     run_history(&mut machines, 3, 2, "--workspace shared", &EVENTS);

@@ -130,7 +130,7 @@ fn jobs_of_manifests_are_repeated() {
 }
 
 #[test]
-#[ignore = "verify: installs packages"]
+#[ignore = "long: installs packages"]
 fn the_packages_of_the_users_own_python_are_restored() {
     let project = Project::new("fit.py", "import six; print('six', six.__version__)");
     shell(&project, "python3 -m venv .venv");

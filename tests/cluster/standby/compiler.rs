@@ -22,7 +22,7 @@ fn wait_for_early_import(project: &Project) {
 }
 
 #[test]
-#[ignore = "verify: needs torch"]
+#[ignore = "long: needs torch"]
 fn a_scripts_own_settings_reach_the_compiler() {
     let project =
         Project { environment: environment_with(TeamCluster::PACKAGES), ..Project::create() };

@@ -45,7 +45,7 @@ fn with_ssh() -> Option<TeamCluster> {
 }
 
 #[test]
-#[ignore = "verify: needs root and sshd"]
+#[ignore = "long: needs root and sshd"]
 fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
     let Some(cluster) = with_ssh() else { return };
     let up = format!("up -d --listen {}:7450", Net::address(TeamCluster::WORKSTATION));

@@ -140,7 +140,7 @@ fn put_on_hub(cluster: &TeamCluster, path: &str, text: &str) {
 }
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn a_slow_download_shows_progress_and_leaves_the_gpus_to_others() {
     let flags = ["--capacity", "cpu=16,nvidia.com/gpu=1"];
     let Some(cluster) = TeamCluster::up_with(&[], &flags) else { return };

@@ -5,7 +5,7 @@ use muster_tests::{Net, TeamCluster, until};
 use super::run;
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn explain_names_the_nodes_behind_firewalls() {
     let Some(cluster) = TeamCluster::up() else { return };
     for (node, verdict) in TeamCluster::NODES.into_iter().zip(["drop", "reject"]) {

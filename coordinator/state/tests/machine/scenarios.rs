@@ -132,7 +132,7 @@ fn a_nodes_name_stays_with_the_agent_that_registered_it_until_the_node_is_remove
 }
 
 #[test]
-#[ignore = "verify: takes more than a few seconds"]
+#[ignore = "long: takes more than a few seconds"]
 fn two_thousand_ranks_that_fail_at_once_leave_no_more_events_than_a_job_keeps() {
     let mut world = World::with_nodes(&[2000]);
     let job = world.submit("wide", &Shape::ddp(1999));

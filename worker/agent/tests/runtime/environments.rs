@@ -53,6 +53,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: builds a Python environment"]
 async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was() {
     let (lab, folder) = lab();
     let mut node = lab.open().await;
@@ -96,6 +97,7 @@ async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: builds a Python environment"]
 async fn an_environment_is_kept_as_long_as_a_replica_uses_it_whoever_started_the_replica() {
     let (lab, folder) = lab();
     let spec = replica(&fresh_uid(), python("main", "sleep 1000"));
@@ -151,6 +153,7 @@ fn assert_kept(folder: &TempDir, when: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: builds a Python environment"]
 async fn a_build_ends_with_the_last_replica_that_waits_for_it() {
     let (lab, folder) = lab();
     let root = folder.path().join("environments");
@@ -181,6 +184,7 @@ async fn a_build_ends_with_the_last_replica_that_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: builds a Python environment"]
 async fn an_environment_that_somebody_deleted_is_built_again() {
     let (lab, folder) = lab();
     let mut node = lab.open().await;

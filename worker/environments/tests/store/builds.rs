@@ -48,6 +48,7 @@ fn uv_builds_an_environment_once_and_finds_it_again() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn pip_builds_the_same_where_uv_is_off() {
     let Some(fixture) = TestStore::with(&[("MUSTER_UV", "off")]) else { return };
     let (built, reports) = fixture.ensure_with_reports("six==1.16.0");
@@ -58,6 +59,7 @@ fn pip_builds_the_same_where_uv_is_off() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn uv_is_fetched_once_where_the_machine_has_none() {
     if uv().is_none() {
         return;
@@ -80,6 +82,7 @@ fn uv_is_fetched_once_where_the_machine_has_none() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn a_plain_environment_needs_no_index_at_all() {
     // Nothing listens on the discard port.
     let nowhere = [("PIP_INDEX_URL", "http://127.0.0.1:9/simple"), ("UV_HTTP_RETRIES", "0")];
@@ -141,6 +144,7 @@ fn pips_own_configuration_reaches_uv() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn versions_that_cannot_be_had_are_told_with_the_tools_own_words() {
     for variables in [&[][..], &[("MUSTER_UV", "off")]] {
         let Some(fixture) = TestStore::with(variables) else { return };

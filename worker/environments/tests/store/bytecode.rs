@@ -35,7 +35,7 @@ fn assert_loads_from_bytecode(environment: &Environment, module: &str) {
 }
 
 #[test]
-#[ignore = "verify: needs a package index"]
+#[ignore = "long: needs a package index"]
 fn a_build_leaves_modules_that_it_does_not_import_for_later() {
     for variables in [&[][..], &[("MUSTER_UV", "off")]] {
         let Some(fixture) = TestStore::with(variables) else { return };
@@ -50,6 +50,7 @@ fn a_build_leaves_modules_that_it_does_not_import_for_later() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
     let fixture = offline_store();
     let built = fixture.ensure("").unwrap();
@@ -80,6 +81,7 @@ fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
 }
 
 #[test]
+#[ignore = "verify: builds a Python environment"]
 fn a_compilation_neither_keeps_its_environment_nor_touches_its_successor() {
     let fixture = offline_store();
     let built = fixture.ensure("").unwrap();
