@@ -199,6 +199,7 @@ nav:
   - Development:
       - repository/CONTRIBUTING.md
       - development/architecture.md
+      - development/threat-model.md
       - development/testing.md
       - development/dependencies.md
       - development/releasing.md
