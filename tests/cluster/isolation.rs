@@ -1,4 +1,4 @@
-//! Nodes that isolate users: the promises at the top of `docs/reference/security/access.md`.
+//! Nodes that isolate users: the promises in `docs/reference/security/access.md`.
 //!
 //! The agent runs in a mount namespace with its own user database and its own `/dev`.
 

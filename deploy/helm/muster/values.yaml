@@ -65,7 +65,7 @@ agents:
   # as that of the machine that built Muster. Muster is added when the pod starts.
   image: python:3.12
   # With true, an agent is root with CAP_SYS_ADMIN, and runs each job as its own account. With
-  # false it meets the Pod Security level `restricted`, but jobs get no images, volumes or limits.
+  # false it meets the Pod Security level `restricted`, but jobs get no images, mounts or limits.
   isolateUsers: true
   # Each agent's volume, for environments, images, logs and claims.
   storage: 100Gi
