@@ -1,74 +1,29 @@
 //! Admission: validates a manifest and either expands it or reports all of its errors at once.
 
+pub(crate) mod kubernetes;
 #[cfg(test)]
 mod tests;
-
-use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::{
     FOLDER, Folder, JobOptions, LAUNCHER, Scope, WORKSPACE, Workspace,
 };
-use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName, Namespace};
+use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName};
 use serde_json::Value;
 use thiserror::Error;
 
+use crate::admission::{AdmitContext, Admitted};
 use crate::jobs::kind::{Job, Kind};
-use crate::jobs::kubernetes::Platform;
-use crate::jobs::steps::Workflow;
-use crate::jobs::trainjob::Runtimes;
 use crate::jobs::{restart_arguments, step_chain, update};
 use crate::metadata;
-use crate::object::{self, AdmittedObject};
+use crate::object::AdmittedObject;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::{Findings, Warning};
-use crate::parse::unknown_kind::UnknownKind;
+use crate::platform::Platform;
 use crate::queues::scheduling::{self, group};
 use crate::registry::Resource;
-use crate::schema::{self, Type, used};
-use crate::serving::ServingRuntimes;
-
-/// The inputs of admission besides the manifest.
-#[derive(Debug, Clone)]
-pub struct AdmitContext {
-    /// The default namespace for manifests that name none.
-    pub namespace: Namespace,
-    /// The suffix for `generateName`: five random lower-case letters or digits.
-    pub name_suffix: String,
-    /// The runtimes that a TrainJob may refer to.
-    pub runtimes: Runtimes,
-    /// The runtimes that an InferenceService of the manifest's namespace can use.
-    pub serving_runtimes: ServingRuntimes,
-    /// The PodGroups of the manifest's namespace.
-    pub pod_groups: group::PodGroups,
-    /// The manifests of the PodDefaults in the manifest's namespace.
-    pub pod_defaults: Vec<Value>,
-    /// The algorithms that external services provide, as `algorithm/NAME` or `earlyStopping/NAME`.
-    pub services: BTreeSet<String>,
-}
-
-/// An accepted job manifest.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Admitted {
-    /// The job's kind, namespace and name.
-    pub key: JobKey,
-    /// The manifest as stored: with name and namespace, without status and server-managed fields.
-    /// Defaults are not filled in.
-    pub manifest: Value,
-    /// The gang that the job expands to.
-    pub gang: GangSpec,
-    /// The gangs that run instead of `gang` on Kubernetes, if the job has ordered steps.
-    pub workflow: Option<Workflow>,
-    /// Warnings for the manifest's author.
-    pub warnings: Vec<Warning>,
-    /// The job's labels.
-    pub labels: BTreeMap<String, String>,
-    /// The job's annotations.
-    pub annotations: BTreeMap<String, String>,
-    /// The directory that the manifest was submitted from.
-    pub submit_dir: Option<String>,
-    /// Whether another controller manages the job: it is stored and never acted on.
-    pub managed_by_other: bool,
-}
+use crate::registry::scheduling::dependency_kind;
+use crate::registry::unknown_kind::UnknownKind;
+use crate::schema::{self, Field, Type, used};
 
 /// An accepted manifest of any resource.
 #[derive(Debug, Clone, PartialEq)]
@@ -126,7 +81,7 @@ impl Resource {
                 context,
                 Platform::Muster,
             )?)),
-            None => Admission::Object(object::admit(self, manifest, None, context)?),
+            None => Admission::Object(admit_object(self, manifest, None, context)?),
         })
     }
 
@@ -153,7 +108,7 @@ impl Resource {
                 && !scheduling::metadata_differs(stored, new);
         let admission = if needs_no_gang {
             check_is_object(new)?;
-            Admission::Object(object::admit(self, new, Some(stored), context)?)
+            Admission::Object(admit_object(self, new, Some(stored), context)?)
         } else {
             self.admit(new, context)?
         };
@@ -236,8 +191,59 @@ fn check_is_object(manifest: &Value) -> Result<(), Rejection> {
     Err(Rejection::Invalid { object: "the manifest".to_owned(), errors })
 }
 
+/// Validates an object and returns its stored form. For a job, only the metadata is validated.
+/// `stored` is the manifest that an update replaces.
+fn admit_object(
+    resource: Resource,
+    manifest: &Value,
+    stored: Option<&Value>,
+    context: &AdmitContext,
+) -> Result<AdmittedObject, Rejection> {
+    let info = resource.info();
+    let definition = resource.definition();
+    let mut findings = Findings::default();
+    let root = JsonCursor::root(manifest);
+    let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);
+    if resource.job().is_none() {
+        let spec = definition.spec().map(|spec| used("spec", Type::Object(spec)));
+        let fields = spec.into_iter().chain(definition.fields().iter().copied());
+        schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut findings);
+        definition.check_in(&root, context, admit_nested_job, &mut findings);
+        definition.check_new_values(stored, manifest, &mut findings);
+    }
+    if let Some(stored) = stored
+        && findings.errors() > 0
+        && definition.tolerates_stored_errors(stored, manifest)
+    {
+        let mut earlier = Findings::default();
+        definition.check_in(&JsonCursor::root(stored), context, admit_nested_job, &mut earlier);
+        findings.tolerate(&earlier);
+    }
+
+    let object = format!("{} {}", info.kind, metadata.name).trim_end().to_owned();
+    let warnings = findings.finish().map_err(|errors| Rejection::Invalid { object, errors })?;
+    let mut manifest = metadata.manifest(info, manifest);
+    definition.normalize(&mut manifest);
+    Ok(AdmittedObject { manifest, warnings })
+}
+
+/// See [`crate::admission::AdmitJob`].
+fn admit_nested_job(
+    manifest: &Value,
+    context: &AdmitContext,
+) -> Option<Result<Admitted, Vec<FieldError>>> {
+    let resource = Resource::of_manifest(manifest).ok()?;
+    match admit_job(resource, resource.job()?, manifest, context, Platform::Muster) {
+        Ok(job) => Some(Ok(job)),
+        Err(Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. }) => {
+            Some(Err(errors))
+        }
+        Err(Rejection::Kind(_)) => None,
+    }
+}
+
 /// Validates a job and expands it into a gang.
-pub(crate) fn admit_job(
+fn admit_job(
     resource: Resource,
     kind: &dyn Kind,
     manifest: &Value,
@@ -278,6 +284,7 @@ pub(crate) fn admit_job(
         policies: &policies,
         runtimes: &context.runtimes,
         pod_defaults: &context.pod_defaults,
+        dependency_kind,
     };
     findings.on_muster_only(|findings| scheduling::check(&job.metadata, findings));
 

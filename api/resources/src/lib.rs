@@ -6,6 +6,7 @@
 
 mod access;
 mod action;
+mod admission;
 mod admit;
 mod annotations;
 mod cluster;
@@ -17,6 +18,7 @@ pub mod notebooks;
 mod object;
 mod parse;
 pub mod pipelines;
+mod platform;
 mod pods;
 pub mod queues;
 mod registry;
@@ -24,6 +26,7 @@ mod resource;
 mod resources;
 mod schema;
 pub mod serving;
+mod source;
 mod status;
 pub mod template_copies;
 pub mod tensorboards;
@@ -33,14 +36,15 @@ mod testing;
 pub use access::namespace::{NamespaceCondition, NamespacePhase, NamespaceStatus};
 pub use access::profile::{ProfileCondition, ProfileStatus};
 pub use action::Action;
-pub use admit::{Admission, AdmitContext, Admitted, Rejection};
+pub use admission::{AdmitContext, Admitted};
+pub use admit::kubernetes::KubernetesJob;
+pub use admit::{Admission, Rejection};
 pub use cluster::retention;
 pub use jobs::job_set::ReplicatedJob;
-pub use jobs::kind::api_version_of;
-pub use jobs::kubernetes::KubernetesJob;
+pub use jobs::kinds::{api_version_of, replica_labels};
 pub use jobs::launcher::{MPI_LAUNCHERS, SingleNodeLaunch, is_launcher, single_node_launch};
-pub use jobs::replica::{replica_labels, selector};
-pub use jobs::status::{JobView, RoleCounts, show};
+pub use jobs::replica::selector;
+pub use jobs::status::{JobView, RoleCounts};
 pub use jobs::steps;
 pub use jobs::trainjob::Runtimes;
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
@@ -50,18 +54,20 @@ pub use parse::document::{
 pub use parse::findings::{Warning, WarningKind};
 pub use parse::rfc3339::{rfc3339, timestamp};
 pub use parse::suggest::nearest;
-pub use parse::unknown_kind::{Hint, UnknownKind};
 pub use pods::config_map::{TRAINER_INFO_NAME, TRAINER_INFO_NAMESPACE};
 pub use pods::pod_default;
-pub use queues::resource_quota::class_rules;
+pub use queues::resource_quota::{class_rules, is_quota_key};
 pub use queues::scheduling::group::PodGroups;
 pub use queues::scheduling::{
     PREFERRED_TOPOLOGY_ANNOTATION, PRIORITY_CLASS_LABEL, QUEUE_LABEL, REQUIRED_TOPOLOGY_ANNOTATION,
     inherit_scheduling,
 };
 pub use registry::Resource;
-pub use resource::{Access, QuotaResource, Source};
-pub use resources::is_quota_key;
+pub use registry::scheduling::config_of;
+pub use registry::show::show;
+pub use registry::unknown_kind::{Hint, UnknownKind};
+pub use resource::{Access, QuotaResource};
+pub use source::Source;
 pub use status::{
     CommonStatus, Condition, ConditionStatus, ResourceStatus, UnreadableStatus, shown_status,
 };

@@ -7,7 +7,7 @@ use muster_model::annotations::{InvalidAnnotation, PodOptions, Scope, canonical}
 use muster_model::{Namespace, Problem};
 use serde_json::{Map, Value};
 
-use crate::admit::AdmitContext;
+use crate::admission::AdmitContext;
 use crate::annotations;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;

@@ -8,14 +8,8 @@ mod tests;
 use muster_model::{Timestamp, Uid};
 use serde_json::Value;
 
-use crate::admit::{AdmitContext, Rejection};
-use crate::metadata;
-use crate::parse::cursor::JsonCursor;
-use crate::parse::findings::{Findings, Warning};
-use crate::parse::rfc3339::rfc3339;
-use crate::registry::Resource;
+use crate::parse::findings::Warning;
 use crate::resource::QuotaResource;
-use crate::schema::{self, Field, Type, used};
 
 /// An accepted manifest that needs no gang.
 #[derive(Debug, Clone, PartialEq)]
@@ -59,60 +53,4 @@ pub struct OwnedObject<'o> {
     pub json: &'o str,
 }
 
-/// Validates an object and returns its stored form. For a job, only the metadata is validated.
-/// `stored` is the manifest that an update replaces.
-pub(crate) fn admit(
-    resource: Resource,
-    manifest: &Value,
-    stored: Option<&Value>,
-    context: &AdmitContext,
-) -> Result<AdmittedObject, Rejection> {
-    let info = resource.info();
-    let definition = resource.definition();
-    let mut findings = Findings::default();
-    let root = JsonCursor::root(manifest);
-    let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);
-    if resource.job().is_none() {
-        let spec = definition.spec().map(|spec| used("spec", Type::Object(spec)));
-        let fields = spec.into_iter().chain(definition.fields().iter().copied());
-        schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut findings);
-        definition.check_in(&root, context, &mut findings);
-        definition.check_new_values(stored, manifest, &mut findings);
-    }
-    if let Some(stored) = stored
-        && findings.errors() > 0
-        && definition.tolerates_stored_errors(stored, manifest)
-    {
-        let mut earlier = Findings::default();
-        definition.check_in(&JsonCursor::root(stored), context, &mut earlier);
-        findings.tolerate(&earlier);
-    }
 
-    let object = format!("{} {}", info.kind, metadata.name).trim_end().to_owned();
-    let warnings = findings.finish().map_err(|errors| Rejection::Invalid { object, errors })?;
-    let mut manifest = metadata.manifest(info, manifest);
-    definition.normalize(&mut manifest);
-    Ok(AdmittedObject { manifest, warnings })
-}
-
-impl ObjectView<'_> {
-    /// Renders the object for clients.
-    pub fn show(&self, resource: Resource) -> Value {
-        let mut object = self.manifest.clone();
-        let metadata = &mut object["metadata"];
-        metadata["uid"] = self.uid.0.as_str().into();
-        metadata["creationTimestamp"] = rfc3339(self.created).into();
-        if let Some(since) = self.deleting {
-            metadata["deletionTimestamp"] = rfc3339(since).into();
-            metadata["deletionGracePeriodSeconds"] = 0.into();
-        }
-        if !resource.info().group.is_empty() {
-            metadata["generation"] = self.generation.into();
-        }
-        if let Some(status) = &self.status {
-            object["status"] = status.clone();
-        }
-        resource.definition().show(&mut object, self);
-        object
-    }
-}

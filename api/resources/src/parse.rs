@@ -2,9 +2,7 @@
 
 pub(crate) mod cursor;
 pub(crate) mod document;
-pub(crate) mod field_paths;
 pub(crate) mod findings;
 pub(crate) mod rfc3339;
 pub(crate) mod suggest;
 pub(crate) mod syntax;
-pub(crate) mod unknown_kind;

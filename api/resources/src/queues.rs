@@ -34,7 +34,6 @@ use serde_json::Value;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
 
 pub use change::{ChangeError, GpuQuotas, ModelQuota, QueueChange, Setting, nvidia_gpus};
 pub(crate) use cluster_queue::ClusterQueue;
@@ -108,23 +107,11 @@ pub fn update_config(config: &mut SchedulerConfig, key: &ObjectKey, json: Option
     apply(config, key, manifest.as_ref())
 }
 
-/// The configuration that these manifests define. Manifests of other kinds are skipped.
-pub fn config_of(manifests: &[Value]) -> SchedulerConfig {
-    let mut config = SchedulerConfig::default();
-    for manifest in manifests {
-        let Ok(resource) = Resource::of_manifest(manifest) else { continue };
-        let text = |field: &str| manifest["metadata"][field].as_str();
-        let key = ObjectKey {
-            resource: resource.info().qualified(),
-            namespace: text("namespace").unwrap_or("default").to_owned(),
-            name: text("name").unwrap_or_default().to_owned(),
-        };
-        apply(&mut config, &key, Some(manifest));
-    }
-    config
-}
-
-fn apply(config: &mut SchedulerConfig, key: &ObjectKey, manifest: Option<&Value>) -> bool {
+pub(crate) fn apply(
+    config: &mut SchedulerConfig,
+    key: &ObjectKey,
+    manifest: Option<&Value>,
+) -> bool {
     let object = manifest.map(JsonCursor::root);
     let name = key.name.clone();
     let object = object.as_ref();

@@ -1,5 +1,13 @@
 //! The resource registry: the single source for listing, naming, validating, showing and explaining
 //! objects.
+//!
+//! The registry imports the resources, and no resource imports the registry. A definition that
+//! needs to know about all others gets that as an argument.
+
+mod field_paths;
+pub(crate) mod scheduling;
+pub(crate) mod show;
+pub(crate) mod unknown_kind;
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -10,10 +18,11 @@ use serde_json::{Map, Value};
 use crate::action::Action;
 use crate::jobs::kind::Kind;
 use crate::parse::suggest::nearest;
-use crate::parse::unknown_kind::UnknownKind;
-use crate::resource::{Access, Definition, QuotaResource, Source};
+use crate::registry::unknown_kind::UnknownKind;
+use crate::resource::{Access, Definition, QuotaResource};
 use crate::resources::REGISTRY;
 use crate::schema;
+use crate::source::Source;
 
 static INFOS: LazyLock<Vec<ResourceInfo>> =
     LazyLock::new(|| REGISTRY.iter().map(|definition| definition.info()).collect());
@@ -198,7 +207,7 @@ impl Resource {
 
     /// Returns the built-in objects.
     pub fn shipped(self) -> Vec<Value> {
-        self.definition().shipped()
+        self.definition().shipped(&REGISTRY)
     }
 
     /// Whether the built-in objects cannot be overridden.

@@ -12,12 +12,13 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::action::Action;
-use crate::admit::AdmitContext;
+use crate::admission::{AdmitContext, AdmitJob};
 use crate::jobs::kind::Kind;
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::{Field, Object};
+use crate::source::Source;
 
 /// The definition of an API resource.
 pub(crate) trait Definition: Sync {
@@ -66,7 +67,13 @@ pub(crate) trait Definition: Sync {
     fn check(&self, _object: &JsonCursor<'_>, _to: &mut Findings) {}
 
     /// Like [`Self::check`], for validation that needs the admission context.
-    fn check_in(&self, object: &JsonCursor<'_>, _context: &AdmitContext, findings: &mut Findings) {
+    fn check_in(
+        &self,
+        object: &JsonCursor<'_>,
+        _context: &AdmitContext,
+        _admit_job: AdmitJob,
+        findings: &mut Findings,
+    ) {
         self.check(object, findings);
     }
 
@@ -119,7 +126,7 @@ pub(crate) trait Definition: Sync {
     }
 
     /// The built-in objects. A stored object with the same name overrides one.
-    fn shipped(&self) -> Vec<Value> {
+    fn shipped(&self, _resources: &[&dyn Definition]) -> Vec<Value> {
         Vec::new()
     }
 
@@ -146,27 +153,6 @@ pub(crate) enum InvalidName {
     Experiment,
     #[error("name must have at most {limit} characters")]
     TooLong { limit: usize },
-}
-
-/// Where the objects of a resource come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
-    /// Objects that are stored as submitted.
-    Stored,
-    /// Like [`Source::Stored`], but a namespace also exists implicitly while it contains objects.
-    Namespaces,
-    /// The jobs of one kind that were submitted in the resource's version.
-    Jobs,
-    /// The replicas of jobs, and bare pods.
-    Pods,
-    /// One view of each job, as Kueue would create it.
-    Workloads,
-    /// Machines that have an agent.
-    Nodes,
-    /// Events about other objects.
-    Events,
-    /// Reviews, which are answered and not stored.
-    Reviews,
 }
 
 /// Who may read and change the objects of a resource.

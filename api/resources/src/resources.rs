@@ -1,29 +1,21 @@
-//! Every resource of the API. A new one is a file and a line in [`REGISTRY`].
+//! Every resource of the API. A new one is a file and a line in [`NON_JOBS`] or [`JOB_KINDS`].
 
 #[cfg(test)]
 mod tests;
 
+use std::sync::LazyLock;
+
+use crate::jobs::kinds::JOB_KINDS;
 use crate::queues;
 use crate::queues::Version::{V1Beta1, V1Beta2};
-pub use crate::queues::resource_quota::is_quota_key;
 use crate::resource::Definition;
 use crate::serving;
 
 /// All resources, in the order in which messages list them. Newer versions of a kind come first.
-pub(crate) static REGISTRY: &[&dyn Definition] = &[
-    &crate::jobs::pytorch::PyTorchJob,
-    &crate::jobs::tensorflow::TfJob,
-    &crate::jobs::xgboost::XgBoostJob,
-    &crate::jobs::jax::JaxJob,
-    &crate::jobs::paddle::PaddleJob,
-    &crate::jobs::mxnet::MxJob,
-    &crate::jobs::mpi::MpiJob,
-    &crate::jobs::mpi::MpiJobV1,
-    &crate::jobs::trainjob::TrainJob,
-    &crate::jobs::job_set::JobSet,
-    &crate::jobs::ray::RayJob,
-    &crate::jobs::plain::BatchJob,
-    &crate::jobs::plain::BarePod,
+pub(crate) static REGISTRY: LazyLock<Vec<&dyn Definition>> =
+    LazyLock::new(|| [JOB_KINDS, NON_JOBS].concat());
+
+static NON_JOBS: &[&dyn Definition] = &[
     &crate::experiments::experiment::Experiment,
     &crate::experiments::trial::Trial,
     &crate::experiments::suggestion::Suggestion,

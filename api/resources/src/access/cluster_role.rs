@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use crate::access::role;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Field, Object, used};
@@ -55,8 +54,9 @@ impl Definition for ClusterRole {
         true
     }
 
-    fn shipped(&self) -> Vec<Value> {
-        let readable = Resource::all().filter(|resource| resource.access() != Access::Confidential);
+    fn shipped(&self, resources: &[&dyn Definition]) -> Vec<Value> {
+        let readable =
+            resources.iter().filter(|resource| resource.access() != Access::Confidential);
         let readable: BTreeSet<&str> = readable.map(|resource| resource.info().plural).collect();
         let role = |name: &str, resources: Value, verbs: &[&str]| {
             json!({

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
-use crate::resource::{Definition, InvalidName, Source};
+use crate::resource::{Definition, InvalidName};
 use crate::schema::{Field, Type::Any, descriptive};
+use crate::source::Source;
 use crate::status::{Condition, ResourceStatus};
 
 /// The `status` of a Namespace.

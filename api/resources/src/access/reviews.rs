@@ -3,7 +3,8 @@
 
 use muster_apimachinery::{ResourceInfo, Verb};
 
-use crate::resource::{Access, Definition, Source};
+use crate::resource::{Access, Definition};
+use crate::source::Source;
 
 pub(crate) struct Review(ResourceInfo);
 

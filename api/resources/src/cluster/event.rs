@@ -3,7 +3,8 @@
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use serde_json::Value;
 
-use crate::resource::{Definition, Source};
+use crate::resource::Definition;
+use crate::source::Source;
 
 pub(crate) struct Event;
 

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 pub(crate) use fields::{ALGORITHM, OBJECTIVE};
 
 use crate::action::Action;
-use crate::admit::AdmitContext;
+use crate::admission::{AdmitContext, AdmitJob};
 use crate::experiments::{TRIALS, TrialPhase};
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
@@ -108,6 +108,7 @@ impl Definition for Experiment {
         &self,
         experiment: &JsonCursor<'_>,
         context: &AdmitContext,
+        admit_job: AdmitJob,
         findings: &mut Findings,
     ) {
         let mut with_defaults = experiment.value().cloned().unwrap_or_default();
@@ -121,8 +122,8 @@ impl Definition for Experiment {
         check_objective(&spec.field("objective"), findings);
         let invalid_parameters = parameters::check(&spec, findings);
         algorithm::check(&spec, &invalid_parameters, &context.services, findings);
-        template::check(&with_defaults, context, findings);
-        collector::check(&spec.field("metricsCollectorSpec"), context, findings);
+        template::check(&with_defaults, context, admit_job, findings);
+        collector::check(&spec.field("metricsCollectorSpec"), context, admit_job, findings);
     }
 
     fn check_new_values(&self, stored: Option<&Value>, new: &Value, findings: &mut Findings) {

@@ -38,7 +38,7 @@ impl Definition for ClusterTrainingRuntime {
         training_runtime::check(runtime, findings);
     }
 
-    fn shipped(&self) -> Vec<Value> {
+    fn shipped(&self, _: &[&dyn Definition]) -> Vec<Value> {
         Runtimes::shipped().iter().cloned().collect()
     }
 }

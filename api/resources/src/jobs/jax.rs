@@ -8,11 +8,13 @@
 mod tests;
 
 use muster_model::{
-    GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
+    GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template,
+    Variable,
 };
 
 use crate::jobs::injection::{Injection, text};
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::roles::{self, Plan, RoleRules};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
 use crate::parse::findings::Findings;

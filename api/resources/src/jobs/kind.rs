@@ -1,63 +1,48 @@
 //! The trait that every job kind implements.
 //!
-//! A kind is one module plus one line in the registry ([`Resource`]). Sibling modules handle what
+//! A kind is one module plus one line in [`crate::jobs::kinds`]. Sibling modules handle what
 //! all kinds share: metadata, run policy, replica specs, pod templates, status and names.
 
 use std::collections::BTreeMap;
 
 use muster_apimachinery::{Column, Subresource};
 use muster_model::annotations::Scope;
-use muster_model::{GangSpec, JobKey, JobKind, RoleIndex};
+use muster_model::{GangSpec, JobKey, RoleIndex};
 use serde_json::{Map, Value};
 
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::replica::{self, Replica};
 use crate::jobs::run_policy::{self, Policies, PolicyFields};
 use crate::jobs::status::{self, JobView};
 use crate::jobs::steps::Workflow;
-use crate::jobs::trainjob::Runtimes;
-use crate::jobs::update;
+use crate::jobs::trainjob::runtimes::Runtimes;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
-use crate::resource::Source;
 use crate::schema::Object;
+use crate::source::Source;
 
-/// The names and static properties of a job kind.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KindInfo {
-    /// Group and version: `kubeflow.org/v1`.
-    pub(crate) api_version: &'static str,
-    /// The kind: `PyTorchJob`.
-    pub(crate) kind: &'static str,
-    /// The name of the resource in paths: `pytorchjobs`.
-    pub(crate) plural: &'static str,
-    /// The singular resource name: `pytorchjob`.
-    pub(crate) singular: &'static str,
-    /// Abbreviations of the resource name.
-    pub(crate) short_names: &'static [&'static str],
-    /// The value of the `operator-name` label of its replicas.
-    pub(crate) operator_name: &'static str,
-    /// Whether `replicaStatuses` carry a label selector.
-    pub(crate) selector_in_status: bool,
-}
+/// The mutable fields of the v1 training kinds. The last three have no effect in Muster.
+const TRAINING_MUTABLE: [&str; 8] = [
+    "spec.runPolicy.activeDeadlineSeconds",
+    "spec.runPolicy.backoffLimit",
+    "spec.runPolicy.cleanPodPolicy",
+    "spec.runPolicy.suspend",
+    "spec.runPolicy.ttlSecondsAfterFinished",
+    "spec.runPolicy.schedulingPolicy.minAvailable",
+    "spec.runPolicy.schedulingPolicy.minResources",
+    "spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds",
+];
 
-impl KindInfo {
-    /// What the kinds of the v1 training operator have in common. Each kind sets its names.
-    pub(crate) const TRAINING: Self = Self {
-        api_version: "kubeflow.org/v1",
-        kind: "",
-        plural: "",
-        singular: "",
-        short_names: &[],
-        operator_name: "",
-        selector_in_status: false,
-    };
-
-    /// Returns the kind as a model type.
-    pub(crate) fn job_kind(&self) -> JobKind {
-        JobKind(self.kind.to_owned())
-    }
-}
+/// Further fields of those kinds that are mutable while a job is suspended.
+const TRAINING_MUTABLE_SUSPENDED: [&str; 7] = [
+    "spec.jaxReplicaSpecs",
+    "spec.mpiReplicaSpecs",
+    "spec.mxReplicaSpecs",
+    "spec.paddleReplicaSpecs",
+    "spec.pytorchReplicaSpecs",
+    "spec.tfReplicaSpecs",
+    "spec.xgbReplicaSpecs",
+];
 
 /// The input from which a kind expands a job.
 pub(crate) struct Job<'m> {
@@ -75,6 +60,8 @@ pub(crate) struct Job<'m> {
     pub(crate) runtimes: &'m Runtimes,
     /// The namespace's PodDefaults. The pod templates in `spec` already have them.
     pub(crate) pod_defaults: &'m [Value],
+    /// Returns the kind that a name such as `pytorchjobs` stands for, if a job can wait for it.
+    pub(crate) dependency_kind: fn(&str) -> Option<&'static str>,
 }
 
 /// One kind of job.
@@ -98,7 +85,7 @@ pub(crate) trait Kind: Sync {
 
     /// The pod template of each role of an accepted job.
     fn pod_templates(&self, job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
-        crate::jobs::kubernetes::replica_templates(job, gang)
+        replica_templates(job, gang)
     }
 
     /// Reads the policies of a job from its `spec`.
@@ -134,12 +121,12 @@ pub(crate) trait Kind: Sync {
 
     /// The fields that may change after the creation of a job.
     fn mutable(&self) -> &'static [&'static str] {
-        &update::TRAINING
+        &TRAINING_MUTABLE
     }
 
     /// Further fields that may change while a job is suspended. Changing them creates a new gang.
     fn mutable_suspended(&self) -> &'static [&'static str] {
-        &update::TRAINING_SUSPENDED
+        &TRAINING_MUTABLE_SUSPENDED
     }
 
     /// The columns that `kubectl get` shows.
@@ -158,12 +145,12 @@ pub(crate) trait Kind: Sync {
     }
 }
 
-/// The `apiVersion` of the newest version of a kind; empty when it is not registered.
-pub fn api_version_of(kind: &JobKind) -> &'static str {
-    newest(kind).map_or("", |kind| kind.kind_info().api_version)
-}
-
-/// The newest version of a kind.
-pub(crate) fn newest(kind: &JobKind) -> Option<&'static dyn Kind> {
-    Resource::all().filter_map(Resource::job).find(|known| known.kind_info().kind == kind.0)
+/// Returns the templates of a kind that has a map of replica specs.
+fn replica_templates(job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
+    let template = |role: &str| {
+        let (_, specs) = job.spec.entries().find(|(name, _)| name.ends_with("ReplicaSpecs"))?;
+        let (_, spec) = specs.entries().find(|(name, _)| name.eq_ignore_ascii_case(role))?;
+        spec.field("template").value().cloned()
+    };
+    gang.roles.iter().map(|role| template(&role.name.0).unwrap_or_default()).collect()
 }

@@ -14,7 +14,8 @@ use muster_model::{
 };
 
 use crate::jobs::injection::{Injection, text};
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
 use crate::parse::findings::Findings;

@@ -21,12 +21,13 @@ use muster_model::{
 pub(crate) use self::elastic::{WORKERS, check_scale, scales};
 use self::env::EnvPlan;
 use crate::jobs::injection::Injection;
-use crate::jobs::kind::{Job, Kind, KindInfo};
-use crate::jobs::kubernetes::Platform;
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::launcher;
 use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
 use crate::parse::findings::Findings;
+use crate::platform::Platform;
 use crate::pods::{DefaultPort, PodRules};
 use crate::schema::{Object, Type, used};
 

@@ -5,7 +5,7 @@
 //! It starts the Ray node and, on the head, the driver, whose exit code is the job's.
 
 mod driver;
-mod group;
+pub(crate) mod group;
 mod schema;
 mod status;
 #[cfg(test)]
@@ -21,7 +21,8 @@ use muster_model::{
 use serde_json::{Map, Value, json};
 
 use crate::jobs::injection::{Injection, leader_endpoint, path_of, text};
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};

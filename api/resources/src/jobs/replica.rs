@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{GangSpec, JobKey, Rank, RoleIndex, RoleName};
+use muster_model::{GangSpec, JobKey, RoleIndex, RoleName};
 
-use crate::jobs::kind::{self, KindInfo};
+use crate::jobs::kind_info::KindInfo;
 
 const PREFIX: &str = "training.kubeflow.org";
 
@@ -15,19 +15,6 @@ pub(crate) struct Replica<'g> {
     pub(crate) gang: &'g GangSpec,
     pub(crate) role: RoleIndex,
     pub(crate) index: u32,
-}
-
-/// Returns a replica's labels: those of its template, overridden by those of its kind. Empty if the
-/// gang has no such rank.
-pub fn replica_labels(job: &JobKey, gang: &GangSpec, rank: Rank) -> BTreeMap<String, String> {
-    let Some((role, index)) = gang.place(rank) else {
-        return BTreeMap::new();
-    };
-    let mut labels = gang.role(role).pod.labels.clone();
-    if let Some(kind) = kind::newest(&job.kind) {
-        kind.label(job, Replica { gang, role, index }, &mut labels);
-    }
-    labels
 }
 
 /// The labels that every replica of a role carries.

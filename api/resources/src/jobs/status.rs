@@ -8,10 +8,9 @@ use muster_apimachinery::Column;
 use muster_model::{Condition, ConditionType, Conditions, JobKey, RoleName, Timestamp, Uid};
 use serde_json::{Map, Value, json};
 
-use crate::jobs::kind::KindInfo;
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::replica::{role_labels, selector};
 use crate::parse::rfc3339::rfc3339;
-use crate::registry::Resource;
 
 /// The column with the type of the last condition that holds.
 pub(crate) const STATE: Column = Column::text("State", |job, _| {
@@ -65,33 +64,6 @@ pub struct RoleCounts {
     pub succeeded: u32,
     /// Replicas that have failed.
     pub failed: u32,
-}
-
-/// Renders a job for clients.
-pub fn show(job: &JobView<'_>) -> Value {
-    let mut object = job.manifest.as_object().cloned().unwrap_or_default();
-    object.insert("metadata".into(), Value::Object(metadata(job)));
-    let kind = Resource::of_manifest(job.manifest).ok().and_then(Resource::job);
-    let Some(kind) = kind else { return Value::Object(object) };
-    let spec = object.entry("spec").or_insert_with(|| json!({}));
-    let mut empty = Map::new();
-    let status = kind.show(job, spec.as_object_mut().unwrap_or(&mut empty));
-    object.insert("status".into(), Value::Object(status));
-    Value::Object(object)
-}
-
-fn metadata(job: &JobView<'_>) -> Map<String, Value> {
-    let stored = job.manifest.get("metadata").and_then(Value::as_object);
-    let mut metadata = stored.cloned().unwrap_or_default();
-    let mut set = |key: &str, value: Value| metadata.insert(key.to_owned(), value);
-    set("uid", job.uid.0.as_str().into());
-    set("resourceVersion", job.resource_version.to_string().into());
-    set("generation", job.spec_generation.into());
-    set("creationTimestamp", rfc3339(job.created).into());
-    if let Some(at) = job.deleting {
-        set("deletionTimestamp", rfc3339(at).into());
-    }
-    metadata
 }
 
 /// The status of the v1 training kinds. `spec.runPolicy` is always shown, because the models of the

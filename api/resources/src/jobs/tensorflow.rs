@@ -13,7 +13,8 @@ mod tests;
 use muster_model::{GangSpec, Problem, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
 
 use crate::jobs::injection::Injection;
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::jobs::run_policy::{self, Policies};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};

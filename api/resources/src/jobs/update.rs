@@ -17,29 +17,6 @@ use serde_json::Value;
 use crate::jobs::kind::Kind;
 use crate::jobs::pytorch::{WORKERS, scales};
 
-/// The mutable fields of the v1 training kinds. The last three have no effect in Muster.
-pub(crate) const TRAINING: [&str; 8] = [
-    "spec.runPolicy.activeDeadlineSeconds",
-    "spec.runPolicy.backoffLimit",
-    "spec.runPolicy.cleanPodPolicy",
-    "spec.runPolicy.suspend",
-    "spec.runPolicy.ttlSecondsAfterFinished",
-    "spec.runPolicy.schedulingPolicy.minAvailable",
-    "spec.runPolicy.schedulingPolicy.minResources",
-    "spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds",
-];
-
-/// Further fields of those kinds that are mutable while a job is suspended.
-pub(crate) const TRAINING_SUSPENDED: [&str; 7] = [
-    "spec.jaxReplicaSpecs",
-    "spec.mpiReplicaSpecs",
-    "spec.mxReplicaSpecs",
-    "spec.paddleReplicaSpecs",
-    "spec.pytorchReplicaSpecs",
-    "spec.tfReplicaSpecs",
-    "spec.xgbReplicaSpecs",
-];
-
 /// The ends of the paths of scheduling fields that are mutable in every kind.
 const SCHEDULING: [&str; 4] = [
     ".priorityClassName",

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{DEFAULT_IMAGE, GPU_IMAGE, SERVER_COMMAND};
-use crate::QUEUE_LABEL;
+use crate::queues::scheduling::QUEUE_LABEL;
 
 /// The options of `muster notebook create`.
 #[derive(Debug, Clone, Deserialize)]

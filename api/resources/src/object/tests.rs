@@ -2,7 +2,8 @@ use muster_model::{FieldError, JobKind, ResourceName};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::admit::Admission;
+use crate::admit::{Admission, Rejection};
+use crate::registry::Resource;
 use crate::testing::{context, with};
 
 fn secret() -> Value {

@@ -6,9 +6,9 @@ use std::fmt;
 use muster_model::{FieldError, FieldPath, Problem};
 use serde_json::Value;
 
-use crate::jobs::kubernetes::Platform;
 use crate::parse::document::{shorten, type_name};
 use crate::parse::suggest::nearest;
+use crate::platform::Platform;
 
 /// Maximum number of errors, and of warnings, that are listed individually.
 const MAX_LISTED: usize = 100;

@@ -40,7 +40,7 @@ impl Definition for ConfigMap {
         const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
     }
 
-    fn shipped(&self) -> Vec<Value> {
+    fn shipped(&self, _: &[&dyn Definition]) -> Vec<Value> {
         vec![json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

@@ -4,14 +4,15 @@ use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::{JobKind, Quantity, ResourceName, Rule};
 use serde_json::{Map, Value, json};
 
+use crate::jobs::kinds::JOB_KINDS;
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::nodes::rule;
-use crate::registry::Resource;
-use crate::resource::{Access, Definition, QuotaResource, Source};
+use crate::resource::{Access, Definition, QuotaResource};
 use crate::schema::Type::{Any, List, Map as MapOf, Object as Obj, Quantity as Amount, Text};
 use crate::schema::{self, Object, unsupported};
+use crate::source::Source;
 
 pub(crate) const KNOWN_KEYS: &str = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, \
     pods and count/KINDS of jobs can be limited";
@@ -151,7 +152,7 @@ fn read_class_rules(quota: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Rule
 /// Parses a key of `spec.hard`.
 fn limited(name: &str) -> Option<QuotaResource> {
     if let Some(counted) = name.strip_prefix("count/") {
-        let resource = Resource::all().find(|resource| resource.info().qualified() == counted)?;
+        let resource = JOB_KINDS.iter().find(|resource| resource.info().qualified() == counted)?;
         return match resource.source() {
             Source::Jobs => Some(QuotaResource::Jobs(JobKind(resource.info().kind.into()))),
             Source::Pods => Some(QuotaResource::Pods),

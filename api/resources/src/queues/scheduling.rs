@@ -11,7 +11,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use muster_model::annotations::{AFTER, KEEP_SUSPENDED, PREEMPTIBLE, canonical, of_manifest};
+use muster_model::annotations::{AFTER, PREEMPTIBLE, canonical};
 use muster_model::{Dependency, GangSpec, Millis, RoleSpec, SchedulingPolicy, TopologyRequest};
 use serde_json::Value;
 
@@ -23,7 +23,6 @@ pub use self::keys::{
 use crate::jobs::kind::Job;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
 
 /// The most jobs that one job may depend on.
 const MAX_DEPENDENCIES: usize = 1000;
@@ -60,7 +59,7 @@ pub(crate) fn policy(
         preemptible: values(Meaning::Preemptible).into_iter().find_map(keys::is_preemptible)
             == Some(true),
         gates: gates(pod_specs, findings),
-        dependencies: dependencies(&job.metadata.field("annotations").field(AFTER), findings),
+        dependencies: dependencies(job, findings),
         execution_limit: execution_limit.map(Millis::from_secs),
         topology: own.topology().or_else(|| group::topology(&job.group)),
         ..SchedulingPolicy::default()
@@ -100,12 +99,15 @@ fn gates(pod_specs: &[JsonCursor<'_>], findings: &mut Findings) -> Vec<String> {
 }
 
 /// A mistake here is an error, because the job would otherwise start too early.
-fn dependencies(annotation: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Dependency> {
+fn dependencies(job: &Job<'_>, findings: &mut Findings) -> Vec<Dependency> {
+    let annotation = job.metadata.field("annotations").field(AFTER);
     let items = annotation.text().unwrap_or_default().split(',');
     let mut dependencies = Vec::new();
     for item in items.map(str::trim).filter(|item| !item.is_empty()) {
         match item.parse::<Dependency>() {
-            Ok(dependency) => dependencies.push(with_known_kind(dependency, annotation, findings)),
+            Ok(dependency) => {
+                dependencies.push(with_known_kind(dependency, job, &annotation, findings))
+            }
             Err(_) => findings.invalid(
                 annotation.path(),
                 item,
@@ -123,20 +125,17 @@ fn dependencies(annotation: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Dep
 /// Replaces a plural or a short name with the kind.
 fn with_known_kind(
     dependency: Dependency,
+    job: &Job<'_>,
     annotation: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> Dependency {
     let Some(written) = dependency.kind.as_deref() else { return dependency };
-    let can_end = |resource: &Resource| {
-        resource.is_job() || Dependency::can_refer_to(&resource.info().qualified())
-    };
-    let resource = Resource::named(written).into_iter().find(can_end);
-    if resource.is_none() {
+    let kind = (job.dependency_kind)(written);
+    if kind.is_none() {
         let advice = "is not a kind of job, an experiment or a pipeline run";
         findings.invalid(annotation.path(), written, advice);
     }
-    let kind = resource.map(|resource| resource.info().kind.to_ascii_lowercase());
-    Dependency { kind, ..dependency }
+    Dependency { kind: kind.map(str::to_ascii_lowercase), ..dependency }
 }
 
 /// Adds the requests of the pod templates. Roles share a domain if all of them are in one of
@@ -205,47 +204,6 @@ fn find_field<'m>(node: &JsonCursor<'m>, name: &str) -> Option<JsonCursor<'m>> {
     Some(node.field(name))
         .filter(JsonCursor::is_set)
         .or_else(|| children.find_map(|child| find_field(&child, name)))
-}
-
-impl Resource {
-    /// Handles `suspend: true` in a job that is submitted to one of Kueue's queues. There it means
-    /// that the queue starts the job, so it is cleared for a new job, and keeps its value in the
-    /// `stored` one. `has_default_queue` is whether the namespace has a queue for jobs that name
-    /// none. Returns a warning if the field was cleared.
-    pub fn leave_start_to_queue(
-        self,
-        job: &mut Value,
-        stored: Option<&Value>,
-        has_default_queue: bool,
-    ) -> Option<String> {
-        let path = self.job()?.suspend_path()?;
-        let labels = JsonCursor::root(job).field("metadata").field("labels");
-        let cause = if labels.field(QUEUE_LABEL).nonempty().is_some() {
-            format!("the job has the label {QUEUE_LABEL}")
-        } else if has_default_queue {
-            "the namespace has a default queue".to_owned()
-        } else {
-            return None;
-        };
-
-        let manager = job.pointer(&path.replace("/suspend", "/managedBy"));
-        let is_external =
-            manager.is_some_and(|manager| *manager == crate::jobs::run_policy::MULTI_KUEUE);
-        let is_kept = of_manifest(job).get(KEEP_SUSPENDED).is_some_and(|value| value == "true");
-        let is_suspended =
-            stored.and_then(|stored| stored.pointer(path)).is_some_and(|flag| *flag == true);
-        if is_external || is_kept || is_suspended {
-            return None;
-        }
-
-        let flag = job.pointer_mut(path).filter(|flag| **flag == true)?;
-        *flag = false.into();
-        Some(format!(
-            "{}: was cleared, as Kueue does, because {cause}; the job starts when there is room. \
-             To keep it suspended, add the annotation {KEEP_SUSPENDED}: \"true\"",
-            path[1..].replace('/', ".")
-        ))
-    }
 }
 
 /// Whether a gang asks for something that only replicas which are placed together can have.

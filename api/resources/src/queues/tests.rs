@@ -7,6 +7,7 @@ use serde_json::json;
 use super::*;
 use crate::admit::Rejection;
 use crate::testing::{context, yaml};
+use crate::{Resource, config_of};
 
 const QUEUE: &str = "
 apiVersion: kueue.x-k8s.io/v1beta1

@@ -4,8 +4,9 @@ use muster_apimachinery::{Column, ResourceInfo, Verb};
 use serde_json::Value;
 
 use super::Version;
-use crate::resource::{Definition, Source};
+use crate::resource::Definition;
 use crate::schema::{Field, Type, used};
+use crate::source::Source;
 
 pub(crate) struct Workload;
 

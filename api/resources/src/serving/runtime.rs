@@ -79,7 +79,7 @@ impl Definition for ServingRuntime {
         check_pod(&spec, findings);
     }
 
-    fn shipped(&self) -> Vec<Value> {
+    fn shipped(&self, _: &[&dyn Definition]) -> Vec<Value> {
         match self {
             Self::Namespaced => Vec::new(),
             Self::Cluster => STOCK_RUNTIMES.clone(),

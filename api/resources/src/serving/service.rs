@@ -10,7 +10,7 @@ use super::spec::{FRAMEWORKS, Service, to_model_form};
 use super::{
     INFO, READY, ROLLOUTS_FIELD, SERVER_CONTAINER, URL, ready_condition, schema, validation,
 };
-use crate::admit::AdmitContext;
+use crate::admission::{AdmitContext, AdmitJob};
 use crate::object::ObjectView;
 use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
@@ -63,7 +63,13 @@ impl Definition for InferenceService {
         check_route_name(name)
     }
 
-    fn check_in(&self, service: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
+    fn check_in(
+        &self,
+        service: &JsonCursor<'_>,
+        context: &AdmitContext,
+        _: AdmitJob,
+        findings: &mut Findings,
+    ) {
         validation::check(service, &context.serving_runtimes, findings);
     }
 

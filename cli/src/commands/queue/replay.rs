@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use muster_kinds::queues::{CONFIG_RESOURCES, config_of};
-use muster_kinds::{AdmitContext, Resource, parse_documents};
+use muster_kinds::queues::CONFIG_RESOURCES;
+use muster_kinds::{AdmitContext, Resource, config_of, parse_documents};
 use muster_model::queues::SchedulerConfig;
 use muster_model::{ErrorCode, Millis, Namespace};
 use muster_scheduler::replay::{

@@ -3,16 +3,20 @@
 use muster_model::FieldPath;
 use serde_json::Value;
 
-use crate::admit::{AdmitContext, Rejection};
+use crate::admission::{AdmitContext, AdmitJob};
 use crate::experiments::{collector_job, filter};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
 
 const KINDS: [&str; 6] =
     ["StdOut", "File", "TensorFlowEvent", "PrometheusMetric", "Push", "Custom"];
 
-pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
+pub(super) fn check(
+    spec: &JsonCursor<'_>,
+    context: &AdmitContext,
+    admit_job: AdmitJob,
+    findings: &mut Findings,
+) {
     let source = spec.field("source");
     let collector = spec.field("collector");
     let file = source.field("fileSystemPath");
@@ -72,7 +76,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mu
                 findings
                     .required(custom.path(), "describe the container that collects the metrics");
             }
-            check_container(&custom, context, findings);
+            check_container(&custom, context, admit_job, findings);
             if file.is_set() && !is_absolute {
                 findings.invalid(path.path(), path.text(), "must be absolute");
             }
@@ -124,13 +128,17 @@ fn warn_of_unused(spec: &JsonCursor<'_>, findings: &mut Findings) {
 }
 
 /// Validates a `customCollector` as the container of a job.
-fn check_container(custom: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
+fn check_container(
+    custom: &JsonCursor<'_>,
+    context: &AdmitContext,
+    admit_job: AdmitJob,
+    findings: &mut Findings,
+) {
     let Some(job) = custom.value().map(collector_job) else { return };
-    let Ok(resource) = Resource::of_manifest(&job) else { return };
-    let found = match resource.admit(&job, context) {
-        Ok(admission) => Findings::of(Vec::new(), admission.warnings().to_vec()),
-        Err(Rejection::Invalid { errors, .. }) => Findings::of(errors, Vec::new()),
-        Err(_) => return,
+    let found = match admit_job(&job, context) {
+        Some(Ok(job)) => Findings::of(Vec::new(), job.warnings),
+        Some(Err(errors)) => Findings::of(errors, Vec::new()),
+        None => return,
     };
     findings.absorb(found, |path: FieldPath| {
         let path = path.to_string();

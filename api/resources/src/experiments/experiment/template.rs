@@ -6,15 +6,20 @@ use muster_apimachinery::ResourceInfo;
 use muster_model::FieldPath;
 use serde_json::Value;
 
-use crate::admit::{Admission, AdmitContext, Admitted, Rejection};
+use crate::admission::{AdmitContext, AdmitJob, Admitted};
 use crate::experiments::{
     Assignment, METADATA_REFERENCES, TemplateText, TrialName, TrialParameter, is_metadata_reference,
 };
+use crate::jobs::kinds::JOB_KINDS;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::registry::Resource;
 
-pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
+pub(super) fn check(
+    experiment: &JsonCursor<'_>,
+    context: &AdmitContext,
+    admit_job: AdmitJob,
+    findings: &mut Findings,
+) {
     let spec = experiment.field("spec");
     let template = spec.field("trialTemplate");
     if !template.is_set() {
@@ -70,7 +75,7 @@ pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, finding
     let text = job.value().map(TemplateText::Inline);
     let parameters = trial_parameters(&spec, text, findings);
     if let Some(job) = job.value() {
-        check_job(experiment, job, &parameters, context, findings);
+        check_job(experiment, job, &parameters, context, admit_job, findings);
     }
 }
 
@@ -180,6 +185,7 @@ fn check_job(
     template: &Value,
     parameters: &[TrialParameter],
     context: &AdmitContext,
+    admit_job: AdmitJob,
     findings: &mut Findings,
 ) {
     let spec = experiment.field("spec");
@@ -206,21 +212,17 @@ fn check_job(
         Err(error) => return findings.invalid(&path, Value::Null, error.to_string()),
     };
 
-    let resource = match Resource::of_manifest(&job) {
-        Ok(resource) if resource.is_job() => resource,
-        _ => {
-            let jobs = Resource::all().filter(|resource| resource.is_job());
-            let kinds: BTreeSet<String> = jobs.map(|resource| kind_name(resource.info())).collect();
-            let kinds: Vec<String> = kinds.into_iter().collect();
-            let advice =
-                format!("a trial has to be a job of one of these kinds: {}", kinds.join(", "));
-            return findings.invalid(&path.field("kind"), template["kind"].clone(), advice);
-        }
+    let Some(admission) = admit_job(&job, context) else {
+        let kinds: BTreeSet<String> =
+            JOB_KINDS.iter().map(|kind| kind_name(&kind.info())).collect();
+        let kinds: Vec<String> = kinds.into_iter().collect();
+        let advice = format!("a trial has to be a job of one of these kinds: {}", kinds.join(", "));
+        return findings.invalid(&path.field("kind"), template["kind"].clone(), advice);
     };
 
     let rebase = |found: FieldPath| found.within(&path);
-    match resource.admit(&job, context) {
-        Ok(Admission::Job(job)) => {
+    match admission {
+        Ok(job) => {
             let containers = || job.gang.roles.iter().flat_map(|role| &role.pod.containers);
             let primary = spec.field("trialTemplate").field("primaryContainerName");
             if let Some(name) = primary.nonempty()
@@ -239,11 +241,7 @@ fn check_job(
             check_primary(&spec, &job, findings);
             findings.absorb(Findings::of(Vec::new(), job.warnings), rebase);
         }
-        Ok(Admission::Object(_)) => {}
-        Err(Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. }) => {
-            findings.absorb(Findings::of(errors, Vec::new()), rebase);
-        }
-        Err(Rejection::Kind(unknown)) => findings.invalid(&path, Value::Null, unknown.to_string()),
+        Err(errors) => findings.absorb(Findings::of(errors, Vec::new()), rebase),
     }
 }
 

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::{LAUNCHER, WORKER};
-use crate::jobs::kind::{Job, KindInfo};
+use crate::jobs::kind::Job;
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::replica::{Replica, set_label};
 use crate::jobs::roles::ReplicaSpec;
 

@@ -19,12 +19,13 @@ use muster_model::{
 use serde_json::{Map, Value, json};
 
 use crate::jobs::injection::Injection;
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::plain::defaults;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
-use crate::jobs::status::{JobView, condition_status, insert_conditions, insert_times};
+use crate::jobs::status::{JobView, RoleCounts, condition_status, insert_conditions, insert_times};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::rfc3339::rfc3339;
@@ -308,7 +309,7 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
 
     let mut status = Map::new();
     insert_conditions(&mut status, job, condition);
-    let sum = |count: fn(&crate::RoleCounts) -> u32| job.roles.iter().map(count).sum::<u32>();
+    let sum = |count: fn(&RoleCounts) -> u32| job.roles.iter().map(count).sum::<u32>();
     for (name, count) in [
         ("active", sum(|role| role.pending + role.active)),
         ("ready", sum(|role| role.active)),

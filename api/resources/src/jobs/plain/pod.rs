@@ -18,7 +18,8 @@ use muster_model::{
 use serde_json::{Map, Value, json};
 
 use crate::jobs::injection::Injection;
-use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kind_info::KindInfo;
 use crate::jobs::plain::defaults;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
@@ -27,8 +28,8 @@ use crate::jobs::status::{JobView, insert_times};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
-use crate::resource::Source;
 use crate::schema::{Object, core::BARE_POD};
+use crate::source::Source;
 
 pub(crate) struct BarePod;
 

@@ -1,7 +1,8 @@
 use muster_model::{Condition, Rank, RoleIndex};
 
 use super::*;
-use crate::jobs::replica::replica_labels;
+use crate::jobs::kinds::replica_labels;
+use crate::show;
 use crate::testing::{admitted, job, with, workers};
 
 fn condition(kind: ConditionType, holds: bool, at: u64) -> Condition {

@@ -3,7 +3,7 @@ use serde_json::json;
 
 use super::*;
 use crate::testing::{admit, admitted, context, errors, job, warnings, with, yaml};
-use crate::{Admission, AdmitContext};
+use crate::{Admission, AdmitContext, Resource};
 
 const WORKER: &str = "spec.pytorchReplicaSpecs.Worker.template.metadata";
 const MASTER: &str = "spec.pytorchReplicaSpecs.Master.template.metadata";

@@ -1,9 +1,9 @@
 //! The fields that a field selector may name.
 
 use crate::registry::Resource;
-use crate::resource::Source;
 use crate::schema::Type;
 use crate::schema::core::METADATA;
+use crate::source::Source;
 
 /// `successful` is the name that Kubernetes' selectors have for `succeeded`.
 const JOB_STATUS: &[&str] = &[

@@ -3,27 +3,19 @@
 //! The kinds validate and expand it as for a Muster cluster. Pod templates are left to the API
 //! server, and are returned whole.
 
-use muster_model::{GangSpec, Namespace};
+use muster_model::Namespace;
 use serde_json::Value;
 
-use crate::admit::{self, AdmitContext, Admitted, Rejection};
+use crate::admission::{AdmitContext, Admitted};
+use crate::admit::{self, Rejection};
 use crate::jobs::kind::Job;
 use crate::jobs::trainjob::Runtimes;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::parse::unknown_kind::UnknownKind;
+use crate::platform::Platform;
 use crate::registry::Resource;
-
-/// Where the replicas of a job run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Platform {
-    #[default]
-    Muster,
-    Kubernetes {
-        /// Whether the pods have Muster's sidecar, which can hold a rendezvous store.
-        has_sidecar: bool,
-    },
-}
+use crate::registry::scheduling::dependency_kind;
+use crate::registry::unknown_kind::UnknownKind;
 
 /// An accepted job of a Kubernetes cluster.
 #[derive(Debug, Clone, PartialEq)]
@@ -69,19 +61,10 @@ impl Resource {
             group: root.field("spec").field("scheduling"),
             runtimes: &context.runtimes,
             pod_defaults: &context.pod_defaults,
+            dependency_kind,
         };
 
         let templates = kind.pod_templates(&job, &admitted.gang);
         Ok(KubernetesJob { admitted, templates })
     }
-}
-
-/// Returns the templates of a kind that has a map of replica specs.
-pub(crate) fn replica_templates(job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
-    let template = |role: &str| {
-        let (_, specs) = job.spec.entries().find(|(name, _)| name.ends_with("ReplicaSpecs"))?;
-        let (_, spec) = specs.entries().find(|(name, _)| name.eq_ignore_ascii_case(role))?;
-        spec.field("template").value().cloned()
-    };
-    gang.roles.iter().map(|role| template(&role.name.0).unwrap_or_default()).collect()
 }
