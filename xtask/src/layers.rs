@@ -23,6 +23,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "flate2",
     "form_urlencoded",
     "gjson",
+    "hex",
     "imbl",
     "jiff",
     "json-patch",
@@ -79,7 +80,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
 /// The only external crates that muster-shim may depend on. It starts once per replica, and must
 /// stay small.
 const SHIM_DEPENDENCIES: &[&str] =
-    &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "sha2", "thiserror"];
+    &["hex", "jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "sha2", "thiserror"];
 
 /// The clippy configuration that bans clocks, files and hash table order. Every pure crate has
 /// a copy.

@@ -82,5 +82,5 @@ pub(crate) fn fingerprint(
         }
     }
 
-    digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest.finalize())
 }

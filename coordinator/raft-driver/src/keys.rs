@@ -4,7 +4,7 @@
 //! file cannot stand in for another key, and copying a key back never overwrites a newer one.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -60,7 +60,7 @@ impl Key {
     }
 
     pub fn id(&self) -> KeyId {
-        KeyId(to_hex(&self.derive("id").as_ref()[..ID_BYTES]))
+        KeyId(hex::encode(&self.derive("id").as_ref()[..ID_BYTES]))
     }
 
     fn derive(&self, purpose: &str) -> hmac::Tag {
@@ -86,9 +86,7 @@ impl Key {
 
     fn parse(text: &str) -> Option<Self> {
         let digits = text.trim_start_matches('\u{feff}').trim();
-        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-        let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
-        Self::from_bytes(&bytes?)
+        Self::from_bytes(&hex::decode(digits).ok()?)
     }
 }
 
@@ -96,14 +94,6 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({})", self.id())
     }
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 /// A set of keys.
@@ -200,7 +190,7 @@ impl KeyDirectory {
         }
 
         let path = self.path(&key.id());
-        let text = to_hex(&key.0) + "\n";
+        let text = hex::encode(key.0) + "\n";
         write_atomic_private(&path, text.as_bytes(), Durability::Synced).map_err(file_error(&path))
     }
 
@@ -280,7 +270,7 @@ mod tests {
         assert_eq!(key.id().0, "cb21e63c76f27b10");
         let encrypted = keyring_of(&key).encrypt(&key.id(), b"context", b"hunter2").unwrap();
         assert_eq!(
-            to_hex(&encrypted),
+            hex::encode(&encrypted),
             "00055f328df34c5a80925792d830eb189bc9f81c05205ea77c70d28c4f0fc159989c33"
         );
     }
@@ -295,13 +285,13 @@ mod tests {
         let key = Key::generate();
         directory.store(&key).unwrap();
         let path = directory.path(&key.id());
-        let edited = format!("\u{feff}{}\r\n", to_hex(&key.0).to_uppercase());
+        let edited = format!("\u{feff}{}\r\n", hex::encode(key.0).to_uppercase());
         fs::write(&path, edited).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         assert_eq!(directory.load().0, keyring_of(&key));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 
-        for damaged in ["", "é", "abc", &to_hex(&Key::generate().0), &"€".repeat(30)] {
+        for damaged in ["", "é", "abc", &hex::encode(Key::generate().0), &"€".repeat(30)] {
             fs::write(&path, damaged).unwrap();
             let (keys, problems) = directory.load();
             assert_eq!(keys, Keyring::default());

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_model::copies::Committed;
 use muster_model::{CheckpointId, Shards};
-use ring::digest::{Context, Digest, SHA256, digest};
+use ring::digest::{Context, SHA256, digest};
 use serde::Deserialize;
 
 use crate::error::{Damage, Error, Result};
@@ -112,10 +112,6 @@ pub(crate) async fn copy_missing(
     Ok(total)
 }
 
-pub(crate) fn sha256_hex(digest: &Digest) -> String {
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
-}
-
 fn manifest_path(checkpoint: CheckpointId, index: u32) -> String {
     format!("{checkpoint}/.muster/{index}.json")
 }
@@ -200,7 +196,7 @@ impl FileEntry {
                 hash.update(&chunk);
                 return Ok(Some((chunk, (chunks, hash))));
             }
-            if sha256_hex(&hash.finish()) == self.sha256 {
+            if hex::encode(hash.finish()) == self.sha256 {
                 return Ok(None);
             }
             Err(Error::from(Damage::ChecksumMismatch { name: self.name.clone() }))

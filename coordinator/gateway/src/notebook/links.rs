@@ -1,6 +1,5 @@
 //! Who may open a notebook, and the signed codes and cookies with which a browser does.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -47,7 +46,7 @@ impl Notebook {
     /// Returns the first label of the notebook's own host names.
     pub(super) fn label(&self) -> String {
         let hash = digest::digest(&digest::SHA256, self.uid.0.as_bytes());
-        format!("{LABEL_PREFIX}{}", hex(&hash.as_ref()[..LABEL_BYTES]))
+        format!("{LABEL_PREFIX}{}", hex::encode(&hash.as_ref()[..LABEL_BYTES]))
     }
 
     /// Returns the notebook's host name that browsers resolve to loopback.
@@ -82,20 +81,9 @@ pub(super) fn audit_object(address: Address<'_>) {
 
 /// Returns whether a host name has the form of a notebook's own, in any domain.
 pub fn is_notebook_host(host: &str) -> bool {
-    let hash = host.strip_prefix(LABEL_PREFIX).and_then(|rest| unhex(rest.split_once('.')?.0));
+    let hash =
+        host.strip_prefix(LABEL_PREFIX).and_then(|rest| hex::decode(rest.split_once('.')?.0).ok());
     hash.is_some_and(|hash| hash.len() == LABEL_BYTES)
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
 }
 
 pub(super) fn missing(address: Address<'_>) -> Refusal {
@@ -236,7 +224,7 @@ impl NotebookLinks {
     ) -> String {
         let claim = format!("{}.{}", now.plus(lifetime).0, Uuid::new_v4().simple());
         let signature = hmac::sign(&self.key, message(&claim, lifetime, notebook, user).as_bytes());
-        format!("{claim}.{}", hex(signature.as_ref()))
+        format!("{claim}.{}", hex::encode(signature.as_ref()))
     }
 
     /// Returns the signed part of a code or a session that is valid.
@@ -250,7 +238,7 @@ impl NotebookLinks {
     ) -> Option<&'t str> {
         let (claim, signature) = text.rsplit_once('.')?;
         let message = message(claim, lifetime, notebook, user);
-        hmac::verify(&self.key, message.as_bytes(), &unhex(signature)?).ok()?;
+        hmac::verify(&self.key, message.as_bytes(), &hex::decode(signature).ok()?).ok()?;
         is_current(claim, now).then_some(claim)
     }
 }

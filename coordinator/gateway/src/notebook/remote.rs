@@ -15,8 +15,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tonic::Status;
 
 use super::links::{
-    CODE_PARAMETER, Notebook, NotebookLinks, SESSION_LIFETIME, audit_object, authorize, hex,
-    open_command, status_of, unhex,
+    CODE_PARAMETER, Notebook, NotebookLinks, SESSION_LIFETIME, audit_object, authorize,
+    open_command, status_of,
 };
 use super::{Admission, Credentials, cookies, host_of, redirect, split_path, wants_page};
 use crate::address::Address;
@@ -82,13 +82,13 @@ fn holder(session: &TokenId) -> String {
 }
 
 fn with_session(session: &TokenId, signed: &str) -> String {
-    format!("{}.{signed}", hex(session.0.as_bytes()))
+    format!("{}.{signed}", hex::encode(session.0.as_bytes()))
 }
 
 /// Reverses [`with_session`].
 fn split_session(text: &str) -> Option<(TokenId, &str)> {
     let (session, signed) = text.split_once('.')?;
-    Some((TokenId(String::from_utf8(unhex(session)?).ok()?), signed))
+    Some((TokenId(String::from_utf8(hex::decode(session).ok()?).ok()?), signed))
 }
 
 /// Identifies a browser by its code or cookie, or sends it to the page.

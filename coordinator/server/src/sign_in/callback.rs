@@ -106,7 +106,7 @@ impl SignInApi {
 /// Sends the browser to the command. Only the port comes from the client, so this cannot lead to
 /// another site. The challenge shows the command that the request belongs to its sign-in.
 fn redirect(command: CommandLine, port: NonZeroU16, name: &str, value: &str) -> HttpResponse {
-    let path: String = command.challenge.0.iter().map(|byte| format!("{byte:02x}")).collect();
+    let path = hex::encode(command.challenge.0);
     let query = form_urlencoded::Serializer::new(String::new()).append_pair(name, value).finish();
     let location = format!("http://127.0.0.1:{port}/{path}?{query}");
 

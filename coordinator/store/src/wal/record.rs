@@ -175,8 +175,7 @@ mod tests {
                       01070000000000000008000000000000000902000000010000006461\
                       63";
 
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, golden);
+        assert_eq!(hex::encode(&bytes), golden);
         let records = [
             Record::Checkpoint(at, state),
             Record::Reset(at),

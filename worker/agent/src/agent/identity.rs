@@ -12,10 +12,9 @@ use std::sync::Arc;
 use muster_agent_core::FencingPromise;
 use muster_disk::{Durability, write_reserved};
 use muster_model::Millis;
+use muster_shim::machine::random;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-const ID_BYTES: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct IdentityFile {
@@ -106,7 +105,7 @@ impl Identity {
         let known_cluster = Arc::new(Mutex::new(known));
         let mut identity = Self { path, stored, is_dirty: false, known_cluster };
         if identity.stored.agent.is_empty() {
-            identity.stored.agent = generate_id()?;
+            identity.stored.agent = random::hexadecimal()?;
             identity.store()?;
         }
         Ok(identity)
@@ -206,7 +205,7 @@ impl Identity {
         if let Some(key) = &self.stored.watch_key {
             return Ok(key.clone());
         }
-        let key = self.stored.watch_key.insert(generate_id()?).clone();
+        let key = self.stored.watch_key.insert(random::hexadecimal()?).clone();
         self.store().map(|()| key)
     }
 
@@ -226,13 +225,6 @@ fn damaged_error(path: &Path, error: &serde_json::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Generates a random hexadecimal id.
-fn generate_id() -> io::Result<String> {
-    let mut bytes = [0; ID_BYTES];
-    io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut bytes)?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,7 +234,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut identity = Identity::load(folder.path()).unwrap();
         assert_eq!(identity.known_cluster().lock().uid, "");
-        assert_eq!(identity.agent().len(), 2 * ID_BYTES);
+        assert_eq!(identity.agent().len(), 32);
         identity.set_cluster("c-1").unwrap();
         assert_eq!(Identity::load(folder.path()).unwrap().known_cluster().lock().uid, "c-1");
         assert_eq!(Identity::load(folder.path()).unwrap().agent(), identity.agent());

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::error::WireError;
-use crate::shard::{copy_missing, sha256_hex};
+use crate::shard::copy_missing;
 use crate::store::Chunks;
 
 const ID: CheckpointId = CheckpointId::new(Generation(1), TrainingStep(5));
@@ -37,7 +37,7 @@ impl FakeSource {
     fn with_shard(self, index: u32, name: &str, content: &str) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
         let manifest =
-            json!([{"name": name, "size": content.len(), "sha256": sha256_hex(&digest)}]);
+            json!([{"name": name, "size": content.len(), "sha256": hex::encode(digest)}]);
         self.with_file(&format!(".muster/{index}.json"), &manifest.to_string())
             .with_file(name, content)
     }

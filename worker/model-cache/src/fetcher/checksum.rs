@@ -36,9 +36,7 @@ impl<'a> Verifier<'a> {
 
     pub(super) fn matches(self) -> bool {
         let Some((context, expected)) = self.0 else { return true };
-        let digits: Vec<String> =
-            context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        digits.concat() == expected
+        hex::encode(context.finish()) == expected
     }
 }
 
