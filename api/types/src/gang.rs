@@ -15,6 +15,14 @@ use crate::scheduling::SchedulingPolicy;
 use crate::steps::Steps;
 use crate::template::{EnvTemplate, FileTemplate, Template};
 
+/// The file of a RayJob's replicas that their shims replace with the program that starts Ray.
+pub const RAY_LAUNCHER_PATH: &str = "/etc/muster-ray/launch.py";
+
+/// The variable of a JAXJob that names its coordinator.
+pub const COORDINATOR_VARIABLE: &str = "COORDINATOR_ADDRESS";
+/// The same for a TrainJob with a JAX runtime.
+pub const JAX_COORDINATOR_VARIABLE: &str = "JAX_COORDINATOR_ADDRESS";
+
 /// A replica type's name in its canonical case, such as `Master`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -88,6 +96,20 @@ impl RoleSpec {
     /// Whether the role's only replica has the name and the uid of its job, as a bare `Pod` has.
     pub fn has_job_identity(&self) -> bool {
         self.naming == Naming::Job
+    }
+
+    /// Whether the role has a placeholder for a launcher, which its node supplies.
+    pub fn needs_node_launcher(&self) -> bool {
+        self.files.iter().any(|file| file.path == RAY_LAUNCHER_PATH)
+    }
+
+    /// Whether its processes tell their peers the address of the machine's name, as JAX on CPUs
+    /// does, which has no setting for its interface. This follows from the injected variables, so
+    /// that it also holds for the gangs that earlier versions stored.
+    pub fn advertises_host_name(&self) -> bool {
+        let names = [COORDINATOR_VARIABLE, JAX_COORDINATOR_VARIABLE];
+        let mut injected = self.env.iter().chain(&self.main_env);
+        injected.any(|variable| names.contains(&variable.name.as_str())) && !self.uses_gpus()
     }
 
     /// All templates of the role.
@@ -210,6 +232,16 @@ impl GangSpec {
     /// beside it.
     pub fn is_own_replica(&self) -> bool {
         self.roles.iter().any(RoleSpec::has_job_identity)
+    }
+
+    /// Whether the nodes supply the launcher of one of its roles.
+    pub fn needs_node_launcher(&self) -> bool {
+        self.roles.iter().any(RoleSpec::needs_node_launcher)
+    }
+
+    /// Whether its replicas authenticate to its store, or to each other's launchers.
+    pub fn needs_key(&self) -> bool {
+        self.rendezvous == Rendezvous::TorchStore || self.needs_node_launcher()
     }
 
     /// Returns how many slots the gang needs after `succeeded` of its replicas have succeeded.

@@ -20,9 +20,6 @@ use crate::time::{Millis, Timestamp};
 /// node for this long. Shims of all versions rely on it, so it must never become shorter.
 pub const SILENCE_TIMEOUT: Millis = Millis(11_000);
 
-/// The file of a RayJob's replicas that their shims replace with the program that starts Ray.
-pub const RAY_LAUNCHER_PATH: &str = "/etc/muster-ray/launch.py";
-
 /// The agent on another node of the gang that tells the leader when a replica's machine is silent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watcher {

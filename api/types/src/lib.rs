@@ -112,7 +112,8 @@ pub use event::{Event, EventReason, Severity};
 pub use exit::{Cause, Exit, ExitStatus, StartFailure};
 pub use field_error::{FieldError, FieldPath, Problem};
 pub use gang::{
-    GangSpec, Naming, Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
+    COORDINATOR_VARIABLE, GangSpec, JAX_COORDINATOR_VARIABLE, Naming, RAY_LAUNCHER_PATH,
+    Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
 };
 pub use gpu_model::{has_gpu_model, names_gpu_model, selects_gpu_product};
 pub use ids::{
@@ -121,8 +122,7 @@ pub use ids::{
 };
 pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, is_label_value};
 pub use launch::{
-    GenerationContext, LaunchSpec, RAY_LAUNCHER_PATH, SILENCE_TIMEOUT, StoreAccess, WatchAddress,
-    Watcher,
+    GenerationContext, LaunchSpec, SILENCE_TIMEOUT, StoreAccess, WatchAddress, Watcher,
 };
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use merge::{MergeCheckpoints, MergeOrder, MergePeer, MergeTask};

@@ -176,11 +176,6 @@ pub struct JobKind(pub String);
 impl JobKind {
     /// The kind of the jobs that run a Ray cluster.
     pub const RAY: &str = "RayJob";
-
-    /// Whether this is [`Self::RAY`].
-    pub fn is_ray(&self) -> bool {
-        self.0 == Self::RAY
-    }
 }
 
 impl fmt::Display for JobKind {

@@ -171,7 +171,7 @@ pub fn order_for_agent(
         (&mut replica_order.order, state.job(replica_order.id.job))
     {
         spec.role.pod.labels = replica_labels(&job.key, &job.gang, replica_order.id.rank);
-        if job.gang.rendezvous == muster_model::Rendezvous::TorchStore || job.key.kind.is_ray() {
+        if job.gang.needs_key() {
             spec.store_access.key = Some(store_keys.key_of(&job.uid));
         }
     }

@@ -79,9 +79,9 @@ impl State {
         let objects = references.map(|found| found.source.key(&job.key.namespace));
         // The scheduler sets a nomination aside while one of its nodes is unusable. Any of a job's
         // trainings may have checkpoints on the nodes' own disks. A step before the training
-        // creates its claims on the nodes that suit the training. A RayJob avoids old agents.
+        // creates its claims on the nodes that suit the training. Old agents supply no launcher.
         let depends_on_nodes = gang.is_under_repair()
-            || job.key.kind.is_ray()
+            || job.gang.needs_node_launcher()
             || !gang.downloads.prepared_nodes.is_empty()
             || gang.nomination.is_some()
             || self.tables().trainings.get(&id).is_some()

@@ -97,7 +97,7 @@ pub(super) fn write(
     let root = root(launch, work, are_mounted);
     let process = ProcessContext { opened: Some(opened), local_rank: 0 };
     for file in &launch.spec.role.files {
-        let text = match crate::ray::launcher_at(launch, &file.path) {
+        let text = match crate::ray::launcher_at(&file.path) {
             Some(launcher) => launcher.to_owned(),
             None => launch::fill(&file.content, &inputs(launch, main, process, &root)),
         };

@@ -153,13 +153,9 @@ fn with_only_address(entries: &str, name: &str, address: IpAddr) -> String {
     text
 }
 
-/// Whether ranks on other nodes connect to the address of this machine's name. JAX on CPUs has no
-/// setting for its interface.
+/// Whether ranks on other nodes connect to the address of this machine's name.
 fn advertises_host_name(launch: &Launch) -> bool {
-    let role = &launch.spec.role;
-    let mut injected = role.env.iter().chain(&role.main_env);
-    let is_jax = injected.any(|variable| variable.name.ends_with("COORDINATOR_ADDRESS"));
-    is_jax && !role.uses_gpus() && launch.spec.gang_size > 1 && !launch.spec.only_node
+    launch.spec.role.advertises_host_name() && launch.spec.gang_size > 1 && !launch.spec.only_node
 }
 
 fn machine_name() -> Option<String> {

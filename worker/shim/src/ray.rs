@@ -1,4 +1,4 @@
-//! What the shim adds to the replicas of a RayJob: the launcher, and the token of their cluster.
+//! What the shim adds to a role that asks for Ray's launcher: that, and the token of its cluster.
 
 use muster_model::{GenerationContext, RAY_LAUNCHER_PATH};
 
@@ -9,8 +9,8 @@ const LAUNCHER: &str = include_str!("../../../python/muster_ray/launch.py");
 const TOKEN_VARIABLE: &str = "RAY_AUTH_TOKEN";
 
 /// Returns the launcher if it belongs at this path. The job itself stores only a placeholder.
-pub(super) fn launcher_at(launch: &Launch, path: &str) -> Option<&'static str> {
-    (launch.spec.job.kind.is_ray() && path == RAY_LAUNCHER_PATH).then_some(LAUNCHER)
+pub(super) fn launcher_at(path: &str) -> Option<&'static str> {
+    (path == RAY_LAUNCHER_PATH).then_some(LAUNCHER)
 }
 
 /// Sets the token that the Ray nodes of a generation require of each other and of their clients.
@@ -19,12 +19,11 @@ pub(super) fn add_token(
     opened: Option<&GenerationContext>,
     environment: &mut Vec<(String, String)>,
 ) {
-    if !launch.spec.job.kind.is_ray() {
+    if !launch.spec.role.needs_node_launcher() {
         return;
     }
     environment.retain(|(name, _)| name != TOKEN_VARIABLE);
     if let Some(key) = opened.and_then(|context| generation_key(launch, context)) {
-        let digits: Vec<String> = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        environment.push((TOKEN_VARIABLE.to_owned(), digits.concat()));
+        environment.push((TOKEN_VARIABLE.to_owned(), hex::encode(key)));
     }
 }

@@ -8,7 +8,7 @@
 mod tests;
 
 use muster_model::{
-    GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template,
+    COORDINATOR_VARIABLE, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template,
     Variable,
 };
 
@@ -70,7 +70,7 @@ impl Kind for JaxJob {
         injection
             .set("PYTHONUNBUFFERED", text(1))
             // Programs append `:port`, so an IPv6 address needs brackets.
-            .set("COORDINATOR_ADDRESS", Template::hole(Variable::LeaderHost))
+            .set(COORDINATOR_VARIABLE, Template::hole(Variable::LeaderHost))
             .set("COORDINATOR_PORT", Template::hole(Variable::FreePort))
             .set("NUM_PROCESSES", text(roles::total(&replica_specs)))
             .set("PROCESS_ID", Template::hole(Variable::Rank));

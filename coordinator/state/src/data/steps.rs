@@ -137,10 +137,10 @@ impl State {
     }
 
     /// Keeps a job away from agents older than 0.4 if they cannot run it: they would start steps
-    /// without the files that these pass on, and they have no launcher for Ray.
+    /// without the files that these pass on, and they supply no launcher.
     pub(crate) fn exclude_old_agents(&self, job: &Job, rules: &mut NodeRules) {
         let has_steps_with_files = job.gang.steps.is_some() && passes_files(&job.gang);
-        if !has_steps_with_files && !job.key.kind.is_ray() {
+        if !has_steps_with_files && !job.gang.needs_node_launcher() {
             return;
         }
         for (_, node) in self.tables().nodes.iter().filter(|(_, node)| !node.manages_data()) {

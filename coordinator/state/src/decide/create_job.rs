@@ -143,7 +143,7 @@ fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
     if needs_steps(&create.gang) {
         draft.require(Feature::JobSteps)?;
     }
-    if create.key.kind.is_ray() {
+    if create.gang.needs_node_launcher() {
         draft.require(Feature::RayJobs)?;
     }
     if create.gang.is_service() {

@@ -1,6 +1,9 @@
 //! What users are told while members of different versions run side by side.
 
-use muster_model::{ExitStatus, JobKind, NameRule, ObjectKey, Rank, ReplicaId, StartFailure, Uid};
+use muster_model::{
+    ExitStatus, FileTemplate, NameRule, ObjectKey, RAY_LAUNCHER_PATH, Rank, ReplicaId,
+    StartFailure, Template, Uid,
+};
 use muster_state::{AddMember, Apply, Body, Level, NodeTopology, PutObject, Reported, ViewInput};
 
 use crate::claims::register;
@@ -159,7 +162,11 @@ fn a_ray_job_needs_members_and_agents_of_0_4() {
 
     let Body::Apply(mut manifests) = world.create("ray", &Shape::ddp(0)) else { unreachable!() };
     let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
-    create.key.kind = JobKind(JobKind::RAY.to_owned());
+    create.gang.roles[0].files.push(FileTemplate {
+        path: RAY_LAUNCHER_PATH.to_owned(),
+        mode: 0o444,
+        content: Template::text(String::new()),
+    });
     let key = create.key.clone();
     assert!(world.command(Body::Apply(manifests.clone())).into_result().is_err());
     announce(&mut world, "0.4.0").unwrap();

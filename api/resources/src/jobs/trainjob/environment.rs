@@ -1,7 +1,9 @@
 //! The variables and files that a runtime's ML policy injects (`pkg/runtime/framework/plugins` of
 //! the trainer).
 
-use muster_model::{Part, PeerPart, ResourceName, RoleIndex, Template, Variable};
+use muster_model::{
+    JAX_COORDINATOR_VARIABLE, Part, PeerPart, ResourceName, RoleIndex, Template, Variable,
+};
 use serde_json::Value;
 
 use super::blueprint::{Blueprint, LAUNCHER, NODE, Policy, Step};
@@ -168,7 +170,7 @@ pub(super) fn for_trainer(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Inje
             injection
                 .set_in_main("JAX_NUM_PROCESSES", text(sizes.nodes))
                 .set_in_main("JAX_PROCESS_ID", hole(Variable::RoleIndex))
-                .set_in_main("JAX_COORDINATOR_ADDRESS", leader_endpoint());
+                .set_in_main(JAX_COORDINATOR_VARIABLE, leader_endpoint());
         }
         Policy::XgBoost => {
             injection
