@@ -2,16 +2,15 @@
 //! user and root may connect.
 
 use std::io::{self, Read as _, Write as _};
+use std::mem::discriminant;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use muster_model::curves::CurveReport;
+use muster_model::TrainingReport;
 use muster_model::run_record::Software;
-use muster_model::{Metric, Progress, StepOutputs, TrainingReport};
 
 use crate::log_error;
 use crate::protocol::{self, MAX_LINE_BYTES, Order, Report, Stage};
-use crate::standby::{Forecast, Readiness};
 
 /// Leaves room for the current agent and for the agent that replaces it.
 const MAX_CONNECTIONS: usize = 4;
@@ -24,15 +23,8 @@ pub(super) struct Control {
     listener: UnixListener,
     connections: Vec<Connection>,
     stage: Stage,
-    serving: Option<bool>,
-    progress: Option<Progress>,
-    metrics: Vec<Metric>,
-    curves: Option<CurveReport>,
-    software: Option<Box<Software>>,
-    outputs: Option<StepOutputs>,
-    training: Option<Box<TrainingReport>>,
-    forecast: Option<Box<Forecast>>,
-    readiness: Option<Readiness>,
+    /// The latest report of each other kind, oldest first, for an agent that connects later.
+    latest: Vec<Report>,
     /// Notices that no agent has received.
     unsent: Vec<String>,
 }
@@ -50,15 +42,7 @@ impl Control {
             listener,
             connections: Vec::new(),
             stage: Stage::Preparing { step: "starting".into() },
-            serving: None,
-            progress: None,
-            metrics: Vec::new(),
-            curves: None,
-            software: None,
-            outputs: None,
-            training: None,
-            forecast: None,
-            readiness: None,
+            latest: Vec::new(),
             unsent: Vec::new(),
         })
     }
@@ -71,74 +55,42 @@ impl Control {
 
     /// Reports the replica's lifecycle stage.
     pub(super) fn stage(&mut self, stage: Stage) {
+        if stage == Stage::Running && self.stage != Stage::Running {
+            // The readiness of a standby was about this start, and says nothing about the next.
+            self.latest.retain(|report| !matches!(report, Report::Readiness(_)));
+        }
         self.stage = stage.clone();
         self.send(&Report::Stage(stage));
     }
 
-    /// Reports whether the readiness probes succeed.
-    pub(super) fn serving(&mut self, serving: bool) {
-        self.serving = Some(serving);
-        self.send(&Report::Serving(serving));
+    /// Sends a report that replaces the previous one of its kind.
+    pub(super) fn report(&mut self, report: Report) {
+        self.send(&report);
+        self.latest.retain(|earlier| discriminant(earlier) != discriminant(&report));
+        self.latest.push(report);
     }
 
-    /// Reports the program's progress.
-    pub(super) fn progress(&mut self, progress: Progress) {
-        self.progress = Some(progress.clone());
-        self.send(&Report::Progress(progress));
-    }
-
-    /// Reports the program's metrics.
-    pub(super) fn metrics(&mut self, metrics: Vec<Metric>) {
-        self.metrics.clone_from(&metrics);
-        self.send(&Report::Metrics(metrics));
-    }
-
-    /// Reports the summary of the program's curves, if it has changed.
-    pub(super) fn curves(&mut self, curves: CurveReport) {
-        if self.curves.as_ref() != Some(&curves) {
-            self.curves = Some(curves.clone());
-            self.send(&Report::Curves(curves));
+    /// Like [`Self::report`], unless the previous report of its kind is the same.
+    pub(super) fn report_change(&mut self, report: Report) {
+        if !self.latest.contains(&report) {
+            self.report(report);
         }
     }
 
-    /// Reports the software of the main container, if it has changed.
-    pub(super) fn report_software(&mut self, software: Software) {
-        if self.software() != Some(&software) {
-            self.software = Some(Box::new(software.clone()));
-            self.send(&Report::Software(Box::new(software)));
+    /// Like [`Self::report_change`], without a copy in each turn of the main loop.
+    pub(super) fn training(&mut self, status: &TrainingReport) {
+        let is_same =
+            |report: &Report| matches!(report, Report::Training(sent) if **sent == *status);
+        if !self.latest.iter().any(is_same) {
+            self.report(Report::Training(Box::new(status.clone())));
         }
     }
 
     pub(super) fn software(&self) -> Option<&Software> {
-        self.software.as_deref()
-    }
-
-    /// Reports the outputs of a pipeline step.
-    pub(super) fn outputs(&mut self, outputs: StepOutputs) {
-        self.outputs = Some(outputs.clone());
-        self.send(&Report::Outputs(outputs));
-    }
-
-    /// Reports the training status, if it has changed.
-    pub(super) fn training(&mut self, report: &TrainingReport) {
-        if self.training.as_deref() != Some(report) {
-            self.training = Some(Box::new(report.clone()));
-            self.send(&Report::Training(Box::new(report.clone())));
-        }
-    }
-
-    /// Reports what the next generation will start.
-    pub(super) fn forecast(&mut self, forecast: Forecast) {
-        self.forecast = Some(Box::new(forecast.clone()));
-        self.send(&Report::Forecast(Box::new(forecast)));
-    }
-
-    /// Reports whether the next start will be warm, if that has changed.
-    pub(super) fn readiness(&mut self, readiness: Readiness) {
-        if self.readiness.as_ref() != Some(&readiness) {
-            self.readiness = Some(readiness.clone());
-            self.send(&Report::Readiness(readiness));
-        }
+        self.latest.iter().find_map(|report| match report {
+            Report::Software(software) => Some(&**software),
+            _ => None,
+        })
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -180,16 +132,8 @@ impl Control {
 
     fn accept(&mut self, mut stream: UnixStream) {
         let mut greeting = protocol::line(&Report::Stage(self.stage.clone()));
-        let progress = self.progress.clone().map(Report::Progress);
-        let metrics = Some(&self.metrics).filter(|metrics| !metrics.is_empty());
-        let metrics = metrics.cloned().map(Report::Metrics);
-        let updates = self.serving.map(Report::Serving).into_iter().chain(progress).chain(metrics);
-        let updates = updates.chain(self.outputs.clone().map(Report::Outputs));
-        let updates = updates.chain(self.curves.clone().map(Report::Curves));
-        let updates = updates.chain(self.software.clone().map(Report::Software));
-        let updates = updates.chain(self.forecast.clone().map(Report::Forecast));
-        for update in updates.chain(self.training.clone().map(Report::Training)) {
-            greeting.extend(protocol::line(&update));
+        for report in &self.latest {
+            greeting.extend(protocol::line(report));
         }
         for text in self.unsent.drain(..) {
             greeting.extend(protocol::line(&Report::Notice { text }));
@@ -238,4 +182,49 @@ pub(super) fn is_allowed(listener: &UnixListener, stream: &UnixStream) -> bool {
     let creator = rustix::fs::fstat(listener).map(|socket| socket.st_uid);
     rustix::net::sockopt::socket_peercred(stream)
         .is_ok_and(|peer| Ok(peer.uid.as_raw()) == creator || peer.uid.is_root())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+
+    use super::*;
+    use crate::standby::Readiness;
+
+    /// Returns what an agent receives when it connects after `report` was called.
+    fn greeting(report: impl FnOnce(&mut Control)) -> Vec<Report> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("control");
+        let mut control = Control::new(UnixListener::bind(&path).unwrap()).unwrap();
+        report(&mut control);
+
+        let agent = BufReader::new(UnixStream::connect(&path).unwrap());
+        control.read();
+        drop(control);
+        agent.lines().map(|line| protocol::read(line.unwrap().as_bytes()).unwrap()).collect()
+    }
+
+    fn cold() -> Report {
+        Report::Readiness(Readiness::Cold("no Python".into()))
+    }
+
+    #[test]
+    fn a_new_agent_gets_the_latest_report_of_each_kind() {
+        let reports = greeting(|control| {
+            control.stage(Stage::Running);
+            control.report(Report::Serving(false));
+            control.report_change(cold());
+            control.report(Report::Serving(true));
+        });
+        assert_eq!(reports, [Report::Stage(Stage::Running), cold(), Report::Serving(true)]);
+    }
+
+    #[test]
+    fn a_standby_that_starts_forgets_its_readiness() {
+        let reports = greeting(|control| {
+            control.report_change(cold());
+            control.stage(Stage::Running);
+        });
+        assert_eq!(reports, [Report::Stage(Stage::Running)]);
+    }
 }

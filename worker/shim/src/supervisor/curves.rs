@@ -12,6 +12,7 @@ use crate::collector::wall_clock;
 use crate::curves::event_files::{EventFileWatcher, Finding, SearchScope};
 use crate::curves::points::MAX_POINT_BYTES;
 use crate::curves::{Measurement, Recorder, Source};
+use crate::protocol::Report;
 use crate::training::StepValues;
 
 /// A replica that ends sooner has not even imported a library that writes event files.
@@ -164,7 +165,7 @@ impl Supervisor {
             self.control.notice(notice);
         }
         if let Some(report) = report {
-            self.control.curves(report);
+            self.control.report_change(Report::Curves(report));
         }
     }
 }

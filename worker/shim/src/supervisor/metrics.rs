@@ -11,6 +11,7 @@ use crate::collector::{Collector, wall_clock};
 use crate::events::Event;
 use crate::image::User;
 use crate::probe;
+use crate::protocol::Report;
 
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -118,7 +119,7 @@ impl Supervisor {
             self.control.notice(notice);
         }
         if let Some(metrics) = collector.take(now, false) {
-            self.control.metrics(metrics);
+            self.control.report(Report::Metrics(metrics));
         }
     }
 
@@ -139,7 +140,7 @@ impl Supervisor {
         };
         match self.namespaces.within(main, || collector.read_outputs(succeeded, find)) {
             Ok(outputs) => {
-                self.control.outputs(outputs.clone());
+                self.control.report(Report::Outputs(outputs.clone()));
                 Some(outputs)
             }
             Err(error) => {
@@ -164,7 +165,7 @@ impl Supervisor {
             self.control.notice(notice);
         }
         if let Some(metrics) = collector.take(Instant::now(), true) {
-            self.control.metrics(metrics);
+            self.control.report(Report::Metrics(metrics));
         }
         collector.metrics.all()
     }

@@ -18,6 +18,7 @@ use crate::events::Event;
 use crate::machine::clock::since_boot;
 use crate::probe;
 use crate::program::{Container, ProcessContext};
+use crate::protocol::Report;
 use crate::record::WORK_DIR;
 use crate::spawn::Input;
 
@@ -229,7 +230,8 @@ impl Supervisor {
     /// Reports the program's progress, if it is time or the replica has ended.
     pub(super) fn send_progress(&mut self, ended: bool) {
         if let Some(json) = self.progress.take(Instant::now(), ended) {
-            self.control.progress(muster_model::Progress { at: wall_clock(), json });
+            self.control
+                .report(Report::Progress(muster_model::Progress { at: wall_clock(), json }));
         }
     }
 
@@ -267,7 +269,7 @@ impl Supervisor {
             self.phase == Phase::Running && self.probing.health.values().all(Health::is_ready);
         if ready != self.probing.ready {
             self.probing.ready = ready;
-            self.control.serving(ready);
+            self.control.report(Report::Serving(ready));
         }
     }
 

@@ -9,11 +9,12 @@ use muster_model::run_record::{Python, Software, SoftwareSource, THREADS_VARIABL
 use super::Supervisor;
 use crate::installed::{SearchPath, python_at};
 use crate::program::{Program, is_python};
+use crate::protocol::Report;
 
 impl Supervisor {
     pub(super) fn report_software(&mut self) {
         if let Some(software) = self.inspect_software() {
-            self.control.report_software(software);
+            self.control.report_change(Report::Software(Box::new(software)));
         }
     }
 
@@ -23,7 +24,7 @@ impl Supervisor {
         if self.control.software()?.source != SoftwareSource::Host
             && let Some(software) = self.inspect_software().filter(|it| it.python.is_some())
         {
-            self.control.report_software(software);
+            self.control.report_change(Report::Software(Box::new(software)));
         }
         self.control.software().cloned()
     }

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::log_file::LogFile;
 use crate::output::Output;
 use crate::program::{self, ProcessContext, Program};
+use crate::protocol::Report;
 use crate::spawn::Input;
 use crate::standby::{
     self, Forecast, Interpreters, PLANNER_ARGUMENTS, PythonCall, Readiness, Renaming,
@@ -67,7 +68,7 @@ impl Supervisor {
                 self.control.notice(format!("a restart was cold, because {reason}"));
             }
             if self.launch.is_standby {
-                self.control.readiness(interpreters.readiness());
+                self.control.report_change(Report::Readiness(interpreters.readiness()));
             }
             if let Some(reason) = interpreters.outdated.take() {
                 self.fail(Failure::transient(format!("{reason}; the next start is cold")));
@@ -111,7 +112,7 @@ impl Supervisor {
                 forecaster.forecast_count += 1;
             } else if forecaster.calls.is_empty() {
                 let reason = "it runs no Python that a standby could replace";
-                self.control.readiness(Readiness::NotYet(reason.into()));
+                self.control.report_change(Report::Readiness(Readiness::NotYet(reason.into())));
             }
         }
 
@@ -149,9 +150,9 @@ impl Supervisor {
         };
         if crate::protocol::line(&forecast).len() > MAX_FORECAST_BYTES {
             let reason = "its commands and variables are too long for a standby";
-            return self.control.readiness(Readiness::Cold(reason.into()));
+            return self.control.report_change(Report::Readiness(Readiness::Cold(reason.into())));
         }
-        self.control.forecast(forecast);
+        self.control.report(Report::Forecast(Box::new(forecast)));
     }
 
     /// Starts an interpreter for each call.
@@ -162,7 +163,9 @@ impl Supervisor {
         match self.start_interpreters(forecast) {
             Ok(interpreters) => self.interpreters = Some(interpreters),
             // The replica itself may still be claimed, and start cold.
-            Err(failure) => self.control.readiness(Readiness::Cold(failure.reason)),
+            Err(failure) => {
+                self.control.report_change(Report::Readiness(Readiness::Cold(failure.reason)))
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use super::{Phase, Supervisor};
 use crate::children::{ChildKind, ExitedChild};
 use crate::failure::Failure;
 use crate::log_error;
-use crate::protocol::Stage;
+use crate::protocol::{Report, Stage};
 use crate::record::{self, ExitRecord, MOUNTS_DIR};
 use crate::signals::Received;
 use crate::termination_log;
@@ -41,7 +41,7 @@ impl Supervisor {
                     let grace = pod.termination_grace;
                     self.exit_status =
                         Some(self.classify_exit(ended.container, ended.status.clone()));
-                    self.control.serving(false);
+                    self.control.report(Report::Serving(false));
                     self.terminate(|role| role == ChildKind::Main, grace);
                 }
             }
