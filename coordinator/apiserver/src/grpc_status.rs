@@ -1,15 +1,13 @@
 //! Converts driver errors to gRPC statuses, and reads the metadata of such statuses.
 
 use muster_model::{ErrorCode, PersonFault, Reason};
+use muster_trust::LEADER_KEY;
 use tonic::{Code, Status};
 
 use muster_driver::DriverError;
 
 /// The metadata key that carries the stable error code, such as `M1004`.
 const ERROR_CODE_KEY: &str = "muster-code";
-/// The metadata key that carries the leader's HOST:PORT, if this member is a follower and knows
-/// the leader.
-const LEADER_KEY: &str = "muster-leader";
 
 /// Converts a driver error to the status that the client receives.
 pub fn status_of(error: &DriverError) -> Status {
@@ -30,12 +28,6 @@ pub fn status_of(error: &DriverError) -> Status {
         status.metadata_mut().insert(LEADER_KEY, value);
     }
     status
-}
-
-/// Returns the leader's HOST:PORT from the error status of another member.
-pub fn leader_of(status: &Status) -> Option<String> {
-    let value = status.metadata().get(LEADER_KEY)?;
-    value.to_str().ok().map(ToOwned::to_owned)
 }
 
 /// Returns the stable error code of a status, if it has one.

@@ -24,7 +24,7 @@ pub use access::{
     invitation_basis, issue_credential, notebook_peer, notebook_user, own_socket, provider_basis,
     provider_status, require_own_account, sign_in_status,
 };
-pub use grpc_status::{leader_of, stable_code, status_of, with_code};
+pub use grpc_status::{stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};
 pub use objects::disk_pressure::DISK_PRESSURE;
 pub use objects::{

@@ -11,6 +11,7 @@
 //! - [`ClusterInfo`]: what a client that knows only a URL learns about the cluster.
 //! - [`Credentials`]: how a client authenticates.
 //! - [`Dialer`]: makes connections, and checks the server's certificate.
+//! - [`LeaderSearch`]: how an agent or a member reaches the leader to join.
 //! - [`Group`]: processes of a job that share a key.
 //!
 //! One crypto provider: rustls with ring.
@@ -24,6 +25,7 @@ mod discovery;
 mod files;
 mod group;
 mod identity;
+mod leader;
 mod listener;
 mod loopback;
 mod public_url;
@@ -47,6 +49,7 @@ pub use discovery::{ClusterInfo, DISCOVERY_PATH, DiscoveryError, ServerTrust};
 pub use files::{Error as FileError, exists, read_private, write_private};
 pub use group::{Group, GroupStream};
 pub use identity::{CsrError, Identity, IdentityError, KeyAndRequest, key_and_certificates};
+pub use leader::{FailedCall, LEADER_KEY, LeaderSearch, leader_of};
 pub use listener::{ConnectionCounts, Incoming, Listener, ListenerLimits};
 pub use loopback::Loopback;
 pub use public_url::{PublicUrl, PublicUrlError};

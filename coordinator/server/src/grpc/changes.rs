@@ -6,11 +6,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
-use muster_apiserver::{StreamCaller, audit, leader_of, stable_code};
+use muster_apiserver::{StreamCaller, audit, stable_code};
 use muster_proto::v1 as wire;
 use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
 use muster_proto::v1::muster_server::Muster;
+use muster_trust::leader_of;
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};

@@ -14,6 +14,7 @@ use muster_kinds::ResourceStatus as _;
 use muster_kinds::models::{CopyState, MODELS, ModelCopies, NodeCopy};
 use muster_model::{NodeId, ObjectKey, Uid};
 use muster_proto::v1::{self as wire, answer, question};
+use muster_service::Backoff;
 use muster_sessions::AgentCalls;
 use muster_state::{Body, PutStatus, State};
 use serde_json::json;
@@ -73,22 +74,13 @@ struct Assignment {
 }
 
 /// Slows down the rounds while copies fail, because each moves them on and so writes a status.
-#[derive(Default)]
-struct Backoff {
-    pause: Duration,
-}
+const BACKOFF: Backoff = Backoff::new(RETRY_INTERVAL, CHECK_INTERVAL);
 
-impl Backoff {
-    /// Returns how long to wait after a round in which some copy was not confirmed.
-    fn next_pause(&mut self, assignments: &[Assignment]) -> Duration {
-        let copies = || assignments.iter().filter_map(|assignment| assignment.copy.as_ref());
-        let has = |state| copies().any(|copy| copy.state == state);
-        if has(CopyState::Copying) || !has(CopyState::Failed) {
-            return RETRY_INTERVAL;
-        }
-        self.pause = (self.pause * 2).clamp(RETRY_INTERVAL, CHECK_INTERVAL);
-        self.pause
-    }
+/// Whether a copy has failed, and no other is under way.
+fn is_stalled(assignments: &[Assignment]) -> bool {
+    let copies = || assignments.iter().filter_map(|assignment| assignment.copy.as_ref());
+    let has = |state| copies().any(|copy| copy.state == state);
+    has(CopyState::Failed) && !has(CopyState::Copying)
 }
 
 /// Assigns copies to nodes while this member leads, until the driver stops.
@@ -101,7 +93,7 @@ pub(crate) async fn keep_copies(
     let mut missing = HashSet::new();
     let mut next_search = Instant::now();
     let mut next_round = Instant::now() + CHECK_INTERVAL;
-    let mut backoff = Backoff::default();
+    let mut backoff = BACKOFF;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -118,7 +110,7 @@ pub(crate) async fn keep_copies(
             continue;
         }
         if current != inputs {
-            backoff = Backoff::default();
+            backoff.reset();
         }
         inputs = current;
 
@@ -132,10 +124,12 @@ pub(crate) async fn keep_copies(
         let pause = if !is_recorded {
             RETRY_INTERVAL
         } else if is_complete {
-            backoff = Backoff::default();
+            backoff.reset();
             CHECK_INTERVAL
+        } else if is_stalled(&assignments) {
+            backoff.next_delay()
         } else {
-            backoff.next_pause(&assignments)
+            RETRY_INTERVAL
         };
         next_round = Instant::now() + pause;
     }
@@ -294,14 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn failing_copies_are_retried_ever_less_often_unless_another_is_under_way() {
+    fn a_failed_copy_slows_the_rounds_unless_another_is_under_way() {
         let failed = || assignment(1, Some(("a", CopyState::Failed)));
-        let mut backoff = Backoff::default();
-        let pauses: Vec<_> = (0..10).map(|_| backoff.next_pause(&[failed()]).as_secs()).collect();
-        assert_eq!(pauses, [3, 6, 12, 24, 48, 96, 192, 384, 600, 600]);
+        assert!(is_stalled(&[failed()]));
 
         let copying = assignment(2, Some(("b", CopyState::Copying)));
-        assert_eq!(backoff.next_pause(&[failed(), copying]), RETRY_INTERVAL);
+        assert!(!is_stalled(&[failed(), copying]));
     }
 
     #[test]

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_apiserver::leader_of;
 use muster_coordinator_core::RoleView;
 use muster_driver::{AddressBook, Driver, DriverError};
 use muster_model::MemberId;
@@ -12,10 +11,10 @@ use muster_proto::v1 as wire;
 use muster_sessions::PeerDialer;
 use muster_state::{AnnounceMember, Body};
 use muster_trust::{
-    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_certificate_rejected,
-    is_transport_error,
+    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, LeaderSearch,
+    is_certificate_rejected, is_transport_error,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -50,11 +49,13 @@ pub(crate) async fn join(
     address: &str,
 ) -> Result<Joined, Status> {
     let request = join_request(address);
-    let reply = call_leader(through, async |target| {
-        dialer.client(target).map_err(invalid_address)?.join(request.clone()).await
+    let reply = call_leader(through, |target| {
+        let mut client = dialer.client(target)?;
+        let request = request.clone();
+        Ok(async move { client.join(request).await })
     })
     .await?;
-    let wire::JoinReply { cluster, member, members } = reply.into_inner();
+    let wire::JoinReply { cluster, member, members } = reply;
     let known = members.into_iter().map(|peer| (peer.member, peer.address)).collect();
     info!(%cluster, member, "joined the cluster");
     Ok(Joined { cluster, member, known })
@@ -80,11 +81,13 @@ pub(crate) async fn enrol(
         csr: key_request.request().to_vec(),
         r#as: Some(wire::enrol_request::As::Member(join_request(address))),
     };
-    let reply = call_leader(through, async |target| {
-        dialer.trust(target).map_err(invalid_address)?.enrol(request.clone()).await
+    let reply = call_leader(through, |target| {
+        let mut client = dialer.trust(target)?;
+        let request = request.clone();
+        Ok(async move { client.enrol(request).await })
     })
     .await?;
-    let wire::EnrolReply { cluster, ca, ca_key, member, members, .. } = reply.into_inner();
+    let wire::EnrolReply { cluster, ca, ca_key, member, members, .. } = reply;
     let authority =
         Authority::from_pem(&cluster, &ca, &ca_key).map_err(|error| internal(&error))?;
     if authority.certificate().fingerprint() != token.ca {
@@ -111,25 +114,13 @@ fn invalid_address(error: AddressError) -> Status {
 }
 
 /// Calls the member at `through`, following redirects to the leader and retrying transient errors.
-async fn call_leader<T>(
+async fn call_leader<T, Call: Future<Output = Result<Response<T>, Status>>>(
     through: &str,
-    call: impl AsyncFn(&str) -> Result<Response<T>, Status>,
-) -> Result<Response<T>, Status> {
-    let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut target = through.to_owned();
-    loop {
-        let status = match call(&target).await {
-            Ok(reply) => return Ok(reply),
-            Err(status) => status,
-        };
-        let is_transient = is_transport_error(&status)
-            || status.code() == Code::Unavailable && !is_certificate_rejected(&status);
-        if !is_transient || Instant::now() > deadline {
-            return Err(with_root_cause(status));
-        }
-        target = leader_of(&status).unwrap_or_else(|| through.to_owned());
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
+    call: impl Fn(&str) -> Result<Call, AddressError>,
+) -> Result<T, Status> {
+    let members = &[through.to_owned()];
+    let search = LeaderSearch { members, timeout: JOIN_TIMEOUT, retry_interval: RETRY_INTERVAL };
+    search.call(call, |_, _| {}).await.map_err(|failed| with_root_cause(failed.status))
 }
 
 /// Returns the root cause of a connection failure, which the transport's own message hides.

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 use muster_proto::v1 as wire;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{
-    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, RenewalProof, Subject,
-    is_certificate_rejected, is_transport_error,
+    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, LeaderSearch, RenewalProof,
+    Subject,
 };
 use thiserror::Error;
 use tonic::service::interceptor::InterceptedService;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use super::config::Access;
@@ -237,69 +237,33 @@ fn with_timeout<T>(message: T) -> Request<T> {
     request
 }
 
-/// Calls the members in turn and follows redirects to the leader. Gives up on a refusal, or when
-/// `timeout` has passed and every member was tried.
+/// Calls the leader's trust service, and logs why it has to retry.
 async fn call_leader<T, Call: Future<Output = Result<Response<T>, Status>>>(
     members: &[String],
     credentials: &Credentials,
     timeout: Duration,
     call: impl Fn(TrustClient<Connection>) -> Call,
 ) -> Result<T, Error> {
-    let started = tokio::time::Instant::now();
-    let mut tried = 0;
-    let mut leader: Option<String> = None;
-    let mut last_logged = String::new();
-    loop {
-        let is_redirected = leader.is_some();
-        let through = leader.take().unwrap_or_else(|| members[tried % members.len()].clone());
-        if !is_redirected {
-            tried += 1;
-        }
-        let refused = |reason: String, answered| Error::Refused {
-            through: through.clone(),
-            reason,
-            answered,
-        };
-
-        let endpoint = credentials
-            .dialer()
-            .endpoint(&through)
-            .map_err(|error| refused(error.to_string(), false))?;
+    let attempt = |through: &str| {
+        let endpoint = credentials.dialer().endpoint(through)?;
         let channel = credentials.dialer().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
-        let client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
-        let status = match call(client).await {
-            Ok(reply) => return Ok(reply.into_inner()),
-            Err(status) => status,
-        };
-
-        let reason = explain(&status);
-        if !is_transient(&status) {
-            return Err(refused(reason, true));
-        }
-
-        let hint = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
-        if hint.is_some() && !is_redirected {
-            leader = hint.map(ToOwned::to_owned);
-            continue;
-        }
-        if started.elapsed() > timeout && tried >= members.len() {
-            return Err(refused(reason, false));
-        }
-
+        Ok(call(TrustClient::new(InterceptedService::new(channel, credentials.clone()))))
+    };
+    let mut last_logged = String::new();
+    let log = |through: &str, status: &Status| {
+        let reason = explain(status);
         if reason != last_logged {
             warn!(%through, %reason, "cannot get a certificate yet; retrying");
             last_logged = reason;
         }
-        tokio::time::sleep(MEMBER_RETRY_INTERVAL).await;
-    }
-}
+    };
 
-fn is_transient(status: &Status) -> bool {
-    let is_busy = matches!(
-        status.code(),
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted
-    );
-    (is_busy || is_transport_error(status)) && !is_certificate_rejected(status)
+    let search = LeaderSearch { members, timeout, retry_interval: MEMBER_RETRY_INTERVAL };
+    search.call(attempt, log).await.map_err(|failed| Error::Refused {
+        through: failed.through,
+        reason: explain(&failed.status),
+        answered: failed.is_refusal,
+    })
 }
 
 /// Renews the certificate before each expiry, or else as soon as possible after it. Never returns.

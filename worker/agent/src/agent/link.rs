@@ -11,7 +11,7 @@ use muster_proto::v1::agents_client::AgentsClient;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_service::Backoff;
 use muster_shim::machine::clock::since_boot;
-use muster_trust::Credentials;
+use muster_trust::{Credentials, leader_of};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,8 +24,6 @@ use tracing::{info, warn};
 const OUTBOUND_CAPACITY: usize = 256;
 /// The initial delay is short, because a dead leader is replaced within milliseconds.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(4));
-/// The metadata key in which a follower names the leader.
-const LEADER_METADATA_KEY: &str = "muster-leader";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 keep-alive settings. They are short because a hung leader is replaced within two seconds,
 /// and jobs start again only once agents have found the new leader.
@@ -211,11 +209,8 @@ impl Link {
                 }
                 Err(SessionError::Agent) => return Err(Closed),
                 Err(SessionError::Coordinator { status, welcomed }) => {
-                    let leader = status
-                        .metadata()
-                        .get(LEADER_METADATA_KEY)
-                        .and_then(|value| value.to_str().ok());
-                    self.members().advance(&self.credentials, leader);
+                    let leader = leader_of(&status);
+                    self.members().advance(&self.credentials, leader.as_deref());
                     if welcomed {
                         backoff.reset();
                         logged_failures.clear();
