@@ -21,7 +21,7 @@ pub use self::inventory::{DataUpdate, FoundData, Inventory, RecordsByPlace};
 pub(crate) use self::placement::{apply_to_view, bind_data};
 pub(crate) use self::steps::adopt_claims;
 use crate::codec::{CodecError, KeyCodec};
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 use crate::record::{Job, Node};
 use crate::state::State;
 
@@ -185,7 +185,7 @@ impl DataRecord {
 impl Node {
     /// Whether the node's agent is new enough to list, move and delete data.
     pub fn manages_data(&self) -> bool {
-        Level::of_version(&self.version).supports(Feature::DataRecords)
+        self.supports(Feature::DataRecords)
     }
 }
 

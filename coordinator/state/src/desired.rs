@@ -17,7 +17,7 @@ use muster_model::{
 
 use crate::array::{IndexPhase, IndexStop};
 use crate::contents::contents;
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
@@ -308,12 +308,14 @@ impl State {
     /// Returns how the store of a gang checks its clients. The key is added by the leader's
     /// sessions, because it is not part of the state.
     fn store_access(&self, job: JobId) -> StoreAccess {
-        let mut access =
-            StoreAccess { is_enforced: self.meta().level >= Level::V0_4, ..StoreAccess::default() };
+        let mut access = StoreAccess {
+            is_enforced: self.meta().level.supports(Feature::StoreKeys),
+            ..StoreAccess::default()
+        };
         let ranks = ReplicaId { job, rank: Rank(0) }..=ReplicaId { job, rank: Rank(u32::MAX) };
         for (id, replica) in self.tables().replicas.range(ranks) {
             let Some(node) = self.node(replica.node) else { continue };
-            access.is_enforced &= Level::of_version(&node.version) >= Level::V0_4;
+            access.is_enforced &= node.supports(Feature::StoreKeys);
             if replica.adopted_fence.is_some() {
                 access.survivors.insert(id.rank.0, node.address.clone());
             }

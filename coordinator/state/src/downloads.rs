@@ -12,7 +12,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::draft::Draft;
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Gang, Job};
@@ -73,11 +73,8 @@ pub(crate) fn next_mode(draft: &Draft<'_>, id: JobId, gang: &Gang) -> DownloadMo
         let reads_claim = pod.claims().keys().any(|claim| !pod.may_write_claim(claim));
         (!pod.is_service() || pod.is_notebook()) && (reads_claim || pod.models().next().is_some())
     };
-    let knows_modes = |node: NodeId| {
-        draft
-            .node(node)
-            .is_some_and(|it| Level::of_version(&it.version).supports(Feature::Downloads))
-    };
+    let knows_modes =
+        |node: NodeId| draft.node(node).is_some_and(|it| it.supports(Feature::Downloads));
     // A restart must not lose its place, and a preemptor would need victims a second time.
     let may_release = roles.iter().any(|role| may_download(&role.pod))
         && roles.iter().any(RoleSpec::uses_gpus)

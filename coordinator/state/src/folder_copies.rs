@@ -9,7 +9,7 @@ use muster_model::{
 
 use crate::Policy;
 use crate::draft::Draft;
-use crate::level::Level;
+use crate::level::Feature;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Job, Node, NodePhase, Replica};
 use crate::state::State;
@@ -31,7 +31,7 @@ impl State {
             |replica: &Replica| job.gang.role(replica.role).pod.options().folder().is_some();
         let own = self.node(replica.node)?;
         let is_gang = replica.index.is_none() && !job.gang.is_service() && !takes_turns(job);
-        if !has_copy(replica) || !is_gang || !knows_merges(own) {
+        if !has_copy(replica) || !is_gang || !own.supports(Feature::FolderMerges) {
             return None;
         }
 
@@ -57,7 +57,7 @@ impl State {
             MergeTask::Record
         } else if let Some(reason) = obstacle(&nodes, has_survivors) {
             // One warning is enough, and the module resumes without a merge.
-            let speaker = nodes.iter().find(|node| knows_merges(node))?;
+            let speaker = nodes.iter().find(|node| node.supports(Feature::FolderMerges))?;
             let warns = speaker.name == own.name && checkpoints.is_none();
             if warns { MergeTask::Warn { reason } } else { MergeTask::Record }
         } else if first.name == own.name {
@@ -129,7 +129,10 @@ impl State {
         candidates.retain(|id| !gang.contains(id));
 
         let nodes = candidates.into_iter().filter_map(|id| self.node(id));
-        nodes.filter(|node| node.answers_agents() && knows_merges(node)).map(peer).collect()
+        nodes
+            .filter(|node| node.answers_agents() && node.supports(Feature::FolderMerges))
+            .map(peer)
+            .collect()
     }
 }
 
@@ -152,17 +155,13 @@ fn obstacle(nodes: &[&Node], has_survivors: bool) -> Option<String> {
     if nodes.len() == 1 {
         return None;
     }
-    if let Some(node) = nodes.iter().find(|node| !knows_merges(node)) {
+    if let Some(node) = nodes.iter().find(|node| !node.supports(Feature::FolderMerges)) {
         return Some(format!("the agent of node {} is older than 0.4", node.name));
     }
     if let Some(node) = nodes.iter().find(|node| node.peer_address.is_empty()) {
         return Some(format!("node {} has no address for other agents", node.name));
     }
     has_survivors.then(|| "some of its processes have survived the restart".to_owned())
-}
-
-fn knows_merges(node: &Node) -> bool {
-    Level::of_version(&node.version) >= Level::V0_4
 }
 
 fn peer(node: &Node) -> MergePeer {

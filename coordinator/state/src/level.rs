@@ -36,7 +36,7 @@ impl Level {
 
     /// The level that a member of this version reads. An unknown newer version reads at least the
     /// newest known level.
-    pub(crate) fn of_version(version: &str) -> Self {
+    pub fn of_version(version: &str) -> Self {
         let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
         let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
         Self(VERSIONS.iter().rposition(|since| *since <= version).unwrap_or(0) as u32)
@@ -125,7 +125,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// A capability that stores something that older members cannot read.
+/// A capability that stores something that older members cannot read, or that older agents lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// The Unix ids of namespaces, and the objects that map users to accounts or require isolation.
@@ -170,6 +170,8 @@ pub enum Feature {
     FailureHistory,
     /// The number of threads that a job's processes keep.
     FixedThreads,
+    /// Agents that merge the copies of a job's folder.
+    FolderMerges,
     /// The annotation that selects GPU models. Older members store it, but ignore it.
     GpuModels,
     /// Indexes of an array that are cancelled.
@@ -236,6 +238,8 @@ pub enum Feature {
     SignInTimes,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
+    /// Rendezvous stores that admit only the ranks of their gang.
+    StoreKeys,
     /// Jobs that succeed only when the replicas of all their roles have.
     SuccessOfAllRanks,
     /// Tensorboards, for which older members have no controller.
@@ -303,11 +307,13 @@ impl Feature {
             | Self::Encryption
             | Self::Evictions
             | Self::ExperimentControls
+            | Self::FolderMerges
             | Self::GpuModels
             | Self::IndexCancellation
             | Self::RayJobs
             | Self::RestartHistory
             | Self::SeparateAdmissions
+            | Self::StoreKeys
             | Self::SuccessOfAllRanks
             | Self::Tensorboards
             | Self::TimeExtensions
@@ -372,6 +378,7 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::FixedThreads => "a fixed number of threads",
+            Self::FolderMerges => "merged copies of its folder",
             Self::GpuModels => "the selection of GPU models",
             Self::IndexCancellation => "cancelled indexes",
             Self::JobFinalizers => "finalizers of jobs",
@@ -409,6 +416,7 @@ impl fmt::Display for Feature {
             Self::SharedGpus => "shared GPUs",
             Self::SignInTimes => "a lifetime for the provider's groups",
             Self::StepOutputs => "outputs of steps",
+            Self::StoreKeys => "a key for its rendezvous store",
             Self::SuccessOfAllRanks => "jobs that need all their ranks to succeed",
             Self::Tensorboards => "Tensorboards",
             Self::TerminationMessages => "termination messages",

@@ -42,6 +42,7 @@ mod messages;
 mod metrics;
 mod model_pins;
 mod mounted_outputs;
+mod node_level;
 mod notifications;
 mod outputs;
 mod own_checkpoints;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::{DataKey, DataPhase, Place};
 use crate::draft::Draft;
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 use crate::record::{Job, Node};
 use crate::state::State;
 
@@ -42,12 +42,12 @@ impl OutputHolder {
 impl Node {
     /// Whether the node's agent is new enough to list the outputs of jobs.
     pub fn lists_outputs(&self) -> bool {
-        Level::of_version(&self.version).supports(Feature::OutputHolders)
+        self.supports(Feature::OutputHolders)
     }
 
     /// Whether its agent knows data sets, and may answer.
     pub fn stores_data_sets(&self) -> bool {
-        Level::of_version(&self.version).supports(Feature::DataSets)
+        self.supports(Feature::DataSets)
             && !matches!(self.phase, crate::NodePhase::Unreachable { .. })
     }
 }

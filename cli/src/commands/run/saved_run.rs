@@ -9,6 +9,7 @@ use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
 use muster_model::ErrorCode;
+use muster_state::{Feature, Level};
 use serde_json::{Value, json};
 
 use super::configuration::{Configuration, RESUME_FROM_VARIABLE};
@@ -292,8 +293,7 @@ async fn check_versions(client: &Client) -> Result<(), Failure> {
     let mut versions = vec![("the coordinator".to_owned(), client.status().await?.version)];
     versions.extend(nodes::versions(client).await?);
 
-    let is_old =
-        |version: &str| ["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old));
+    let is_old = |version: &str| !Level::of_version(version).supports(Feature::TrainingSequences);
     let Some((name, version)) = versions.iter().find(|(_, version)| is_old(version)) else {
         return Ok(());
     };

@@ -8,7 +8,7 @@ use muster_model::{JobId, Severity};
 
 use super::{Training, edit};
 use crate::draft::Draft;
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 
 /// Makes `muster.init` fail in this generation if one of the gang's agents is too old.
 pub(super) fn check(draft: &mut Draft<'_>, job: JobId) {
@@ -30,7 +30,7 @@ fn refusal(draft: &Draft<'_>, job: JobId) -> Option<String> {
 
     let replicas = draft.replica_ids(job).into_iter().filter_map(|id| draft.replica(id));
     let mut nodes = replicas.filter_map(|replica| draft.node(replica.node));
-    let old = nodes.find(|node| Level::of_version(&node.version) < Level::V0_4)?;
+    let old = nodes.find(|node| !node.supports(Feature::TrainingSequences))?;
     Some(format!(
         "the agent of {} has version {}, and needs 0.4 to find this job's checkpoints; upgrade or \
          cordon that node, and run `muster resume`",

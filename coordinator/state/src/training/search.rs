@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::record::Verification;
 use super::{Edit, Training, edit};
 use crate::draft::Draft;
-use crate::level::{Feature, Level};
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::state::State;
 
@@ -80,7 +80,7 @@ impl Edit<'_, '_> {
     fn can_agents_search(&self) -> bool {
         let ids = self.draft.replica_ids(self.job).into_iter();
         let mut nodes = ids.filter_map(|id| self.draft.node(self.draft.replica(id)?.node));
-        nodes.all(|node| Level::of_version(&node.version).supports(Feature::CheckpointSearch))
+        nodes.all(|node| node.supports(Feature::CheckpointSearch))
     }
 
     /// Takes the list of checkpoints as complete until the next restore.
