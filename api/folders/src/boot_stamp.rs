@@ -3,7 +3,7 @@
 //! The store flushes nothing to the disk, so after a power cut a file may have the right size and
 //! other contents. The stamp is the fraction of a second in the modification time.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The stamp in microseconds, which most file systems can store. It is odd, so that one with
 /// coarser times never shows it. Without a boot id there is no stamp, so every file is verified.
 static STAMP: LazyLock<Option<u32>> = LazyLock::new(|| {
-    let boot_id = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
-    Some((xxh3_64(&boot_id) % 1_000_000) as u32 | 1)
+    let boot_id = muster_disk::boot_id().ok()?;
+    Some((xxh3_64(boot_id.as_bytes()) % 1_000_000) as u32 | 1)
 });
 
 /// A file without a stamp is only verified again, so errors are ignored.

@@ -7,6 +7,7 @@ mod atomic;
 mod cache;
 mod locked;
 mod pool;
+mod proc;
 mod read;
 mod report;
 mod reserved;
@@ -17,6 +18,7 @@ pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_re
 pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};
+pub use proc::{BOOT_ID_FILE, ProcessStat, boot_id};
 pub use read::{
     entries, metadata_optional, optional, parse_optional, read_optional, read_text_optional,
     unreadable,

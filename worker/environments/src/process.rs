@@ -2,8 +2,8 @@
 //! (field 22 of `/proc/PID/stat`, see proc(5)).
 
 use std::fmt;
-use std::fs;
 
+use muster_disk::ProcessStat;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 
@@ -18,17 +18,8 @@ pub struct ProcessId {
 impl ProcessId {
     /// Returns the process that has this pid now, or `None` if there is none or it is a zombie.
     pub fn of(pid: u32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The second field is the command in parentheses and may hold anything; the last ')' ends
-        // it.
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-        let state = fields.next()?;
-        if matches!(state, "Z" | "X") {
-            return None;
-        }
-        // The state is field 3; the start time is field 22.
-        let start = fields.nth(18)?.parse().ok()?;
-        Some(Self { pid, start })
+        let stat = ProcessStat::read(pid).filter(|stat| !matches!(stat.state, 'Z' | 'X'))?;
+        Some(Self { pid, start: stat.started })
     }
 
     /// This process.

@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use muster_disk::Trash;
+use muster_disk::{BOOT_ID_FILE, Trash, boot_id};
 use rustix::fs::{Mode, OFlags, openat, syncfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -155,7 +155,8 @@ fn create_files_dir(folder: &Path) -> Result<PathBuf, Error> {
 
 fn write_marker(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
     let Unpacked { size, implied } = unpacked;
-    json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot: boot_id()? })
+    let boot = boot_id().map_err(Error::io("read", Path::new(BOOT_ID_FILE)))?;
+    json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot })
 }
 
 /// Flushes new layers to disk on a background thread.
@@ -174,10 +175,4 @@ pub(crate) fn sync(layers: &[Layer]) {
             let _ = openat(&folder, SYNCED_FILE, flags, Mode::RUSR);
         }
     });
-}
-
-/// Returns an id that changes with every reboot.
-fn boot_id() -> Result<String, Error> {
-    let path = Path::new("/proc/sys/kernel/random/boot_id");
-    fs::read_to_string(path).map_err(Error::io("read", path))
 }

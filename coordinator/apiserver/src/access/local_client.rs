@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use http::{HeaderMap, header};
+use muster_disk::ProcessStat;
 use muster_trust::{Socket, socket_of};
 
 /// Headers that only browsers and proxies send.
@@ -173,9 +174,7 @@ fn is_confined(pid: u32) -> bool {
 }
 
 fn parent(pid: u32) -> Option<u32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name may contain spaces and parentheses.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+    ProcessStat::read(pid)?.parent.try_into().ok()
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
         amd_gpus,
         labels,
         needs_gpu_uuids: needs_uuids,
-        boot_id: read("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
+        boot_id: read(muster_disk::BOOT_ID_FILE)?.trim().to_owned(),
         gpus,
         driver,
     })

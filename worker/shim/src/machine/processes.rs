@@ -10,59 +10,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_agent_core::launch::MARKER_VARIABLE;
+use muster_disk::ProcessStat;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{
     Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open, pidfd_send_signal,
 };
 
-/// The flag of a process that has begun to exit, from `linux/sched.h`.
-const PF_EXITING: u64 = 0x4;
-
-/// The relevant fields of `/proc/PID/stat`.
-struct Stat {
-    state: char,
-    parent: i32,
-    /// For the watcher of a warm start, the pid of the client process that it serves.
-    client: Option<i32>,
-    group: i32,
-    /// The start time in clock ticks since boot.
-    started: u64,
-    /// The CPU time of the process and its reaped children, in clock ticks.
-    cpu_ticks: u64,
-    /// The resident set size in pages.
-    resident: u64,
-    /// The wait status, once the process has begun to exit.
-    exit_status: Option<i32>,
-}
-
-fn stat(pid: i32) -> Option<Stat> {
-    let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let text = String::from_utf8_lossy(&text);
-    // The second field is the program's name in parentheses, which may itself contain anything.
-    let (name, rest) = text.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-    let is_exiting = number(6)? & PF_EXITING != 0;
-    Some(Stat {
-        state: fields.first()?.chars().next()?,
-        parent: fields.get(1)?.parse().ok()?,
-        client: name.split_once("(warm:").and_then(|(_, pid)| pid.parse().ok()),
-        group: fields.get(2)?.parse().ok()?,
-        started: number(19)?,
-        cpu_ticks: (11..15).filter_map(number).sum(),
-        resident: number(21)?,
-        exit_status: if is_exiting {
-            fields.get(49).and_then(|field| field.parse().ok())
-        } else {
-            None
-        },
-    })
+/// For the watcher of a warm start, returns the pid of the client process that it serves.
+fn client_of(stat: &ProcessStat) -> Option<i32> {
+    stat.name.strip_prefix("warm:")?.parse().ok()
 }
 
 /// Returns the start time of a process in clock ticks since boot, or `None` if it does not exist or
 /// is a zombie.
 pub fn start_ticks(pid: i32) -> Option<u64> {
-    stat(pid).filter(|stat| stat.state != 'Z').map(|stat| stat.started)
+    ProcessStat::read(pid).filter(|stat| stat.state != 'Z').map(|stat| stat.started)
 }
 
 fn pids() -> impl Iterator<Item = i32> {
@@ -84,7 +46,8 @@ pub struct Process {
 impl Process {
     /// Returns `None` if the process does not exist or is a zombie.
     fn read(pid: i32) -> Option<Self> {
-        let Stat { parent, group, started, .. } = stat(pid).filter(|stat| stat.state != 'Z')?;
+        let ProcessStat { parent, group, started, .. } =
+            ProcessStat::read(pid).filter(|stat| stat.state != 'Z')?;
         Some(Self { pid: Pid::from_raw(pid)?, parent, group, started })
     }
 
@@ -106,7 +69,9 @@ impl Process {
 
 /// Returns the wait status of a process, from the start of its exit until its parent collects it.
 pub fn wait_status(process: &Process) -> Option<i32> {
-    stat(process.pid.as_raw_pid()).filter(|stat| stat.started == process.started)?.exit_status
+    ProcessStat::read(process.pid.as_raw_pid())
+        .filter(|stat| stat.started == process.started)?
+        .exit_status
 }
 
 /// Returns the folders of a process's threads.
@@ -201,9 +166,10 @@ pub fn trees(ancestors: &[i32]) -> Vec<ProcessTree> {
     if ancestors.is_empty() {
         return Vec::new();
     }
-    let stats: BTreeMap<i32, Stat> = pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
+    let stats: BTreeMap<i32, ProcessStat> =
+        pids().filter_map(|pid| Some((pid, ProcessStat::read(pid)?))).collect();
     let mut trees = vec![ProcessTree::default(); ancestors.len()];
-    for (member, stat) in stats.iter().filter(|(_, stat)| stat.client.is_none()) {
+    for (member, stat) in stats.iter().filter(|(_, stat)| client_of(stat).is_none()) {
         let mut next = Some(*member);
         // The walk is bounded, because pid reuse during the scan could form a cycle.
         for _ in 0..stats.len() {
@@ -213,7 +179,7 @@ pub fn trees(ancestors: &[i32]) -> Vec<ProcessTree> {
                 trees[index].resident.insert(*member, stat.resident * page_size() as u64);
                 break;
             }
-            next = stats.get(&pid).map(|stat| stat.client.unwrap_or(stat.parent));
+            next = stats.get(&pid).map(|stat| client_of(stat).unwrap_or(stat.parent));
         }
     }
     trees

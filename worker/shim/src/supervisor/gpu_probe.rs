@@ -1,6 +1,6 @@
 //! Runs the [probe of the GPUs](crate::gpu_probe) before the replica is ready.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -21,8 +21,6 @@ use crate::program::{self, Command, ProcessContext, Program};
 use crate::protocol::Stage;
 use crate::record::{self, WORK_DIR};
 use crate::spawn::Input;
-
-const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A running probe.
 #[derive(Debug)]
@@ -146,7 +144,7 @@ impl Supervisor {
 
     /// Returns `None` if the boot id cannot be read, because a reboot would then go unnoticed.
     fn pass_record(&self) -> Option<PassRecord> {
-        let boot = fs::read_to_string(BOOT_ID_FILE).ok()?;
+        let boot = muster_disk::boot_id().ok()?;
         let environment = self.launch.containers[self.main_index()].described.clone();
         Some(PassRecord {
             folder: self.launch.log.file.with_file_name(""),
