@@ -22,6 +22,7 @@ mod models;
 mod mount_points;
 mod orphans;
 mod prepare;
+mod refused_logins;
 mod replica;
 mod set_aside;
 mod shared;

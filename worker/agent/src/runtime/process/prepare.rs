@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use muster_agent_core::launch;
 use muster_environments::{JobHistory, Users};
@@ -202,10 +202,12 @@ async fn environment(
             let is_required = pod.options().requires_image() == Ok(true);
             let permanent =
                 error.permanent || is_required && spec.fence.generation == Generation(1);
+            // The first generation does not wait, because its submitter may be watching.
             if error.cause == Some(StartFailure::LoginRefused)
                 && !pod.is_service()
-                && let Some(pause) = login_pause(spec.fence.generation)
+                && spec.fence.generation > Generation(1)
             {
+                let pause = shared.refused_logins.next_pause(&spec.job_uid, Instant::now());
                 shared.report_progress(key, format!("waiting for a new login: {}", error.reason));
                 tokio::time::sleep(pause).await;
             }
@@ -215,16 +217,6 @@ async fn environment(
             "finding the environment of an image has failed: {panic}"
         ))),
     }
-}
-
-/// Returns how long a replica waits before it reports a refused login. The coordinator then starts
-/// another generation at once, which reads the Secrets again. The first does not wait, because its
-/// submitter may be watching.
-fn login_pause(generation: Generation) -> Option<Duration> {
-    const FIRST_PAUSE: Duration = Duration::from_secs(5);
-    const MAX_PAUSE: Duration = Duration::from_secs(300);
-    let doublings = generation.0.checked_sub(2)?;
-    Some(FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_PAUSE))
 }
 
 fn file_rights(shared: &Shared, spec: &LaunchSpec, chosen: &ReplicaAccount) -> Confinement {

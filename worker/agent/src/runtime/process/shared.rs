@@ -27,6 +27,7 @@ use super::config::Config;
 use super::devices::Devices;
 use super::directory::{self, DataDirectory};
 use super::orphans;
+use super::refused_logins::RefusedLogins;
 use super::standby::Standbys;
 use super::sweep;
 use super::usage::MeasuredShim;
@@ -108,6 +109,7 @@ pub(super) struct Shared {
     pub(super) image_locks: ImageLocks,
     pub(super) bases: Bases,
     pub(super) fork_servers: ForkServers,
+    pub(super) refused_logins: RefusedLogins,
     pub(super) standbys: Standbys,
     /// `None` if it could not be written, for example on a full disk.
     pub(super) module: Option<ModuleCopy>,
@@ -173,6 +175,7 @@ impl Shared {
             image_locks: ImageLocks::default(),
             bases: Bases::default(),
             fork_servers: ForkServers::default(),
+            refused_logins: RefusedLogins::default(),
             standbys: Standbys::from_environment(),
             tasks,
             starts: Arc::new(Semaphore::new(max_concurrent_starts())),
