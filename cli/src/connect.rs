@@ -73,19 +73,14 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
     if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
-    let data = data_dir(global)?;
-    // The daemon of another machine can be neither probed on loopback nor started.
-    let is_local = host::require_local(&data).is_ok();
-    let found =
-        if is_local { Endpoint::find_responding(&data) } else { Endpoint::find_running(&data) };
-    let endpoint = match found {
-        Some(endpoint) => endpoint,
-        None => match daemon::start(global, &data) {
-            // Another machine with the same home has taken the directory meanwhile.
-            Err(_) if data_dir(global)? != data => return connect_or_start(global),
-            started => started?,
-        },
+    let find_or_start = |data: &Path| {
+        // The daemon of another machine can be neither probed on loopback nor started.
+        let is_local = host::require_local(data).is_ok();
+        let found =
+            if is_local { Endpoint::find_responding(data) } else { Endpoint::find_running(data) };
+        found.map_or_else(|| daemon::start(global, data), Ok)
     };
+    let endpoint = host::start_in_directory(|| data_dir(global), find_or_start)?;
     local_client(global, &endpoint)
 }
 

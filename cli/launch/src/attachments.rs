@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use muster_model::annotations::MOUNTS;
-use muster_model::{AddressMount, StorageUri, has_scheme, is_dns1035_label, is_dns1123_subdomain};
+use muster_model::{
+    AddressMount, MountError, StorageUri, has_scheme, is_dns1035_label, is_dns1123_subdomain,
+};
 use serde_json::{Value, json};
 
 use crate::options::Program;
@@ -37,6 +39,27 @@ enum Source {
     Claim(String),
     /// What the nodes fetch, and mount read-only.
     Address(String),
+}
+
+/// Why a `--volume` cannot be mounted.
+#[derive(Debug, thiserror::Error)]
+pub enum VolumeError {
+    #[error("write PATH:TARGET or CLAIM:TARGET, and add :ro for read-only")]
+    Form,
+    #[error("the target must be an absolute path below /, such as /data")]
+    Target,
+    #[error("an address can only be mounted read-only")]
+    WritableAddress,
+    #[error("steps mount a data set (NAME@VERSION), or an address such as s3://")]
+    NotForSteps,
+    #[error("name the folder to mount it at, as in {0}:/data")]
+    NoTarget(String),
+    #[error("{0:?} is not a valid name of a claim; a path begins with / or ./")]
+    ClaimName(String),
+    #[error("{0}: {1}")]
+    Path(String, std::io::Error),
+    #[error(transparent)]
+    Address(#[from] MountError),
 }
 
 impl Attachments {
@@ -149,13 +172,13 @@ impl Attachments {
 
 impl Volume {
     /// Parses `SOURCE[:TARGET][:ro|rw]`.
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, VolumeError> {
         // `NAME@VERSION/PATH` can also be a relative path, which wins if it exists.
         let source = text.split(':').next().unwrap_or(text);
         let is_version = source.split_once('@').is_some_and(|(name, _)| is_dns1035_label(name));
         if is_version && !(source.contains('/') && Path::new(source).exists()) {
             if source == text {
-                return Err(format!("name the folder to mount it at, as in {text}:/data"));
+                return Err(VolumeError::NoTarget(text.to_owned()));
             }
             return Self::parse_address(&format!("data://{text}"));
         }
@@ -168,34 +191,33 @@ impl Volume {
         let (source, target) = match parts[..] {
             [path] if path.starts_with('/') => (path, path),
             [source, target] => (source, target),
-            _ => return Err("write PATH:TARGET or CLAIM:TARGET, and add :ro for read-only".into()),
+            _ => return Err(VolumeError::Form),
         };
         let path = Path::new(target);
         let has_parent_step = path.components().any(|part| part == Component::ParentDir);
         if !path.is_absolute() || path.parent().is_none() || has_parent_step {
-            return Err("the target must be an absolute path below /, such as /data".into());
+            return Err(VolumeError::Target);
         }
         let source = if source.starts_with('/') {
             Source::NodePath(source.to_owned())
         } else if source.starts_with('.') || source.contains('/') {
-            let path = std::fs::canonicalize(source).map_err(|e| format!("{source}: {e}"))?;
+            let path = std::fs::canonicalize(source)
+                .map_err(|error| VolumeError::Path(source.to_owned(), error))?;
             Source::NodePath(path.to_string_lossy().into_owned())
         } else if is_dns1123_subdomain(source) {
             Source::Claim(source.to_owned())
         } else {
-            return Err(format!(
-                "{source:?} is not a valid name of a claim; a path begins with / or ./"
-            ));
+            return Err(VolumeError::ClaimName(source.to_owned()));
         };
         Ok(Self { source, target: target.to_owned(), is_read_only: mode == Some("ro") })
     }
 
-    fn parse_address(text: &str) -> Result<Self, String> {
+    fn parse_address(text: &str) -> Result<Self, VolumeError> {
         if text.ends_with(":rw") {
-            return Err("an address can only be mounted read-only".into());
+            return Err(VolumeError::WritableAddress);
         }
-        let mount = AddressMount::parse(text.strip_suffix(":ro").unwrap_or(text));
-        let AddressMount { address, target } = mount.map_err(|error| error.to_string())?;
+        let AddressMount { address, target } =
+            AddressMount::parse(text.strip_suffix(":ro").unwrap_or(text))?;
         let source = Source::Address(address.to_owned());
         Ok(Self { source, target: target.to_owned(), is_read_only: true })
     }
@@ -205,7 +227,7 @@ impl Volume {
 ///
 /// # Errors
 /// If it is malformed, or names neither a data set nor files on another server.
-pub fn step_mount(text: &str) -> Result<String, String> {
+pub fn step_mount(text: &str) -> Result<String, VolumeError> {
     let Volume { source, target, .. } = Volume::parse(text)?;
     match source {
         Source::Address(address)
@@ -214,7 +236,7 @@ pub fn step_mount(text: &str) -> Result<String, String> {
         {
             Ok(format!("{address}:{target}"))
         }
-        _ => Err("steps mount a data set (NAME@VERSION), or an address such as s3://".into()),
+        _ => Err(VolumeError::NotForSteps),
     }
 }
 
@@ -232,15 +254,18 @@ mod tests {
     #[test]
     fn volumes_are_written_as_for_docker() {
         let volume = |source, target: &str, is_read_only| {
-            Ok(Volume { source, target: target.into(), is_read_only })
+            Some(Volume { source, target: target.into(), is_read_only })
         };
         let path = || Source::NodePath("/mnt/a".into());
-        assert_eq!(Volume::parse("/mnt/a:/data:ro"), volume(path(), "/data", true));
-        assert_eq!(Volume::parse("/mnt/a"), volume(path(), "/mnt/a", false));
-        assert_eq!(Volume::parse("sets:/d:rw"), volume(Source::Claim("sets".into()), "/d", false));
+        assert_eq!(Volume::parse("/mnt/a:/data:ro").ok(), volume(path(), "/data", true));
+        assert_eq!(Volume::parse("/mnt/a").ok(), volume(path(), "/mnt/a", false));
+        assert_eq!(
+            Volume::parse("sets:/d:rw").ok(),
+            volume(Source::Claim("sets".into()), "/d", false)
+        );
         let outputs = || Source::Address("job://prep/out".into());
-        assert_eq!(Volume::parse("job://prep/out:/in"), volume(outputs(), "/in", true));
-        assert_eq!(Volume::parse("job://prep/out:/in:ro"), volume(outputs(), "/in", true));
+        assert_eq!(Volume::parse("job://prep/out:/in").ok(), volume(outputs(), "/in", true));
+        assert_eq!(Volume::parse("job://prep/out:/in:ro").ok(), volume(outputs(), "/in", true));
         assert_eq!(step_mount("sets@3/a:/d:ro").unwrap(), "data://sets@3/a:/d");
         assert!(Volume::parse("job://prep").is_err() && Volume::parse("job://a:/in:rw").is_err());
         for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {

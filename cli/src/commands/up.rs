@@ -16,7 +16,7 @@ use tracing::warn;
 use crate::args::Global;
 use crate::args::duration::seconds;
 use crate::connect::local_data_dir;
-use crate::daemon::{self, Endpoint, Locked};
+use crate::daemon::{self, Endpoint, Locked, host};
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::startup::coordinator::endpoint;
@@ -46,14 +46,13 @@ pub(crate) struct Up {
 }
 
 pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
-    let data = local_data_dir(global)?;
     if args.detach {
-        return match detach(global, args, &data) {
-            // Another machine with the same home has taken the directory meanwhile.
-            Err(_) if local_data_dir(global)? != data => run(global, args),
-            result => result,
-        };
+        return host::start_in_directory(
+            || local_data_dir(global),
+            |data| detach(global, args, data),
+        );
     }
+    let data = local_data_dir(global)?;
     if args.background {
         daemon::leave_session();
     }

@@ -36,7 +36,7 @@ impl Host {
     fn own(data: &Path) -> io::Result<Self> {
         Ok(Self {
             name: own_name(),
-            boot: fs::read_to_string("/proc/sys/kernel/random/boot_id")?,
+            boot: muster_disk::boot_id()?,
             network: fs::read_link("/proc/self/ns/net")?,
             is_remote: is_shared_file_system(data),
         })
@@ -145,4 +145,19 @@ pub(crate) fn client_directory(default: PathBuf, names_server: bool) -> PathBuf 
     }
     let is_reachable = Endpoint::read(&default).is_some_and(|it| !it.is_loopback());
     if is_reachable || names_server { default } else { own }
+}
+
+/// Calls `start` in the directory that `choose` returns. Tries again if another machine with the
+/// same home has taken that directory meanwhile.
+pub(crate) fn start_in_directory<T>(
+    choose: impl Fn() -> Result<PathBuf, Failure>,
+    start: impl Fn(&Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    loop {
+        let data = choose()?;
+        let result = start(&data);
+        if result.is_ok() || choose()? == data {
+            return result;
+        }
+    }
 }

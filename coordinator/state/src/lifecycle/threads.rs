@@ -80,8 +80,9 @@ fn derive(draft: &Draft<'_>, id: JobId, spec: &GangSpec, role: RoleIndex) -> Opt
         // Trials without requests spread over the nodes that they may use.
         let rules = draft.expect_gang(id).node_rules(spec.role(role));
         let nodes = draft.base.tables().nodes.iter();
-        let usable = nodes.filter(|(_, node)| node.obstacle(&rules).is_none()).count();
-        trials.div_ceil(usable.max(1) as u32)
+        let usable = nodes.filter(|(_, node)| node.obstacle(&rules).is_none());
+        // Further nodes do not change the result.
+        trials.div_ceil(usable.take(trials as usize).count().max(1) as u32)
     });
 
     let mut parts = Vec::new();
