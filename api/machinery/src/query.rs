@@ -42,6 +42,11 @@ impl Query {
         self.0.get(name).into_iter().flatten().map(String::as_str)
     }
 
+    /// Returns the items of a comma-separated parameter.
+    pub fn list<'q>(&'q self, name: &str) -> impl Iterator<Item = &'q str> + use<'q> {
+        self.get(name).unwrap_or_default().split(',').filter(|item| !item.is_empty())
+    }
+
     /// Returns a boolean parameter. As in Kubernetes, `0` and `false` are false, and any other
     /// value, even an empty one, is true.
     pub fn flag(&self, name: &str) -> bool {

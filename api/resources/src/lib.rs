@@ -43,6 +43,7 @@ pub use cluster::retention;
 pub use jobs::job_set::ReplicatedJob;
 pub use jobs::kinds::{api_version_of, replica_labels};
 pub use jobs::launcher::{MPI_LAUNCHERS, SingleNodeLaunch, is_launcher, single_node_launch};
+pub use jobs::ray::group::{RAY_PACKAGES, packages_of_ray_image};
 pub use jobs::replica::selector;
 pub use jobs::status::{JobView, RoleCounts};
 pub use jobs::steps;

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::Scope;
-use muster_model::{NameError, is_dns1035_label};
 use serde_json::Value;
 
 pub use self::additions::{IMAGE_VARIABLE, PACKAGES_VARIABLE};
@@ -25,7 +24,7 @@ use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::PodRules;
-use crate::resource::{Definition, InvalidName};
+use crate::resource::{Definition, InvalidName, check_label_name};
 use crate::schema::Type::Object as Obj;
 use crate::schema::core::NOTEBOOK_POD;
 use crate::schema::{Object, used};
@@ -88,11 +87,7 @@ impl Definition for Notebook {
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
-        if name.len() > MAX_NAME_CHARS {
-            return Err(InvalidName::TooLong { limit: MAX_NAME_CHARS });
-        }
-        let label = is_dns1035_label(name).then_some(());
-        label.ok_or_else(|| InvalidName::Dns(NameError::Label(name.to_owned())))
+        check_label_name(name, MAX_NAME_CHARS)
     }
 
     fn check(&self, notebook: &JsonCursor<'_>, findings: &mut Findings) {

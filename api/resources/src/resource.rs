@@ -155,6 +155,15 @@ pub(crate) enum InvalidName {
     TooLong { limit: usize },
 }
 
+/// Checks that a name is a DNS label of at most `limit` characters.
+pub(crate) fn check_label_name(name: &str, limit: usize) -> Result<(), InvalidName> {
+    if name.len() > limit {
+        return Err(InvalidName::TooLong { limit });
+    }
+    let label = is_dns1035_label(name).then_some(());
+    label.ok_or_else(|| InvalidName::Dns(NameError::Label(name.to_owned())))
+}
+
 /// Who may read and change the objects of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {

@@ -5,16 +5,14 @@ use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::{PACKAGES, PIN_MODEL, Scope};
 use muster_model::routes::notebook as route;
 use muster_model::service::Endpoint;
-use muster_model::{
-    NameError, StorageUri, StorageUriError, is_dns1035_label, is_dns1123_subdomain,
-};
+use muster_model::{StorageUri, StorageUriError, is_dns1123_subdomain};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::notebooks::NotebookPhase;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Definition, InvalidName};
+use crate::resource::{Definition, InvalidName, check_label_name};
 use crate::schema::Type::Text;
 use crate::schema::{Object, used};
 use crate::status::{Condition, ResourceStatus};
@@ -73,11 +71,7 @@ impl Definition for Tensorboard {
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
-        if name.len() > MAX_NAME_CHARS {
-            return Err(InvalidName::TooLong { limit: MAX_NAME_CHARS });
-        }
-        let label = is_dns1035_label(name).then_some(());
-        label.ok_or_else(|| InvalidName::Dns(NameError::Label(name.to_owned())))
+        check_label_name(name, MAX_NAME_CHARS)
     }
 
     fn check(&self, tensorboard: &JsonCursor<'_>, findings: &mut Findings) {

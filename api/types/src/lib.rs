@@ -85,6 +85,7 @@ mod user;
 mod verdict;
 mod view;
 mod wait;
+mod wakes;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
 pub use account::{ISOLATION_LABEL, Identity, JobAccount, NAMESPACE_IDS, RunAs};
@@ -189,3 +190,4 @@ pub use verdict::{
 };
 pub use view::{Demand, Indexes, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
 pub use wait::{PreemptionRule, Shortage, Wait};
+pub use wakes::Wakes;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_environments::{PythonMinor, Requirement};
+use muster_kinds::{RAY_PACKAGES, packages_of_ray_image};
 use muster_model::annotations::{ENVIRONMENT, IMAGE, PACKAGES, VIRTUAL_ENVIRONMENT};
 
 use crate::local_packages::LocalPackages;
@@ -17,8 +18,6 @@ use crate::{options, uv};
 const PYTORCH_IMAGE: &str = "pytorch/pytorch:latest";
 /// The packages of that image, for environments with other versions of Python.
 const PYTORCH_PACKAGES: &str = "torch, torchvision, numpy";
-/// What `--ray` adds to the environments that Muster builds.
-const RAY_PACKAGES: &str = "ray[data,default,train,tune]";
 /// The requirements file that is used by default.
 pub(crate) const REQUIREMENTS_FILE: &str = "requirements.txt";
 /// The prefixes of the system's Python, which is found without activating an environment.
@@ -200,21 +199,12 @@ fn from_flags(
     }
 
     let mut resolved = from_image(image.as_deref().unwrap_or(PYTORCH_IMAGE), &list);
-    if image.is_some_and(|image| !(flags.ray && is_ray_release(&image))) {
+    if image.is_some_and(|image| !(flags.ray && packages_of_ray_image(&image).is_some())) {
         // The user named this image, so no other environment may replace it.
         resolved.environment.annotations.push((IMAGE, "required".to_owned()));
     }
 
     resolved
-}
-
-/// Whether this is an image that a RayJob replaces with an environment with the same Ray.
-fn is_ray_release(image: &str) -> bool {
-    let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
-    let is_ray_image = repository == "rayproject/ray" || repository.ends_with("/rayproject/ray");
-    let version = tag.split('-').next().unwrap_or_default();
-    let is_numbered = version.split('.').all(|number| number.parse::<u32>().is_ok());
-    is_ray_image && (is_numbered || version == "latest")
 }
 
 /// Resolves `--python PATH`.

@@ -42,7 +42,6 @@ mod stored_status;
 mod tensorboards;
 mod trials;
 mod versions;
-mod wakes;
 mod warnings;
 
 pub use controller::{Controller, Outcome, View, owner_reference};

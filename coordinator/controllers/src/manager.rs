@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::data::DataKind;
-use muster_model::{JobId, Millis, ObjectKey, Reason, Timestamp, Uid};
+use muster_model::{JobId, Millis, ObjectKey, Reason, Timestamp, Uid, Wakes};
 use muster_state::{Body, Collect, Owned, Reconcile, State, Step};
 
 use crate::cache::Cache;
@@ -15,7 +15,6 @@ use crate::foreground::{self, Action};
 use crate::orphans::is_orphan;
 use crate::question::{Answer, Question};
 use crate::retention;
-use crate::wakes::Wakes;
 
 /// The maximum number of orphans that one command deletes, so that it fits into a log entry.
 const MAX_ORPHANS_PER_COMMAND: usize = 500;
@@ -67,7 +66,7 @@ pub struct Manager {
     due: BTreeSet<Concern>,
     /// The concerns with a command in flight.
     in_flight: BTreeSet<Concern>,
-    wakes: Wakes,
+    wakes: Wakes<Concern>,
     /// Dependents that may have lost their owners.
     orphan_candidates: BTreeSet<Owned>,
     /// The orphans in the last command. They are checked again unless it is committed.

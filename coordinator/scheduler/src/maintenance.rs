@@ -3,10 +3,10 @@
 //! The nodes outside a window get a label, and a job that would not end in time selects that
 //! label. Starts, repairs, reservations and preemptions then respect the window without knowing it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_model::maintenance::{MaintenanceWait, MaintenanceWindow};
-use muster_model::{JobId, JobView, Millis, NodeView, Pending, RoleView, Timestamp, Wait};
+use muster_model::{JobId, JobView, Millis, NodeView, Pending, RoleView, Timestamp, Wait, Wakes};
 
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -22,8 +22,7 @@ type Windows = BTreeMap<String, MaintenanceWindow>;
 pub(crate) struct Reviews {
     /// The time of the last round.
     now: Timestamp,
-    by_job: BTreeMap<JobId, Timestamp>,
-    by_time: BTreeSet<(Timestamp, JobId)>,
+    wakes: Wakes<JobId>,
 }
 
 impl Reviews {
@@ -58,22 +57,19 @@ impl Reviews {
         }
 
         if let Some(review) = reviews.into_iter().min() {
-            self.by_job.insert(id, review);
-            self.by_time.insert((review, id));
+            self.wakes.schedule(id, review);
         }
         is_restricted.then_some(view)
     }
 
     pub(crate) fn forget(&mut self, job: JobId) {
-        if let Some(review) = self.by_job.remove(&job) {
-            self.by_time.remove(&(review, job));
-        }
+        self.wakes.cancel(&job);
     }
 
     /// Advances the time, and returns the jobs that have to be resolved again.
     pub(crate) fn advance(&mut self, now: Timestamp) -> Vec<JobId> {
         self.now = now;
-        self.by_time.iter().take_while(|(review, _)| *review <= now).map(|(_, job)| *job).collect()
+        self.wakes.due(now).copied().collect()
     }
 }
 

@@ -63,7 +63,7 @@ impl<'v> View<'v> {
 
     /// Returns the items of a comma-separated parameter.
     pub(super) fn list(self, name: &str) -> impl Iterator<Item = &'v str> {
-        self.text(name).split(',').filter(|item| !item.is_empty())
+        self.query.list(name)
     }
 
     /// Returns a predicate that is true if each word of the page's filter occurs in one of the

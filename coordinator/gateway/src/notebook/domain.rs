@@ -3,11 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use muster_model::is_dns1123_subdomain;
 use thiserror::Error;
 
 /// The longest name in DNS, less a notebook's own label and its dot.
 const MAX_NAME_BYTES: usize = 253 - 20;
-const MAX_LABEL_BYTES: usize = 63;
 
 /// A domain all of whose subdomains lead to the gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,19 +36,12 @@ impl FromStr for NotebookDomain {
 
         let Some((_, top_level)) = name.rsplit_once('.') else { return Err(InvalidDomain) };
         let is_valid = name.len() <= MAX_NAME_BYTES
-            && name.split('.').all(is_label)
+            && is_dns1123_subdomain(name)
             && top_level.starts_with(|first: char| first.is_ascii_lowercase())
             && top_level != "localhost"
             && port != Some(0);
         if is_valid { Ok(Self { name: name.to_owned(), port }) } else { Err(InvalidDomain) }
     }
-}
-
-fn is_label(label: &str) -> bool {
-    (1..=MAX_LABEL_BYTES).contains(&label.len())
-        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        && !label.starts_with('-')
-        && !label.ends_with('-')
 }
 
 impl NotebookDomain {

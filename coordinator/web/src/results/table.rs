@@ -86,7 +86,7 @@ impl<'t> Table<'t> {
         let order = self.order();
         let selected = order.sort(selected, self.now, |selected| selected.record);
 
-        let expanded: BTreeSet<&str> = self.list("open").take(MAX_EXPANDED).collect();
+        let expanded: BTreeSet<&str> = self.query.list("open").take(MAX_EXPANDED).collect();
         let mut names = Names::default();
         for Selected { record, children } in &selected {
             names.add(record);
@@ -104,7 +104,7 @@ impl<'t> Table<'t> {
             }
         }
 
-        let chosen_columns: Vec<String> = self.list("columns").map(unescape).collect();
+        let chosen_columns: Vec<String> = self.query.list("columns").map(unescape).collect();
         let mut columns = match self.query.get("columns") {
             Some(_) => chosen_columns.iter().filter_map(|text| Column::parse(text)).collect(),
             None => names.defaults(self.default_columns),
@@ -151,10 +151,6 @@ impl<'t> Table<'t> {
 
     fn records(&self) -> impl Iterator<Item = &'t Arc<Record>> {
         self.entries.iter().flat_map(|entry| [&entry.record].into_iter().chain(&entry.children))
-    }
-
-    fn list(&self, option: &str) -> impl Iterator<Item = &'t str> {
-        self.query.get(option).unwrap_or_default().split(',').filter(|item| !item.is_empty())
     }
 
     fn order(&self) -> Order<'t> {

@@ -27,7 +27,7 @@ const RESERVED_OPTIONS: [&str; 8] = [
 ];
 const TOKEN_VARIABLE: &str = "RAY_AUTH_TOKEN";
 /// The packages that stand in for the image `rayproject/ray`.
-const IMAGE_PACKAGES: &str = "ray[data,default,train,tune]";
+pub const RAY_PACKAGES: &str = "ray[data,default,train,tune]";
 /// Runs its first argument, and then the launcher. A command that ended or replaced this shell
 /// with the exit code 0 would make the job succeed without its driver.
 const SETUP_SCRIPT: &str = r#"
@@ -112,26 +112,30 @@ fn run_launcher(pod: &mut PodSpec, container: &JsonCursor<'_>, findings: &mut Fi
 /// Gives Ray's own image an environment with that version of Ray, unless the pod chooses how it
 /// runs. This is not a built-in rule, because jobs of other kinds run that image as a container.
 fn install_ray(pod: &mut PodSpec) {
-    let image = &pod.main_container().image;
-    let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
-    let is_ray_image = repository == "rayproject/ray" || repository.ends_with("/rayproject/ray");
-    if !is_ray_image || [ENVIRONMENT, RUNTIME].iter().any(|key| pod.annotations.contains_key(*key))
-    {
+    if [ENVIRONMENT, RUNTIME].iter().any(|key| pod.annotations.contains_key(*key)) {
         return;
     }
-
-    let version = tag.split('-').next().unwrap_or_default();
-    let is_release = version.split('.').all(|number| number.parse::<u32>().is_ok());
-    let ray = match version {
-        "latest" => IMAGE_PACKAGES.to_owned(),
-        _ if is_release => format!("{IMAGE_PACKAGES}=={version}"),
-        _ => return,
-    };
+    let Some(ray) = packages_of_ray_image(&pod.main_container().image) else { return };
     let packages = match pod.annotations.get(PACKAGES) {
         Some(others) => format!("{ray}, {others}"),
         None => ray,
     };
     pod.annotations.insert(PACKAGES.to_owned(), packages);
+}
+
+/// Returns the packages that replace an image, if it is Ray's own image of a release.
+pub fn packages_of_ray_image(image: &str) -> Option<String> {
+    let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
+    if repository != "rayproject/ray" && !repository.ends_with("/rayproject/ray") {
+        return None;
+    }
+
+    let version = tag.split('-').next().unwrap_or_default();
+    if version == "latest" {
+        return Some(RAY_PACKAGES.to_owned());
+    }
+    let is_release = version.split('.').all(|number| number.parse::<u32>().is_ok());
+    is_release.then(|| format!("{RAY_PACKAGES}=={version}"))
 }
 
 /// Returns the number of pods of a worker group, as KubeRay computes it.
