@@ -38,8 +38,7 @@ fn scheduled_backups_are_limited_in_number_and_the_newest_restores() {
     instance.wait_until_ready();
 
     for name in ["first", "second", "third"] {
-        let file = Job::shell(name, 0, "true").write(instance.data());
-        instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+        instance.submit(Job::shell(name, 0, "true")).ok();
         let (applied, _) = instance.applied().unwrap();
         until("a backup has the job", || {
             let newest = backups(folder.path()).pop()?;

@@ -40,8 +40,7 @@ fn a_job_trains_to_its_end_whatever_is_killed() {
     let steps = TRAINING_STEPS.to_string();
     let job = Job::new("chaos", 2, &["python", &script, &folder, &steps, "0.1"])
         .image("pytorch/pytorch:latest");
-    let path = job.write(instance.data());
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    instance.submit(job).ok();
 
     let mut history = Vec::new();
     for _ in 0..KILLS_PER_RUN {

@@ -40,7 +40,7 @@ struct Training<'a>(&'a Instance);
 
 impl<'a> Training<'a> {
     fn submit(instance: &'a Instance, job: Job) -> Self {
-        instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+        instance.submit(job).ok();
         Self(instance)
     }
 

@@ -29,8 +29,7 @@ fn a_gang_in_containers_survives_its_agent() {
         template["spec"]["containers"][0]["volumeMounts"] =
             serde_json::json!([{"name": "gate", "mountPath": "/gate"}]);
     });
-    let path = job.write(instance.data());
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    instance.submit(job).ok();
     let logs = |instance: &Instance| instance.muster(&["logs", "boxed"]).stdout;
     until("both ranks speak", || {
         let logs = logs(&instance);

@@ -65,7 +65,7 @@ fn logs_are_followed_through_restarts_of_the_coordinator() {
     let mut instance = Instance::up_separately();
     let gate = instance.data().join("gate");
     let job = Job::shell("kept", 0, &gated(&gate));
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job).ok();
     instance.wait_for_phase("kept", "Running");
     let follow = instance
         .command(&["logs", "-f", "kept"])

@@ -20,7 +20,7 @@ fn with_limits(job: Job, limits: &Value) -> Job {
 }
 
 fn apply(instance: &Instance, job: &Job) {
-    instance.muster(&["apply", "-f", &job.clone().write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job.clone()).ok();
 }
 
 /// Runs a job with these limits, and returns its `CUDA_VISIBLE_DEVICES`.
@@ -120,7 +120,7 @@ fn check_isolation(flags: &[&str], error: &str) {
             template["spec"]["containers"][0]["resources"] =
                 json!({"limits": {"nvidia.com/gpu": 1}});
         });
-        instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+        instance.submit(job).ok();
         instance.wait_for_logs(name, "gpus=", workers as usize + 1)
     };
 
@@ -462,8 +462,7 @@ fn a_gang_in_a_rented_container_is_told_only_that_it_has_the_machines_shared_mem
         pod["volumes"][0]["emptyDir"]["sizeLimit"] = json!("64Mi");
         pod["containers"][0]["volumeMounts"] = json!([{"name": "shm", "mountPath": "/dev/shm"}]);
     });
-    let manifest = with_limits(job, &json!({GPU: 1})).write(instance.data());
-    instance.muster(&["apply", "-f", &manifest.to_string_lossy()]).ok();
+    instance.submit(with_limits(job, &json!({GPU: 1}))).ok();
 
     let events = until("the job has the notice", || {
         let events = instance.muster(&["get", "events"]).ok().stdout;

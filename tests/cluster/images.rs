@@ -71,7 +71,7 @@ fn jobs_with_pid_namespaces_read_only_their_own_event_files_in_a_shared_folder()
         let job = Job::new(name, 0, &["sh", "write.sh", name]).each_template(|template| {
             template["spec"]["containers"][0]["image"] = archive.as_str().into();
         });
-        instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+        instance.submit(job).ok();
     }
     let curves = |name| instance.muster(&["curves", name, "-o", "name"]).stdout;
     until("both have a curve", || {

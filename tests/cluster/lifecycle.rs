@@ -4,11 +4,6 @@ use muster_tests::{Instance, Job, Role, replica_processes, skip, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-fn submit(instance: &Instance, job: Job) {
-    let path = job.write(instance.data());
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
-}
-
 /// Returns the types of a job's conditions that are true.
 fn conditions(instance: &Instance, name: &str) -> Vec<String> {
     let job = instance.object(name);
@@ -80,9 +75,9 @@ fn a_program_that_always_fails_ends_the_job_with_a_sentence() {
 fn backoff_limit_counts_restarts_and_never_allows_none() {
     let instance = Instance::up();
     let limited = Job::shell("limited", 0, "exit 9").with("/spec/runPolicy/backoffLimit", 1.into());
-    submit(&instance, limited);
-    submit(&instance, Job::shell("never", 1, "exit 9").restart_policy("Never"));
-    submit(&instance, Job::shell("permanent", 0, "exit 9").restart_policy("ExitCode"));
+    instance.submit(limited).ok();
+    instance.submit(Job::shell("never", 1, "exit 9").restart_policy("Never")).ok();
+    instance.submit(Job::shell("permanent", 0, "exit 9").restart_policy("ExitCode")).ok();
     assert_eq!(instance.wait_for_phase("limited", "Failed")["restarts"], 1);
     assert_eq!(instance.wait_for_phase("never", "Failed")["restarts"], 0);
     assert_eq!(instance.wait_for_phase("permanent", "Failed")["restarts"], 0);
@@ -95,7 +90,7 @@ fn an_exit_code_above_128_is_retried_under_exit_code() {
     let instance = Instance::up();
     let flag = instance.data().join("tried");
     let script = format!("if test -e {0}; then exit 0; fi; touch {0}; exit 130", flag.display());
-    submit(&instance, Job::shell("retryable", 0, &script).restart_policy("ExitCode"));
+    instance.submit(Job::shell("retryable", 0, &script).restart_policy("ExitCode")).ok();
     assert_eq!(instance.wait_for_phase("retryable", "Succeeded")["generation"], 2);
 }
 
@@ -105,7 +100,7 @@ fn the_deadline_ends_a_job_that_sleeps() {
     let instance = Instance::up();
     let job =
         Job::shell("late", 1, "sleep 1000").with("/spec/runPolicy/activeDeadlineSeconds", 1.into());
-    submit(&instance, job);
+    instance.submit(job).ok();
     let job = instance.wait_for_phase("late", "Failed");
     assert!(job["detail"].as_str().is_some_and(|d| d.contains("activeDeadlineSeconds")), "{job:#}");
     wait_for_no_processes(&instance);
@@ -117,7 +112,7 @@ fn a_finished_job_goes_when_its_time_to_live_is_over() {
     let instance = Instance::up();
     let job =
         Job::shell("brief", 0, "true").with("/spec/runPolicy/ttlSecondsAfterFinished", 0.into());
-    submit(&instance, job);
+    instance.submit(job).ok();
     instance.muster(&["wait", "brief", "--for=delete", "--timeout=60"]).ok();
     assert_eq!(instance.muster(&["get", "pytorchjob", "brief"]).code, 3);
 }
@@ -125,7 +120,7 @@ fn a_finished_job_goes_when_its_time_to_live_is_over() {
 #[test]
 fn suspend_frees_everything_and_resume_goes_on() {
     let instance = Instance::up();
-    submit(&instance, Job::shell("held", 1, "sleep 1000"));
+    instance.submit(Job::shell("held", 1, "sleep 1000")).ok();
     instance.wait_for_phase("held", "Running");
     instance.muster(&["suspend", "held"]).ok();
     instance.wait_for_phase("held", "Suspended");
@@ -158,13 +153,13 @@ fn a_job_of_kubernetes_is_suspended_and_resumed_too() {
 #[ignore = "verify: starts daemons"]
 fn only_what_is_suspended_is_resumed() {
     let instance = Instance::up();
-    submit(&instance, Job::shell("short", 0, "true"));
+    instance.submit(Job::shell("short", 0, "true")).ok();
     instance.wait_for_phase("short", "Succeeded");
     for command in ["resume", "suspend"] {
         let refused = instance.muster(&[command, "short"]);
         assert!(refused.code == 3 && refused.stderr.contains("M1008"), "{refused:#?}");
     }
-    submit(&instance, Job::shell("long", 0, "exec sleep 1000"));
+    instance.submit(Job::shell("long", 0, "exec sleep 1000")).ok();
     instance.wait_for_phase("long", "Running");
     let generation = || instance.object("long")["metadata"]["generation"].clone();
     let before = generation();
@@ -179,7 +174,7 @@ fn whatever_a_script_forked_ends_with_its_rank() {
     let instance = Instance::up();
     let script = "(setsid sh -c 'trap \"\" TERM; while :; do sleep 1; done' &) ; nohup sleep 1000 \
         >/dev/null & sleep 0.2; exit 0";
-    submit(&instance, Job::shell("forks", 2, script));
+    instance.submit(Job::shell("forks", 2, script)).ok();
     instance.wait_for_phase("forks", "Succeeded");
     wait_for_no_processes(&instance);
 }
@@ -192,7 +187,7 @@ fn leftover_workers_are_stopped_after_their_grace() {
     let job = Job::shell("leftover", 1, script).each_template(|template| {
         template["spec"]["terminationGracePeriodSeconds"] = 1.into();
     });
-    submit(&instance, job);
+    instance.submit(job).ok();
     instance.wait_for_phase("leftover", "Succeeded");
     wait_for_no_processes(&instance);
     let job = until("the gang is released", || {
@@ -211,15 +206,15 @@ fn a_gang_that_does_not_fit_says_why_and_starts_when_there_is_room() {
                 json!({"limits": {"example.com/dongle": dongles}});
         })
     };
-    submit(&instance, wants("first", 1, "sleep 1000"));
+    instance.submit(wants("first", 1, "sleep 1000")).ok();
     instance.wait_for_phase("first", "Running");
-    submit(&instance, wants("second", 1, "true"));
+    instance.submit(wants("second", 1, "true")).ok();
     let job = until("the second job says why it waits", || {
         instance.job("second").filter(|job| job["waitReason"] == "NotEnoughFree")
     });
     let wait = job["wait"].as_str().unwrap_or_default();
     assert!(wait.contains("example.com/dongle") && wait.contains("1 of 2 replicas"), "{wait}");
-    submit(&instance, wants("third", 4, "true"));
+    instance.submit(wants("third", 4, "true")).ok();
     until("the third job can never run", || {
         instance.job("third").filter(|job| job["waitReason"] == "NeverFits")
     });
@@ -257,7 +252,7 @@ fn a_restarted_daemon_takes_running_ranks_over() {
     let mut instance = Instance::up();
     let flag = instance.data().join("go");
     let script = format!("while ! test -e {}; do sleep 0.1; done; echo done", flag.display());
-    submit(&instance, Job::shell("kept", 1, &script));
+    instance.submit(Job::shell("kept", 1, &script)).ok();
     instance.wait_for_phase("kept", "Running");
     let before = replica_processes(instance.data());
     instance.kill(Role::Up);
@@ -276,7 +271,7 @@ fn a_restarted_daemon_takes_running_ranks_over() {
 #[ignore = "verify: starts daemons"]
 fn an_orderly_stop_leaves_ranks_running_and_says_goodbye_quickly() {
     let mut instance = Instance::up();
-    submit(&instance, Job::shell("goes-on", 0, "sleep 1000"));
+    instance.submit(Job::shell("goes-on", 0, "sleep 1000")).ok();
     instance.wait_for_phase("goes-on", "Running");
     let started = std::time::Instant::now();
     instance.stop(Role::Up);
@@ -293,7 +288,7 @@ fn an_orderly_stop_leaves_ranks_running_and_says_goodbye_quickly() {
 #[ignore = "verify: starts daemons"]
 fn the_applied_records_are_made_anew_when_they_are_missing_or_damaged() {
     let mut instance = Instance::up();
-    submit(&instance, Job::shell("first", 0, "true"));
+    instance.submit(Job::shell("first", 0, "true")).ok();
     instance.wait_for_phase("first", "Succeeded");
     let before = instance.muster(&["status", "-o", "json"]).ok().json();
     instance.kill(Role::Up);
@@ -323,7 +318,7 @@ fn nothing_new_is_placed_on_a_node_whose_agent_has_gone() {
     instance.flags = vec!["--node-name".into(), "after".into()];
     instance.start(Role::Up);
     instance.wait_until_ready();
-    submit(&instance, Job::shell("here", 0, "true"));
+    instance.submit(Job::shell("here", 0, "true")).ok();
     instance.wait_for_phase("here", "Succeeded");
     let pods = instance.muster(&["get", "pods", "-o", "json"]).ok().json();
     assert_eq!(pods["items"][0]["spec"]["nodeName"], "after", "{pods:#}");
@@ -418,7 +413,7 @@ fn a_second_start_finds_the_first_and_down_stops_it() {
 #[test]
 fn the_http_door_tells_health_and_metrics() {
     let instance = Instance::up();
-    submit(&instance, Job::shell("counted", 0, "true"));
+    instance.submit(Job::shell("counted", 0, "true")).ok();
     instance.wait_for_phase("counted", "Succeeded");
     assert_eq!(instance.get_http("/healthz").as_deref(), Some("ok\n"));
     assert_eq!(instance.get_http("/readyz").as_deref(), Some("ok\n"));
@@ -463,13 +458,12 @@ fn a_pod_shows_its_termination_message_and_knows_its_host_name() {
     for (name, path) in [("usual", None), ("named", Some("/tmp/last-words"))] {
         let file = path.unwrap_or("/dev/termination-log");
         let script = format!("getent hosts $HOSTNAME && printf $HOSTNAME > {file}");
-        submit(
-            &instance,
-            Job::shell(name, 0, &script).each_template(|template| {
+        instance
+            .submit(Job::shell(name, 0, &script).each_template(|template| {
                 template["spec"]["containers"][0]["terminationMessagePath"] = json!(path);
                 template["spec"]["tolerations"] = tolerations.clone();
-            }),
-        );
+            }))
+            .ok();
         instance.wait_for_phase(name, "Succeeded");
         let name = format!("{name}-master-0");
         let pod = instance.muster(&["get", "pod", &name, "-o", "json"]).ok().json();

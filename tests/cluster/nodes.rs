@@ -52,8 +52,7 @@ impl TwoNodes {
             spec["containers"][0]["resources"] = json!({"limits": {"example.com/slot": 1}});
             change(spec);
         });
-        let path = job.write(self.instance.data());
-        self.instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+        self.instance.submit(job).ok();
     }
 
     fn nodes_of(&self, name: &str) -> Vec<String> {
@@ -127,10 +126,12 @@ fn shims(data: &std::path::Path) -> Vec<i32> {
 fn a_drain_with_a_grace_period_ends_ranks_that_do_not_listen() {
     let cluster = TwoNodes::up();
     let job = Job::shell("deaf", 1, "trap '' TERM; while :; do sleep 0.1; done");
-    let path = job
-        .each_template(|template| template["spec"]["terminationGracePeriodSeconds"] = 3600.into())
-        .write(cluster.instance.data());
-    cluster.instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    cluster
+        .instance
+        .submit(job.each_template(|template| {
+            template["spec"]["terminationGracePeriodSeconds"] = 3600.into()
+        }))
+        .ok();
     cluster.instance.wait_for_phase("deaf", "Running");
     let from = cluster.nodes_of("deaf")[0].clone();
     let late = cluster.nodes(&["drain", &from, "--timeout", "1"]);
@@ -153,8 +154,7 @@ fn a_drain_with_a_grace_period_ends_ranks_that_do_not_listen() {
 fn a_job_that_is_never_to_be_restarted_is_evicted_only_by_force() {
     let cluster = TwoNodes::up();
     let script = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
-    let path = Job::shell("once", 1, script).restart_policy("Never").write(cluster.instance.data());
-    cluster.instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    cluster.instance.submit(Job::shell("once", 1, script).restart_policy("Never")).ok();
     cluster.instance.wait_for_phase("once", "Running");
     let from = cluster.nodes_of("once")[0].clone();
     let refused = cluster.nodes(&["drain", &from]);

@@ -63,7 +63,7 @@ fn a_job_that_ended_after_the_backup_succeeds_again_and_up_takes_over_its_node()
 fn finished_jobs_are_listed_briefly_deleted_in_bulk_and_expire_on_request() {
     let instance = Instance::up_with(&["--log-limit", "1MB"]);
     let chatty = Job::shell("chatty", 0, "echo FIRST; seq 1 100000; echo LAST");
-    instance.muster(&["apply", "-f", &chatty.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(chatty).ok();
     let done = (0..22).map(|number| batch_job(&format!("done-{number}"), "a", &["true"]));
     let others =
         [batch_job("failed", "b", &["false"]), batch_job("running", "b", &["sleep", "600"])];

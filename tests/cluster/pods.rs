@@ -60,7 +60,7 @@ fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() 
         container["livenessProbe"]["failureThreshold"] = 2.into();
         container["livenessProbe"]["terminationGracePeriodSeconds"] = 1.into();
     });
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job).ok();
 
     until("the second generation runs", || {
         let job = instance.job("probed")?;

@@ -265,8 +265,7 @@ fn backups_in_a_bucket_are_limited_in_number_and_the_newest_restores() {
             .collect()
     };
     for name in ["first", "second", "third"] {
-        let file = Job::shell(name, 0, "true").write(instance.data());
-        instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+        instance.submit(Job::shell(name, 0, "true")).ok();
         let (applied, _) = instance.applied().unwrap();
         until("a backup has the job", || indexes().into_iter().find(|index| *index >= applied));
     }

@@ -9,8 +9,7 @@ use crate::kinds::example;
 
 /// Starts a job whose ranks sleep.
 fn idle(instance: &Instance, name: &str) {
-    let job = Job::shell(name, 1, "sleep 600").write(instance.data());
-    instance.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
+    instance.submit(Job::shell(name, 1, "sleep 600")).ok();
     instance.wait_for_ranks(name);
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Job, Outcome, until};
+use muster_tests::{Instance, Job, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
@@ -24,10 +24,6 @@ fn holder(name: &str, cores: u32) -> Job {
     Job::shell(name, 0, "exec sleep 600").each_template(|template| {
         template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cores}});
     })
-}
-
-fn submit(instance: &Instance, job: Job) -> Outcome {
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()])
 }
 
 fn wait_for_cause(instance: &Instance, name: &str, cause: &str) {
@@ -67,27 +63,27 @@ fn in_the_example_a_team_takes_back_what_it_lent_and_the_borrower_resumes() {
 fn a_queue_holds_jobs_back_says_why_and_can_be_deleted_under_them() {
     let instance = Instance::up_with(&["--capacity", "cpu=8"]);
     let in_queue = |job: Job, name: &str| job.with(QUEUE_LABEL, name.into());
-    let early = submit(&instance, in_queue(holder("early", 1), "team")).ok();
+    let early = instance.submit(in_queue(holder("early", 1), "team")).ok();
     assert!(early.stderr.contains("this cluster has no queues"), "{early:?}");
     instance.wait_for_phase("early", "Running");
 
     let create =
         ["queue", "create", "team", "-n", "default", "--cpus", "2", "--max-run-time", "1h"];
     instance.muster(&[&create[..], &["--max-waiting-jobs-per-user", "4"]].concat()).ok();
-    submit(&instance, holder("huge", 3)).ok();
-    let typo = submit(&instance, in_queue(holder("typo", 1), "taem")).ok();
+    instance.submit(holder("huge", 3)).ok();
+    let typo = instance.submit(in_queue(holder("typo", 1), "taem")).ok();
     assert!(typo.stderr.contains("its queues are: default"), "{typo:?}");
     let deadline = "/spec/runPolicy/activeDeadlineSeconds";
-    submit(&instance, holder("endless", 1).with(deadline, 7200.into())).ok();
-    submit(&instance, holder("second", 1)).ok();
+    instance.submit(holder("endless", 1).with(deadline, 7200.into())).ok();
+    instance.submit(holder("second", 1)).ok();
     instance.wait_for_phase("second", "Running");
-    submit(&instance, holder("third", 1)).ok();
+    instance.submit(holder("third", 1)).ok();
     wait_for_cause(&instance, "huge", "can never hold more than 2");
     wait_for_cause(&instance, "typo", "queue \"taem\" does not exist");
     wait_for_cause(&instance, "endless", "above the maximum of 3600s");
     wait_for_cause(&instance, "third", "waiting for quota in queue team");
-    submit(&instance, holder("fourth", 1)).ok();
-    let refused = submit(&instance, holder("fifth", 1));
+    instance.submit(holder("fourth", 1)).ok();
+    let refused = instance.submit(holder("fifth", 1));
     assert!(refused.stderr.contains("limit of 4 waiting jobs in queue team"), "{refused:?}");
     let team = queue(&instance, "team");
     assert_eq!((&team["running"], &team["waiting"]), (&json!(2), &json!(4)), "{team}");
@@ -191,10 +187,10 @@ spec:
 ";
     instance.muster(&["apply", "-f", &write(&instance, objects)]).ok();
 
-    submit(&instance, in_class("reserved", "reserved")).ok();
-    submit(&instance, in_class("typo", "hihg")).ok();
-    submit(&instance, in_class("first", "high")).ok();
-    let second = submit(&instance, in_class("second", "high"));
+    instance.submit(in_class("reserved", "reserved")).ok();
+    instance.submit(in_class("typo", "hihg")).ok();
+    instance.submit(in_class("first", "high")).ok();
+    let second = instance.submit(in_class("second", "high"));
     assert!(second.stderr.contains("one-high"), "{second:?}");
 
     wait_for_cause(&instance, "reserved", "is reserved for other users");

@@ -3,8 +3,7 @@
 use muster_tests::{Instance, Job, Members, Role, until};
 
 fn apply(instance: &Instance, name: &str, script: &str) {
-    let file = Job::shell(name, 0, script).write(instance.data());
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.submit(Job::shell(name, 0, script)).ok();
 }
 
 #[track_caller]

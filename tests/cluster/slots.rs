@@ -74,5 +74,5 @@ pub(crate) fn kill_holder(instance: &Instance, name: &str) {
 }
 
 pub(crate) fn submit(instance: &Instance, job: Job) {
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job).ok();
 }

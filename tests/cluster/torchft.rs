@@ -31,10 +31,6 @@ fn annotated(job: Job, extra_annotations: &Value) -> Job {
     })
 }
 
-fn submit(instance: &Instance, job: Job) {
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
-}
-
 /// Waits for `word` in a job's log, and returns the rest of that line.
 fn printed(instance: &Instance, job: &[&str], word: &str) -> String {
     until(&format!("{job:?} prints {word}"), || {
@@ -70,7 +66,7 @@ fn install(instance: &Instance) -> String {
     let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \
                   pip install --no-deps torchft==0.2.0";
     let install = Job::shell("install", 0, script).image(TORCH).env("PIP_TARGET", &packages);
-    submit(instance, install.restart_policy("Never"));
+    instance.submit(install.restart_policy("Never")).ok();
     instance.wait_for_phase("install", "Succeeded");
     packages
 }
@@ -87,7 +83,7 @@ fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
     let mut members = Members::start(3);
     let packages = install(&members.agent);
     for name in ["one", "two"] {
-        submit(&members.agent, annotated(group(name, &packages, &[]), &json!({})));
+        members.agent.submit(annotated(group(name, &packages, &[]), &json!({}))).ok();
     }
     step_together(&members.agent);
 
@@ -221,7 +217,7 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
         let job = idle(name, &settings).each_template(|template| {
             template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
         });
-        submit(&instance, job);
+        instance.submit(job).ok();
         LighthouseCaller::of(&instance, &[name])
     });
     near.start_call(member("a", false));
@@ -245,7 +241,7 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
 #[ignore = "verify: starts daemons"]
 fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
     let instance = Instance::up();
-    submit(&instance, idle("first", &json!({})));
+    instance.submit(idle("first", &json!({}))).ok();
     let [first_caller, second_caller] =
         [(); 2].map(|()| LighthouseCaller::of(&instance, &["first"]));
     let alone = first_caller.quorum(member("b", false));
@@ -261,12 +257,12 @@ fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
     drop(second_caller);
     let left = first_caller.quorum(member("b", false));
 
-    submit(&instance, idle("first", &json!({})).with("/metadata/namespace", "other".into()));
+    instance.submit(idle("first", &json!({})).with("/metadata/namespace", "other".into())).ok();
     let stranger = LighthouseCaller::of(&instance, &["first", "-n", "other"]);
     assert_eq!(stranger.quorum(member("c", false)).members.len(), 1);
 
     instance.muster(&["delete", "first"]).ok();
-    submit(&instance, idle("second", &json!({})));
+    instance.submit(idle("second", &json!({}))).ok();
     let later = LighthouseCaller::of(&instance, &["second"]).quorum(member("b", false));
     assert!(alone.id < both.id && both.id < left.id && left.id < later.id);
 }
@@ -280,7 +276,7 @@ fn bad_annotations_bad_calls_and_other_users_are_refused() {
         let refused = instance.muster(&["apply", "-f", &path.to_string_lossy()]);
         assert!(refused.code != 0 && refused.stderr.contains(key), "{refused:?}");
     }
-    submit(&instance, idle("idle", &json!({})));
+    instance.submit(idle("idle", &json!({}))).ok();
     let caller = LighthouseCaller::of(&instance, &["idle"]);
     let code =
         |member| caller.finish_call(caller.start_call(member)).expect_err("it is bad").code();

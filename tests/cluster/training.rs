@@ -109,8 +109,7 @@ fn a_killed_rank_restarts_the_gang_and_the_training_ends_well() {
     let folder = instance.data().to_string_lossy().into_owned();
     let script = script_path("steps.py");
     let job = torch_job("killed", 2, &["python", &script, &folder, "40", "0.1"]);
-    let path = job.write(instance.data());
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    instance.submit(job).ok();
     wait_for_steps(&instance);
     let victim = worker_pid(&instance, "killed-worker-1");
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).expect("it runs");
@@ -134,7 +133,7 @@ fn an_elastic_job_goes_on_when_torchrun_has_lost_a_process() {
     let job = torch_job("stretch", 2, &["torchrun", &script, &folder, "40", "0.1"])
         .without_master()
         .with("/spec/elasticPolicy", policy);
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job).ok();
     wait_for_steps(&instance);
     let victim = worker_pid(&instance, "stretch-worker-1");
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).expect("it runs");

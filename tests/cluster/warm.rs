@@ -26,8 +26,7 @@ fn run(instance: &Instance, job: Job) -> Outcome {
 
 /// Starts the program and returns the PIDs that it prints.
 fn start(instance: &Instance, name: &str) -> Vec<i32> {
-    let file = job(name, PRELOADED_MODULES, "exec python $PROGRAM stay").write(instance.data());
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.submit(job(name, PRELOADED_MODULES, "exec python $PROGRAM stay")).ok();
     let log = instance.wait_for_logs(name, "pids ", 1);
     assert!(log.contains("warm=True"), "{log}");
     let pids = log.split_once("pids ").expect("it was waited for").1.split_whitespace();

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::binary::{Outcome, command_of, muster};
 use crate::cache::{cache, environments};
+use crate::manifest::Job;
 use crate::orphans::replica_processes;
 use crate::port::free_port;
 use crate::wait::until;
@@ -207,6 +208,11 @@ impl Instance {
     /// Runs a client command to completion.
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
         Outcome::of(self.command(arguments).output().expect("muster runs"))
+    }
+
+    /// Applies a job, whose processes are marked as this instance's.
+    pub fn submit(&self, job: Job) -> Outcome {
+        self.muster(&["apply", "-f", &job.write(self.data()).to_string_lossy()])
     }
 
     /// Builds the command that starts a daemon.

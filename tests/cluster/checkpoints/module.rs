@@ -83,7 +83,7 @@ fn a_file_that_two_ranks_write_is_never_committed() {
     let script = "import muster\nmuster.init()\nwith muster.checkpoint(1) as ckpt: \
         ckpt.path('model').write_text('x')";
     let job = Job::new(JOB, 1, &["python3", "-c", script]).restart_policy("Never");
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.submit(job).ok();
     until("the checkpoint is aborted", || {
         instance
             .muster(&["describe", JOB])
