@@ -52,5 +52,3 @@ pub struct OwnedObject<'o> {
     /// The manifest as stored.
     pub json: &'o str,
 }
-
-
