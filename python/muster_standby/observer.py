@@ -27,7 +27,7 @@ class Observer:
     """Watches the finder of torch's own folder, so it does not touch any other import."""
 
     def __init__(self) -> None:
-        self._variables = dict(os.environ)
+        self._variables = _snapshot_variables()
         self._first_folder = sys.path[0]
         self._pid = os.getpid()
         # Supplies the specs of the compiler's packages if they were imported early.
@@ -60,7 +60,7 @@ class Observer:
         return self.substitute(spec) if self.substitute else spec
 
     def changed_variables(self) -> set[str]:
-        return {name for name, _ in self._variables.items() ^ dict(os.environ).items()}
+        return {os.fsdecode(name) for name, _ in self._variables ^ _snapshot_variables()}
 
     def other_change(self, package: str) -> str | None:
         """Names what else could give the import of `package` another result than an early one."""
@@ -89,6 +89,11 @@ class Observer:
         except Exception:
             # Without a record, as with a torch that lacks these functions, the import stays late.
             return
+
+
+def _snapshot_variables() -> set[tuple[bytes, bytes]]:
+    """Bypasses the methods of `os.environ`, whose calls a standby counts as the program's."""
+    return set(vars(os.environ)["_data"].items())
 
 
 def parse_record(record: str) -> set[str] | None:

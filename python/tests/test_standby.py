@@ -69,6 +69,7 @@ def test_a_program_whose_work_is_an_import_is_refused():
         ("{name: value for name, value in os.environ.items() if name.startswith('TQDM')}", False),
         ("dict(os.environ).get('HOME')", False),
         ("os.environ['HOME']", False),
+        ("from muster_standby.observer import Observer; Observer().changed_variables()", False),
         ("os.getenv('MASTER_PORT')", True),
         ("'MASTER_PORT' in os.environ", True),
         ("kept = os.environ.copy()", True),
