@@ -33,8 +33,18 @@ def bytecode(path: str) -> bytes:
         return header + marshal.dumps(compile(source.read(), path, "exec", dont_inherit=True))
 
 
-def main() -> None:
+def lower_priority() -> None:
+    """With autogroups, Linux divides the CPU among sessions, and `nice` only applies within one."""
     os.nice(LOWEST_PRIORITY)
+    if os.getsid(0) != os.getpid():
+        os.setsid()
+    # The kernel may have no autogroups.
+    with suppress(OSError), open("/proc/self/autogroup", "w") as autogroup:
+        autogroup.write(str(LOWEST_PRIORITY))
+
+
+def main() -> None:
+    lower_priority()
     send(sys.implementation.cache_tag.encode())
 
     while length := sys.stdin.buffer.read(4):

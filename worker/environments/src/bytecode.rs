@@ -125,7 +125,11 @@ impl Compilation {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
 
-        let process = spawn_group(&mut command, installer.map(Installer::confinement))?;
+        let process = match installer {
+            Some(installer) => spawn_group(&mut command, Some(installer.confinement()))?,
+            // The script starts a session, which the leader of a process group cannot do.
+            None => command.spawn()?,
+        };
         let mut compiler = Compiler { process, cache_tag: String::new() };
         compiler.cache_tag = String::from_utf8(compiler.receive()?).map_err(io::Error::other)?;
         Ok(compiler)
