@@ -93,6 +93,9 @@ fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(&name);
         }
     }
+
+    // Container images often set this. Each Python process would then compile all its imports.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
     command
 }
 

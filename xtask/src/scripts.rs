@@ -55,7 +55,7 @@ pub(crate) fn licenses(root: &Path) -> Findings {
 /// Runs a Python module. Its name and its arguments are separated by spaces.
 fn run_manual_tool(root: &Path, line: &str) -> Result<(), String> {
     let tools = install_python_tools(root, &MANUAL_TOOLS)?;
-    let mut command = Command::new(tools.join("bin/python"));
+    let mut command = super::command(tools.join("bin/python"));
     command.arg("-m").args(line.split(' ')).current_dir(root);
     run(command.env("PYTHONPYCACHEPREFIX", tools.join("bytecode")))
 }
@@ -97,7 +97,7 @@ fn check_python(root: &Path) -> Result<Findings, String> {
 /// spaces.
 pub(crate) fn python_tool(root: &Path, line: &str) -> Result<Command, String> {
     let tools = install_python_tools(root, &PYTHON_TOOLS)?;
-    let mut command = Command::new(tools.join("bin/python"));
+    let mut command = super::command(tools.join("bin/python"));
     command.arg("-m").args(line.split(' ')).current_dir(root);
     // Threads gain nothing on the tests' small models, and spin on a busy machine.
     command.env("OMP_NUM_THREADS", "1");
