@@ -217,6 +217,8 @@ fn timed(name: &str, check: impl FnOnce() -> Findings) -> Findings {
 fn cargo(root: &Path, line: &str) -> Command {
     let mut command = super::command("cargo");
     command.args(line.split(' ')).current_dir(root);
+    // The compiler is faster if its allocator, jemalloc, uses huge pages.
+    command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     command
 }
 
