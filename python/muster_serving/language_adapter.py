@@ -138,8 +138,11 @@ class TransformersAdapter(_Adapter):
         path = scope["path"]
         refused = self._settings.refused
         vocabulary_size = self._settings.vocabulary_size
-        translated = guarded(lambda: translate_request(request, path, refused, vocabulary_size))
-        answer = guarded(lambda: AnswerTranslator(request, path, self._settings.max_new_tokens))
+        model_limit = self._settings.max_new_tokens
+        translated = guarded(
+            lambda: translate_request(request, path, refused, vocabulary_size, model_limit)
+        )
+        answer = guarded(lambda: AnswerTranslator(translated, path))
         for warning in guarded(lambda: list(request_warnings(request))):
             _warn_once(warning)
 

@@ -17,14 +17,18 @@ SAMPLING = "sampling (temperature, top_p or top_k)"
 NO_REASONING = 'the reasoning effort "none"'
 
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text", "refusal")
-# The server's token limit, unless the request sets one or the model has a higher one.
+# The token limit of `responses`, unless the request sets one or the model has a higher one.
 _MIN_DEFAULT_TOKENS = 1024
 _DATA = b"data: "
 _END_OF_EVENT = b"\n\n"
 
 
 def translate_request(
-    request: Body, path: str, refused: Mapping[str, str], vocabulary_size: int | None = None
+    request: Body,
+    path: str,
+    refused: Mapping[str, str],
+    vocabulary_size: int | None = None,
+    model_limit: int | None = None,
 ) -> Body:
     """Returns the body for the server. `refused` has a reason for each field it would drop."""
     openai_api.refuse_unsupported(request)
@@ -56,15 +60,13 @@ def translate_request(
     if stops := openai_api.stop_sequences(request):
         body["stop"] = stops
 
+    if path == RESPONSES_PATH:
+        # The server does not report its limit, which is needed to recognize a cut answer.
+        requested = request.get("max_output_tokens") or settings.get("max_new_tokens")
+        body["max_output_tokens"] = int(requested or max(model_limit or 0, _MIN_DEFAULT_TOKENS))
+
     body["generation_config"] = json.dumps({**settings, **sampling})
     return body
-
-
-def token_limit(request: Body, model_limit: int | None) -> int:
-    """Returns the number of tokens after which the server cuts an answer of `responses`."""
-    settings = json.loads(request.get("generation_config") or "{}")
-    requested = request.get("max_output_tokens") or settings.get("max_new_tokens")
-    return int(requested or max(model_limit or 0, _MIN_DEFAULT_TOKENS))
 
 
 def request_warnings(request: Body) -> Iterator[str]:
@@ -114,11 +116,12 @@ class StopFilter:
 class AnswerTranslator:
     """Corrects the body of one answer while it is being sent."""
 
-    def __init__(self, request: Body, path: str, model_limit: int | None = None) -> None:
+    def __init__(self, request: Body, path: str) -> None:
+        """`request` is the result of `translate_request`."""
         self._filter = StopFilter(openai_api.stop_sequences(request))
         self._allows_one_call = request.get("parallel_tool_calls") is False
         self._is_responses_api = path == RESPONSES_PATH
-        self._token_limit = token_limit(request, model_limit)
+        self._token_limit = request.get("max_output_tokens")
         self._unread = b""
 
     def feed_json(self, data: bytes, is_last: bool) -> bytes:

@@ -141,9 +141,10 @@ def test_a_reasoning_effort_is_refused_only_if_it_would_change_the_answer():
         refused = language._refused_fields(folder, SimpleNamespace(chat_template=template), False)
         return translate_request(body, "/v1/responses", refused)
 
+    added = {"generation_config": "{}", "max_output_tokens": 1024}
     for template, effort in (("plain", "none"), ("<think>", "medium"), ("<think>", None)):
         for body in ({"reasoning_effort": effort}, {"reasoning": {"effort": effort}}):
-            assert translate(template, body) == {**body, "generation_config": "{}"}
+            assert translate(template, body) == {**body, **added}
     for template, effort in (("plain", "high"), ("<think>", "none")):
         with pytest.raises(RequestError, match="effort"):
             translate(template, {"reasoning": {"effort": effort}})
@@ -180,3 +181,26 @@ def test_fields_that_are_accepted_without_effect_get_a_warning():
     ):
         [warning] = request_warnings(request)
         assert name in warning
+
+
+@pytest.mark.parametrize(
+    ("fields", "model_limit", "limit"),
+    [
+        ({}, None, 1024),
+        ({}, 20, 1024),
+        ({}, 2000, 2000),
+        ({"generation_config": '{"max_new_tokens": 5}'}, 2000, 5),
+        ({"generation_config": '{"max_new_tokens": 5}', "max_output_tokens": 3}, None, 3),
+    ],
+)
+def test_a_response_is_incomplete_at_the_limit_that_the_server_got(
+    fields: openai_api.Body, model_limit: int | None, limit: int
+) -> None:
+    body = translate_request(fields, "/v1/responses", {}, model_limit=model_limit)
+    assert body["max_output_tokens"] == limit
+
+    for tokens, status in [(limit - 1, "completed"), (limit, "incomplete")]:
+        answer = {"status": "completed", "usage": {"output_tokens": tokens}, "output": []}
+        translator = AnswerTranslator(body, "/v1/responses")
+        translated = translator.feed_json(json.dumps(answer).encode(), is_last=True)
+        assert json.loads(translated)["status"] == status
