@@ -1,7 +1,7 @@
 //! The warnings of jobs, for the experiments and pipeline runs that own them.
 
-use muster_model::{EventId, JobId, JobPhase, Millis, Timestamp};
-use muster_state::State;
+use muster_model::{EventId, Generation, JobId, JobPhase, Millis, Timestamp};
+use muster_state::{FailedGeneration, State};
 
 /// The maximum number of warnings of an experiment or a run.
 pub(crate) const MAX_WARNINGS: usize = 10;
@@ -15,10 +15,8 @@ const REASONS: [&str; 5] =
 /// generation ran is outdated after a restart, unless a later generation repeats it.
 pub(crate) fn of_job(state: &State, id: JobId) -> impl Iterator<Item = (EventId, &str)> {
     let events = state.events_of(id).filter(|event| REASONS.contains(&&*event.reason.0));
-    let failures = match state.status(id).map(|status| (status.phase, &status.failures[..])) {
-        // The warnings of the last generation may explain why the job has failed.
-        Some((JobPhase::Failed, [earlier @ .., _])) => earlier,
-        Some((_, all)) => all,
+    let failures = match state.status(id).zip(state.gang(id)) {
+        Some((status, gang)) => outdated(&status.failures, status.phase, gang.generation),
         None => &[],
     };
     let current = events.filter(move |event| {
@@ -31,6 +29,20 @@ pub(crate) fn of_job(state: &State, id: JobId) -> impl Iterator<Item = (EventId,
     })
 }
 
+/// Returns the failed generations whose warnings are outdated. Those of a failed job's last
+/// generation may explain why it has failed. That generation is not in the list if something else,
+/// such as the deadline, has ended it.
+fn outdated(
+    failures: &[FailedGeneration],
+    phase: JobPhase,
+    current: Generation,
+) -> &[FailedGeneration] {
+    match failures {
+        [earlier @ .., last] if phase == JobPhase::Failed && last.generation == current => earlier,
+        all => all,
+    }
+}
+
 /// Whether a generation was running at a time. Its preparation does not count.
 fn is_during(time: Timestamp, end: Timestamp, lasted: Option<Millis>) -> bool {
     time <= end && lasted.is_some_and(|lasted| end.since(time) < lasted)
@@ -40,5 +52,37 @@ fn is_during(time: Timestamp, end: Timestamp, lasted: Option<Millis>) -> bool {
 pub(crate) fn add(warnings: &mut Vec<String>, warning: String) {
     if warnings.len() < MAX_WARNINGS && !warnings.contains(&warning) {
         warnings.push(warning);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::Rank;
+
+    use super::*;
+
+    /// Returns the outdated generations of a job whose first two have failed.
+    fn after_two_failures(phase: JobPhase, current: u32) -> Vec<u32> {
+        let failures = [1, 2].map(|generation| FailedGeneration {
+            generation: Generation(generation),
+            rank: Rank(0),
+            cause: "exited with code 1".to_owned(),
+            message: None,
+            exit_code: None,
+            at: Timestamp(u64::from(generation) * 1000),
+            lasted: Some(Millis(500)),
+        });
+        outdated(&failures, phase, Generation(current)).iter().map(|it| it.generation.0).collect()
+    }
+
+    #[test]
+    fn a_failed_job_keeps_the_warnings_of_its_last_generation() {
+        assert_eq!(after_two_failures(JobPhase::Failed, 2), [1]);
+    }
+
+    #[test]
+    fn warnings_stay_outdated_when_a_restarted_job_reaches_its_deadline() {
+        assert_eq!(after_two_failures(JobPhase::Running, 3), [1, 2]);
+        assert_eq!(after_two_failures(JobPhase::Failed, 3), [1, 2]);
     }
 }
