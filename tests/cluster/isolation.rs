@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_tests::{
-    Gpus, Instance, Job, Outcome, Role, image_archive, muster_binary, replica_processes, skip,
-    until, write_executable,
+    Client, Gpus, Instance, Job, Outcome, Role, Times, image_archive, muster_binary,
+    replica_processes, skip, write_executable,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -135,10 +135,8 @@ impl Node {
 
     /// Waits until a job's log has `text` at least `times` times, and returns the log.
     fn wait_for_logs(&self, user: &str, name: &str, text: &str, times: usize) -> String {
-        until(&format!("{name} of {user} has logged {text:?}"), || {
-            let logs = self.as_user(user, &["logs", name]).stdout;
-            (logs.matches(text).count() >= times).then_some(logs)
-        })
+        let client = Client::new(|arguments| self.as_user(user, arguments));
+        client.wait_for_logs(name, text, Times::AtLeast(times))
     }
 
     /// Returns an image whose user is root, or reports a skip.

@@ -21,9 +21,7 @@ fn run(instance: &Instance, options: &str, script: &str) -> Outcome {
 }
 
 fn apply(instance: &Instance, manifest: &Value) -> Outcome {
-    let path = instance.data().join("manifest.json");
-    fs::write(&path, manifest.to_string()).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &path.to_string_lossy()])
+    instance.apply("manifest.json", &manifest.to_string())
 }
 
 fn wait_for_detail(instance: &Instance, name: &str, text: &str) {

@@ -53,9 +53,7 @@ fn read_until(mut command: Command, text: &str) {
 #[ignore = "long: needs kubectl"]
 fn lists_and_watches_of_thousands_of_large_pods_take_little_memory() {
     let Some(mut clients) = Clients::of(Instance::up()) else { return };
-    let file = clients.instance.data().join("job.json");
-    fs::write(&file, wide_job().to_string()).expect("the directory is writable");
-    clients.instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    clients.instance.apply("job.json", &wide_job().to_string()).ok();
 
     let limit = peak_memory_mib(&mut clients.instance) + MAX_GROWTH_MIB;
 
@@ -69,7 +67,7 @@ fn lists_and_watches_of_thousands_of_large_pods_take_little_memory() {
 
     // The Kubernetes API serves from its cache what the native API renders from the state.
     let name = pod["metadata"]["name"].as_str().expect("a name");
-    let native = clients.instance.muster(&["get", "pod", name, "-o", "json"]).ok().json();
+    let native = clients.instance.get("pod", name);
     assert_eq!(pod["spec"], native["spec"]);
     assert_eq!(pod["metadata"]["labels"], native["metadata"]["labels"]);
 

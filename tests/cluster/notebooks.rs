@@ -85,9 +85,7 @@ fn a_notebook_in_a_rented_container_has_its_claim_as_its_home() {
     let container = &mut manifest["spec"]["template"]["spec"]["containers"][0];
     container["command"] = json!(["sh", "-c", script, "muster_notebook"]);
     container["env"] = json!([{"name": "HOME", "value": "/home/jovyan"}]);
-    let file = instance.data().join("notebook.json");
-    std::fs::write(&file, manifest.to_string()).unwrap();
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("notebook.json", &manifest.to_string()).ok();
 
     let status = wait_for_phase(&instance, "rented", "Failing")["status"].take();
     let message = status["message"].as_str().unwrap();

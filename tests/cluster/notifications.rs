@@ -74,9 +74,7 @@ fn create_webhook(instance: &Instance, name: &str, url: &str) {
         "apiVersion": "muster.dev/v1", "kind": "Webhook",
         "metadata": {"name": name}, "spec": {"url": url},
     });
-    let path = instance.data().join("webhook.json");
-    std::fs::write(&path, webhook.to_string()).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    instance.apply("webhook.json", &webhook.to_string()).ok();
 }
 
 fn submit(instance: &Instance, name: &str, webhooks: &str, program: &str) -> Outcome {
@@ -145,10 +143,7 @@ fn a_job_may_name_a_webhook_of_the_same_file() {
         "metadata": {"name": "train", "annotations": {"muster.dev/notify": "chat"}},
         "spec": {"template": {"spec": {"containers": [container], "restartPolicy": "Never"}}},
     });
-    let path = instance.data().join("both.json");
-    std::fs::write(&path, format!("{webhook}\n{job}\n")).unwrap();
-
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    instance.apply("both.json", &format!("{webhook}\n{job}\n")).ok();
     wait_for_event(&instance, "train", "Notified the webhook chat");
 }
 

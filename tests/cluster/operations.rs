@@ -21,9 +21,8 @@ fn batch_job(name: &str, team: &str, command: &[&str]) -> Value {
 }
 
 fn apply(instance: &Instance, jobs: impl IntoIterator<Item = Value>) {
-    let file = instance.data().join("jobs.json");
-    fs::write(&file, jobs.into_iter().map(|job| format!("{job}\n")).collect::<String>()).unwrap();
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    let lines: String = jobs.into_iter().map(|job| format!("{job}\n")).collect();
+    instance.apply("jobs.json", &lines).ok();
 }
 
 fn names(instance: &Instance, arguments: &[&str]) -> Vec<String> {
@@ -85,7 +84,7 @@ fn finished_jobs_are_listed_briefly_deleted_in_bulk_and_expire_on_request() {
     assert_eq!(instance.muster(&["get", "--all"]).ok().stdout.lines().count(), 1 + 25);
     let pods = instance.muster(&["get", "pods", "--job", "failed", "-o", "json"]).ok().json();
     assert_eq!(pods["items"][0]["spec"]["restartPolicy"], "Never");
-    let role = instance.muster(&["get", "clusterrole", "edit", "-o", "json"]).ok().json();
+    let role = instance.get("clusterrole", "edit");
     assert_eq!(role["metadata"]["generation"], 1);
 
     assert_eq!(names(&instance, &["delete", "--older-than", "1h"]), [""; 0]);

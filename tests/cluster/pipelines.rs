@@ -38,9 +38,7 @@ fn address(instance: &Instance) -> String {
 
 fn secret(instance: &Instance, name: &str, entries: &Value) {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": entries});
-    let file = instance.data().join("secret.json");
-    std::fs::write(&file, secret.to_string()).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("secret.json", &secret.to_string()).ok();
 }
 
 /// Runs a script with the SDK. Records a skip and returns `None` if the SDK cannot be installed.

@@ -1,8 +1,6 @@
 //! Shared GPUs, topology, and the CPU that is kept for free GPUs, with real agents and declared
 //! GPUs.
 
-use std::fs;
-
 use muster_tests::{Instance, Job, Role, until};
 use serde_json::{Value, json};
 
@@ -98,9 +96,7 @@ fn a_job_without_gpus_leaves_cpu_for_the_free_ones() {
         "metadata": {"name": "default"},
         "spec": {"keepPerFreeGPU": {"cpu": 2}},
     });
-    let file = instance.data().join("settings.json");
-    fs::write(&file, settings.to_string()).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("settings.json", &settings.to_string()).ok();
     submit(&instance, job("greedy", 0, &json!({}), &json!({"cpu": 8})));
     wait_for_reason(&instance, "greedy", "KeptForGpus");
     submit(&instance, job("training", 0, &json!({}), &json!({"cpu": 4, "nvidia.com/gpu": 2})));

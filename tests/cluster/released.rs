@@ -227,11 +227,9 @@ fn continue_queues_and_pipelines(instance: &Instance, version: &str) {
 
     finish_experiment(instance, version);
 
-    let mut queue = instance.muster(&["get", "clusterqueue", "paused", "-o", "json"]).ok().json();
+    let mut queue = instance.get("clusterqueue", "paused");
     queue["spec"]["stopPolicy"] = "None".into();
-    let file = instance.data().join("queue.json");
-    std::fs::write(&file, queue.to_string()).expect("the directory is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("queue.json", &queue.to_string()).ok();
     for job in ["queued", "dependent"] {
         in_team(instance, &["wait", job, "--timeout", "120s"]);
     }

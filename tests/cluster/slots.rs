@@ -34,9 +34,7 @@ pub(crate) fn offer_slots(agent: &mut Instance, count: u32) {
 }
 
 pub(crate) fn allow_preemption(instance: &Instance) {
-    let file = instance.data().join("preemption.yaml");
-    fs::write(&file, PREEMPTION).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("preemption.yaml", PREEMPTION).ok();
 }
 
 /// Makes each replica of a job request `count` slots.

@@ -72,8 +72,7 @@ const RESUMING: &str = include_str!("team_cluster/resume.py");
 const PIPELINE: &str = include_str!("../released/0.3/pipeline.yaml");
 
 fn apply(cluster: &TeamCluster, object: &Value) {
-    cluster.write("object.json", &object.to_string());
-    cluster.muster(&["apply", "-f", "object.json"]).ok();
+    cluster.apply("object.json", &object.to_string()).ok();
 }
 
 /// Runs `muster` as the member. The arguments are separated by spaces.

@@ -1,6 +1,5 @@
 //! Follows docs/getting-started/tutorial.md with its own commands, and tests where its parts meet.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -112,9 +111,7 @@ fn a_step_restarts_when_a_rank_is_killed_and_its_run_is_found_by_display_name() 
             "platformSpec": {"platforms": {"kubernetes": {"deploymentSpec": {"executors": {"train": ranks}}}}},
         },
     });
-    let file = instance.data().join("run.json");
-    fs::write(&file, run.to_string()).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("run.json", &run.to_string()).ok();
 
     let followed = instance.muster(&["pipeline", "follow", "My run"]).ok();
     assert!(!followed.stderr.contains("warning"), "{followed:#?}");

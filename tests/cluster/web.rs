@@ -37,9 +37,7 @@ fn manifest(instance: &Instance, job: Job) -> String {
 }
 
 fn apply(instance: &Instance, manifest: &str) {
-    let file = instance.data().join("applied.yaml");
-    std::fs::write(&file, manifest).expect("the file system is writable");
-    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    instance.apply("applied.yaml", manifest).ok();
 }
 
 fn submit(instance: &Instance, job: Job) {

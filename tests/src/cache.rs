@@ -1,6 +1,6 @@
 //! Where the tests keep what they download and build. Nothing of it goes to the user's home.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// Returns the directory that caches the tests' environments, programs and images:
@@ -25,4 +25,25 @@ pub fn environments() -> PathBuf {
 /// Returns the variable that makes pip, uv and other tools keep their downloads in [`cache`].
 pub fn download_cache() -> (&'static str, PathBuf) {
     ("XDG_CACHE_HOME", cache().join("downloads"))
+}
+
+/// Returns a folder of the cache. Calls `create` with its path first, unless it holds `packages`.
+pub(crate) fn install<E>(
+    name: &str,
+    packages: &str,
+    create: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<PathBuf, E> {
+    fs::create_dir_all(cache()).expect("the cache is writable");
+    let folder = cache().canonicalize().expect("the cache exists").join(name);
+    let lock = File::create(cache().join(format!("{name}.lock"))).expect("the cache is writable");
+    lock.lock().expect("the file system supports locks");
+
+    // Written last, so that an interrupted installation is repeated.
+    let record = folder.join("packages.txt");
+    if !fs::read_to_string(&record).is_ok_and(|installed| installed == packages) {
+        let _ = fs::remove_dir_all(&folder);
+        create(&folder)?;
+        fs::write(record, packages).expect("the cache is writable");
+    }
+    Ok(folder)
 }

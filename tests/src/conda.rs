@@ -1,10 +1,9 @@
 //! Installs programs from conda-forge into the tests' cache.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cache::{cache, download_cache};
+use crate::cache::{download_cache, install};
 
 /// Installs `packages` under `name` unless they are cached, and returns their `bin` directory.
 ///
@@ -14,29 +13,24 @@ use crate::cache::{cache, download_cache};
 /// # Panics
 /// Panics if the cache is not writable.
 pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> {
-    fs::create_dir_all(cache()).expect("the cache is writable");
-    let cache = cache().canonicalize().expect("the cache exists");
-    let lock = File::create(cache.join(format!("{name}.lock"))).expect("the cache is writable");
-    lock.lock().expect("the file system supports locks");
-    let prefix = cache.join(name);
     let wanted = packages.join(" ");
-    // Written last, so that an interrupted installation is repeated.
-    let record = prefix.join("packages.txt");
-    if fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {
-        return Ok(prefix.join("bin"));
-    }
-    let _ = fs::remove_dir_all(&prefix);
-    let mut create = Command::new("micromamba");
-    create.args(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"]).arg(&prefix);
-    create.envs([download_cache()]).env("MAMBA_ROOT_PREFIX", cache.join("micromamba"));
-    replace_home(&mut create, &cache);
-    let created = create.args(packages).output();
-    let created = created.map_err(|error| format!("micromamba, which installs {name}: {error}"))?;
-    if !created.status.success() {
-        let reason = String::from_utf8_lossy(&created.stderr);
-        return Err(format!("micromamba cannot install {wanted}: {}", reason.trim()));
-    }
-    fs::write(record, wanted).expect("the cache is writable");
+    let prefix = install(name, &wanted, |prefix| {
+        let cache = prefix.parent().expect("the prefix is in the cache");
+        let mut create = Command::new("micromamba");
+        create
+            .args(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
+            .arg(prefix);
+        create.envs([download_cache()]).env("MAMBA_ROOT_PREFIX", cache.join("micromamba"));
+        replace_home(&mut create, cache);
+        let created = create.args(packages).output();
+        let created =
+            created.map_err(|error| format!("micromamba, which installs {name}: {error}"))?;
+        if !created.status.success() {
+            let reason = String::from_utf8_lossy(&created.stderr);
+            return Err(format!("micromamba cannot install {wanted}: {}", reason.trim()));
+        }
+        Ok(())
+    })?;
     Ok(prefix.join("bin"))
 }
 

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::binary::{Outcome, command_of, muster};
 use crate::cache::{cache, environments};
+use crate::client::{Client, Times};
 use crate::manifest::Job;
 use crate::orphans::replica_processes;
 use crate::port::free_port;
@@ -210,9 +211,26 @@ impl Instance {
         Outcome::of(self.command(arguments).output().expect("muster runs"))
     }
 
+    fn client(&self) -> Client<impl Fn(&[&str]) -> Outcome> {
+        Client::new(move |arguments| self.muster(arguments))
+    }
+
+    /// Returns an object, which must exist.
+    #[track_caller]
+    pub fn get(&self, kind: &str, name: &str) -> Value {
+        self.client().get(kind, name)
+    }
+
+    /// Writes a manifest to a file in the data directory, and applies it.
+    pub fn apply(&self, name: &str, manifest: &str) -> Outcome {
+        let file = self.data.join(name);
+        std::fs::write(&file, manifest).expect("the data directory is writable");
+        self.client().apply(&file)
+    }
+
     /// Applies a job, whose processes are marked as this instance's.
     pub fn submit(&self, job: Job) -> Outcome {
-        self.muster(&["apply", "-f", &job.write(self.data()).to_string_lossy()])
+        self.client().apply(&job.write(self.data()))
     }
 
     /// Builds the command that starts a daemon.
@@ -336,33 +354,24 @@ impl Instance {
 
     /// Returns a job's summary from `muster explain`.
     pub fn job(&self, name: &str) -> Option<Value> {
-        let outcome = self.muster(&["explain", name, "-o", "json"]);
-        (outcome.code == 0).then(|| outcome.json())
+        self.client().job(name)
     }
 
     /// Returns the PyTorchJob object with this name.
     pub fn object(&self, name: &str) -> Value {
-        self.muster(&["get", "pytorchjob", name, "-o", "json"]).ok().json()
+        self.get("pytorchjob", name)
     }
 
     /// Waits until a job is in a phase.
     pub fn wait_for_phase(&self, name: &str, phase: &str) -> Value {
-        until(&format!("{name} is {phase}"), || {
-            let job = self.job(name)?;
-            let ended = matches!(job["phase"].as_str(), Some("Succeeded" | "Failed"));
-            assert!(!ended || job["phase"] == phase, "{name} ended in another phase: {job:#}");
-            (job["phase"] == phase).then_some(job)
-        })
+        self.client().wait_for_phase(name, phase)
     }
 
     /// Waits until a job's logs contain `text` exactly `times` times, and returns them. A job
     /// succeeds when its master exits, which may be before the other ranks have written their
     /// output.
     pub fn wait_for_logs(&self, name: &str, text: &str, times: usize) -> String {
-        until(&format!("{name} has logged {text:?} {times} times"), || {
-            let logs = self.muster(&["logs", name]).stdout;
-            (logs.matches(text).count() == times).then_some(logs)
-        })
+        self.client().wait_for_logs(name, text, Times::Exactly(times))
     }
 
     /// Keeps the data directory after the test, for inspection.

@@ -7,6 +7,7 @@ mod binary;
 mod browser;
 mod busybox;
 mod cache;
+mod client;
 mod conda;
 mod daemon;
 mod gpus;
@@ -36,6 +37,7 @@ pub use binary::{
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
 pub use cache::{cache, download_cache, environments};
+pub use client::{Client, Times};
 pub use conda::conda_programs;
 pub use daemon::{Daemon, Instance, Role, own_account_flags};
 pub use gpus::Gpus;

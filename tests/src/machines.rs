@@ -15,6 +15,7 @@ pub(crate) use self::system::Login;
 use self::system::{System, child_of, environments_path};
 use crate::binary::{Outcome, command_of, muster_binary};
 use crate::cache::environments;
+use crate::client::Client;
 use crate::net::Net;
 use crate::orphans::replica_processes;
 use crate::skip;
@@ -385,18 +386,7 @@ impl Machines {
 
     /// Waits until a job is in a phase.
     pub fn wait_for_phase(&self, name: &str, phase: &str) -> Value {
-        until(&format!("{name} is {phase}"), || {
-            let outcome = self.muster(&["explain", name, "-o", "json"]);
-            let job = (outcome.code == 0).then(|| outcome.json())?;
-            let ended = matches!(job["phase"].as_str(), Some("Succeeded" | "Failed"));
-            let logs = || self.muster(&["logs", name]).stdout;
-            assert!(
-                !ended || job["phase"] == phase,
-                "{name} ended in another phase: {job:#}\n{}",
-                logs()
-            );
-            (job["phase"] == phase).then_some(job)
-        })
+        Client::new(|arguments| self.muster(arguments)).wait_for_phase(name, phase)
     }
 
     /// Waits until every agent's node is ready.

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 
 use crate::binary::Outcome;
-use crate::cache::{cache, download_cache};
+use crate::cache::{cache, download_cache, install};
 use crate::net::Net;
 use crate::port::free_port;
 use crate::wait::until_within;
@@ -219,7 +219,8 @@ fn realm(public_url: &str) -> Value {
 }
 
 fn keycloak_archive() -> PathBuf {
-    let folder = install(&format!("keycloak-{KEYCLOAK_VERSION}"), |folder| {
+    let folder = install(&format!("keycloak-{KEYCLOAK_VERSION}"), KEYCLOAK_VERSION, |folder| {
+        fs::create_dir(folder)?;
         let mut maven = Command::new("mvn");
         maven.args(["--batch-mode", "--quiet", "dependency:copy"]).current_dir(folder);
         maven.arg(format!(
@@ -227,26 +228,10 @@ fn keycloak_archive() -> PathBuf {
         ));
         maven.arg(format!("-Dmaven.repo.local={}", download_cache().1.join("maven").display()));
         run(maven.arg(format!("-DoutputDirectory={}", folder.display())));
-    });
+        std::io::Result::Ok(())
+    })
+    .expect("the cache is writable");
     folder.join(format!("keycloak-quarkus-dist-{KEYCLOAK_VERSION}.tar.gz"))
-}
-
-/// Fills a folder of the tests' cache unless that was done before, and returns it.
-fn install(name: &str, fill: impl FnOnce(&Path)) -> PathBuf {
-    fs::create_dir_all(cache()).expect("the cache is writable");
-    let folder = cache().canonicalize().expect("the cache exists").join(name);
-    let lock = File::create(cache().join(format!("{name}.lock"))).expect("the cache is writable");
-    lock.lock().expect("the file system supports locks");
-
-    // Written last, so that an interrupted installation is repeated.
-    let record = folder.join("installed");
-    if !record.exists() {
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir(&folder).expect("the cache is writable");
-        fill(&folder);
-        fs::write(record, "").expect("the cache is writable");
-    }
-    folder
 }
 
 fn launch(launcher: &Command, program: impl AsRef<OsStr>) -> Command {

@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use crate::binary::{Outcome, command_of, muster, muster_binary};
 use crate::cache::environments;
+use crate::client::{Client, Times};
 use crate::machines::{Login, Machines};
 use crate::skip;
-use crate::wait::until;
 
 const MEMBER_LOGIN: Login =
     Login { user: TeamCluster::MEMBER, home: "/home/ada", directory: TeamCluster::PROJECT };
@@ -218,30 +218,27 @@ impl TeamCluster {
         fs::read_to_string(file).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
+    fn client(&self) -> Client<impl Fn(&[&str]) -> Outcome> {
+        Client::new(move |arguments| self.muster(arguments))
+    }
+
+    /// Writes a manifest like [`TeamCluster::write`], and applies it as the member.
+    pub fn apply(&self, name: &str, manifest: &str) -> Outcome {
+        self.write(name, manifest);
+        self.client().apply(Path::new(name))
+    }
+
     /// Waits until a job of the team is in a phase, and returns its summary from `muster explain`.
     #[track_caller]
     pub fn wait_for_phase(&self, name: &str, phase: &str) -> Value {
-        until(&format!("{name} is {phase}"), || {
-            let outcome = self.muster(&["explain", name, "-o", "json"]);
-            let job = (outcome.code == 0).then(|| outcome.json())?;
-            let has_ended = matches!(job["phase"].as_str(), Some("Succeeded" | "Failed"));
-            assert!(
-                !has_ended || job["phase"] == phase,
-                "{name} ended in another phase: {job:#}\n{}",
-                self.muster(&["logs", name]).stdout
-            );
-            (job["phase"] == phase).then_some(job)
-        })
+        self.client().wait_for_phase(name, phase)
     }
 
     /// Waits until the logs of a job of the team contain `text` at least `times` times, and
     /// returns them.
     #[track_caller]
     pub fn wait_for_logs(&self, name: &str, text: &str, times: usize) -> String {
-        until(&format!("{name} has logged {text:?} {times} times"), || {
-            let logs = self.muster(&["logs", name]).stdout;
-            (logs.matches(text).count() >= times).then_some(logs)
-        })
+        self.client().wait_for_logs(name, text, Times::AtLeast(times))
     }
 }
 

@@ -158,9 +158,7 @@ fn a_job_saves_at_its_time_limit_and_continues_later() {
     let set_time_limit = |seconds: u64| {
         let mut job = instance.object("train");
         job["spec"]["runPolicy"]["activeDeadlineSeconds"] = seconds.into();
-        let file = instance.data().join("limit.json");
-        fs::write(&file, job.to_string()).expect("the file system is writable");
-        instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+        instance.apply("limit.json", &job.to_string()).ok();
     };
     set_time_limit(1);
     instance.wait_for_phase("train", "Failed");

@@ -24,8 +24,7 @@ fn start(sites: &[Site; 2]) -> [Instance; 2] {
 }
 
 fn submit(cluster: &Instance, job: Job) {
-    let path = job.image(IMAGE).write(cluster.data());
-    cluster.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    cluster.submit(job.image(IMAGE)).ok();
 }
 
 /// Waits until a job has printed `count` lines with "has", and returns what follows that word.

@@ -19,8 +19,7 @@ with muster.checkpoint(1) as checkpoint:
 "#;
 
 fn apply(cluster: &TeamCluster, object: &Value) {
-    cluster.write("../object.json", &object.to_string());
-    cluster.muster(&["apply", "-f", "../object.json"]).ok();
+    cluster.apply("../object.json", &object.to_string()).ok();
 }
 
 #[test]

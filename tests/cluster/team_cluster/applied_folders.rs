@@ -20,8 +20,8 @@ fn apply_sends_the_folder_without_secrets_when_it_creates_a_job() {
     cluster.write("work.sh", "echo version 2");
     let again = cluster.muster(&["apply", "-f", "jobs.yaml"]).ok();
     assert_eq!(again.stdout, "pytorchjob/first unchanged\n");
-    cluster.write("jobs.yaml", &format!("{}\n---\n{}", job("first"), job("second")));
-    let both = cluster.muster(&["apply", "-f", "jobs.yaml"]).ok();
+    let both =
+        cluster.apply("jobs.yaml", &format!("{}\n---\n{}", job("first"), job("second"))).ok();
     assert_eq!(both.stdout, "pytorchjob/first unchanged\npytorchjob/second created\n");
     cluster.wait_for_logs("second", "version 2", 1);
 

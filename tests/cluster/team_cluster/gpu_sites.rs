@@ -114,8 +114,7 @@ fn a_gang_shares_its_cards_and_memory_and_keeps_the_settings_of_the_site() {
             container["resources"] = json!({"limits": {"nvidia.com/gpu": 1}});
         });
         let manifest = job.write(cluster.machines.shared());
-        cluster.write("job.json", &fs::read_to_string(manifest).expect("it was written"));
-        cluster.muster(&["apply", "-f", "job.json"]).ok();
+        cluster.apply("job.json", &fs::read_to_string(manifest).expect("it was written")).ok();
         cluster.wait_for_phase(name, "Succeeded");
         // The job succeeds with its master, which may be before the worker's output is stored.
         cluster.wait_for_logs(name, "settings", 2)
