@@ -13,7 +13,7 @@ use crate::quantity::Quantity;
 /// The thousandths of one GPU, in which shares of a GPU are counted.
 pub const WHOLE_GPU: u16 = 1000;
 
-const MIG_PREFIX: &str = "nvidia.com/mig-";
+pub(crate) const MIG_PREFIX: &str = "nvidia.com/mig-";
 
 /// The name of a resource: `cpu`, `memory`, `nvidia.com/gpu`, `example.com/dongle`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -11,6 +11,8 @@ use crate::policy::RunPolicy;
 use crate::scheduling::SchedulingPolicy;
 use crate::time::Millis;
 
+/// The label that names the replicated job of a pod of a JobSet or TrainJob.
+pub const REPLICATED_JOB_LABEL: &str = "jobset.sigs.k8s.io/replicatedjob-name";
 /// The label and annotation in which the pods of a JobSet see how often their gang has restarted.
 pub const RESTART_ATTEMPT: &str = "jobset.sigs.k8s.io/restart-attempt";
 /// The annotation of a pod with the subdomain under which the names of its gang resolve, if that

@@ -48,6 +48,9 @@ impl From<Duration> for Millis {
 }
 
 impl Millis {
+    /// 24 hours.
+    pub const DAY: Self = Self(86_400_000);
+
     /// From seconds; saturates.
     pub fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1000))

@@ -4,7 +4,7 @@ use std::f64::consts::LN_2;
 
 use serde::{Deserialize, Serialize};
 
-use crate::resources::{ResourceName, Resources};
+use crate::resources::{MIG_PREFIX, ResourceName, Resources};
 use crate::time::{Millis, Timestamp};
 
 /// The number of CPU cores that count as one GPU in the recent usage of a job without GPUs.
@@ -59,7 +59,7 @@ fn milli_gpus_per_device(name: &ResourceName) -> u64 {
     if name.0.ends_with("/gpu") {
         return 1000;
     }
-    let profile = name.0.strip_prefix("nvidia.com/mig-");
+    let profile = name.0.strip_prefix(MIG_PREFIX);
     let slices = profile.and_then(|profile| profile.split_once('g')?.0.parse::<u64>().ok());
     slices.map_or(0, |slices| slices.min(MIG_SLICES) * 1000 / MIG_SLICES)
 }

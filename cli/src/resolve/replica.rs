@@ -6,6 +6,7 @@ use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_kinds::notebooks::{self, NOTEBOOKS};
 use muster_model::ErrorCode;
 use muster_model::annotations::RANK;
+use muster_model::steps::REPLICATED_JOB_LABEL;
 use serde_json::Value;
 
 use super::{Family, Intent, find, rules_out};
@@ -170,7 +171,7 @@ async fn owner_of_pod(
     // The pod of a finished step has a rank of another gang than the job's current one.
     let labels = &pod["metadata"]["labels"];
     if job.kind == "TrainJob" || job.kind == "JobSet" {
-        let step = text(&labels["jobset.sigs.k8s.io/replicatedjob-name"]);
+        let step = text(&labels[REPLICATED_JOB_LABEL]);
         let suffix = target.name.strip_prefix(&format!("{}-", job.name)).unwrap_or_default();
         let index = suffix.rsplit('-').next().unwrap_or_default();
         let replica =

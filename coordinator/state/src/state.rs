@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use muster_model::{
-    JobId, JobKey, JobKind, JobName, MemberId, Namespace, NodeId, ObjectKey, RecentUsage,
-    ReplicaId, Resources, StepOutputs, Timestamp, Uid, UserName,
+    GangPhase, JobId, JobKey, JobKind, JobName, MemberId, Namespace, NodeId, ObjectKey,
+    RecentUsage, ReplicaId, Resources, StepOutputs, Timestamp, Uid, UserName,
 };
 
 use crate::archive::UnpackedJobs;
@@ -413,6 +413,11 @@ impl State {
     /// A job's gang.
     pub fn gang(&self, id: JobId) -> Option<&Gang> {
         self.tables_of(id).gangs.get(&id)
+    }
+
+    /// Whether a job waits for nodes. Katib and Kubeflow Pipelines call its trial or step running.
+    pub fn is_queued(&self, id: JobId) -> bool {
+        self.gang(id).is_some_and(|gang| gang.phase == GangPhase::Waiting)
     }
 
     /// A replica.

@@ -46,7 +46,7 @@ impl Progress {
         let state = status.conditions.state();
         if state == ConditionType::Running
             && let Some(job) = trial.and_then(|trial| job_of(view, trial))
-            && jobs::is_queued(view, job.id)
+            && view.state.is_queued(job.id)
         {
             return Self { phase: "Queued", queued_job: Some(job.id), started: None, ended: None };
         }

@@ -24,11 +24,6 @@ const MAX_COMMAND_CHARS: usize = 120;
 /// How many jobs the cluster page examines to fill one list with jobs and their owners.
 const MAX_FOLDED_JOBS: usize = 1000;
 
-/// Whether a job waits for nodes. Katib and Kubeflow Pipelines call its trial or step running.
-pub(super) fn is_queued(view: View<'_>, id: JobId) -> bool {
-    view.state.gang(id).is_some_and(|gang| gang.phase == GangPhase::Waiting)
-}
-
 /// A row of a job table, with the same information as `muster get`.
 #[derive(Serialize)]
 pub(super) struct JobRow<'s> {

@@ -8,7 +8,7 @@ use muster_gateway::NotebookLinks;
 use muster_kinds::notebooks::{NotebookPhase, NotebookStatus, STOPPED_ANNOTATION, is_stopped};
 use muster_kinds::tensorboards::ROUTE_PREFIX;
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::ObjectKey;
+use muster_model::{GpuVendor, ObjectKey};
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
@@ -52,7 +52,8 @@ fn render_row(
         "isStopped": is_stopped(&notebook),
         "node": status.node,
         "image": container["image"],
-        "requestedGpus": limits.get("nvidia.com/gpu").or(limits.get("amd.com/gpu")),
+        "requestedGpus": GpuVendor::ALL.iter()
+            .find_map(|vendor| limits.get(vendor.resource().0.as_str())),
         "active": status.last_activity.as_deref().and_then(timestamp),
         "checked": status.last_activity_check.as_deref().and_then(timestamp),
         "job": pod(view, object).and_then(|job| jobs::row(view, job.id)),

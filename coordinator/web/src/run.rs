@@ -244,7 +244,7 @@ fn job_of<'v>(view: View<'v>, task: &TaskProgress) -> Option<&'v Job> {
 
 fn is_queued(view: View<'_>, task: &TaskProgress) -> bool {
     task.state == TaskState::Running
-        && job_of(view, task).is_some_and(|job| jobs::is_queued(view, job.id))
+        && job_of(view, task).is_some_and(|job| view.state.is_queued(job.id))
 }
 
 fn displayed_state(view: View<'_>, task: &TaskProgress) -> &'static str {

@@ -51,12 +51,9 @@ impl Digest {
     ///
     /// # Errors
     /// When it cannot be read.
-    pub fn of_reader(mut reader: impl Read) -> io::Result<Self> {
+    pub fn of_reader(reader: impl Read) -> io::Result<Self> {
         let mut hasher = Hasher::default();
-        let mut buffer = vec![0; 1 << 16];
-        while let length @ 1.. = reader.read(&mut buffer)? {
-            hasher.update(&buffer[..length]);
-        }
+        hasher.update_from(reader, |_| {})?;
         Ok(hasher.finish())
     }
 
@@ -157,6 +154,25 @@ impl fmt::Debug for Digest {
 impl Hasher {
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
+    }
+
+    /// Adds all that a reader has, and returns its length. `progress` gets the length of each read.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn update_from(
+        &mut self,
+        mut reader: impl Read,
+        progress: impl Fn(u64),
+    ) -> io::Result<u64> {
+        let mut buffer = vec![0; 1 << 16];
+        let mut bytes = 0;
+        while let length @ 1.. = reader.read(&mut buffer)? {
+            self.update(&buffer[..length]);
+            bytes += length as u64;
+            progress(length as u64);
+        }
+        Ok(bytes)
     }
 
     pub fn finish(self) -> Digest {

@@ -18,12 +18,12 @@ pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_re
 pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};
-pub use proc::{BOOT_ID_FILE, ProcessStat, boot_id};
+pub use proc::{ProcessStat, boot_id};
 pub use read::{
     entries, metadata_optional, optional, parse_optional, read_optional, read_text_optional,
     unreadable,
 };
 pub use report::{BudgetUsage, CacheUsage};
 pub use reserved::{remove_reserved, write_reserved};
-pub use space::{FileSystem, human_size, sync_file_system, usage};
+pub use space::{FileSystem, bytes_in, human_size, sync_file_system, usage};
 pub use trash::{Discarded, Trash};

@@ -1,10 +1,12 @@
 //! The files of `/proc` that identify a boot and a process.
 
 use std::fmt::Display;
+use std::path::Path;
 use std::{fs, io};
 
-/// The file that [`boot_id`] reads.
-pub const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+use crate::read::unreadable;
+
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The flag of a process that has begun to exit, from `linux/sched.h`.
 const PF_EXITING: u64 = 0x4;
@@ -15,7 +17,7 @@ const PF_EXITING: u64 = 0x4;
 /// # Errors
 /// If `/proc` is not mounted.
 pub fn boot_id() -> io::Result<String> {
-    fs::read_to_string(BOOT_ID_FILE)
+    fs::read_to_string(BOOT_ID_FILE).map_err(|error| unreadable(Path::new(BOOT_ID_FILE), error))
 }
 
 /// The relevant fields of `/proc/PID/stat`, see proc(5).

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use rustix::fs::{statvfs, syncfs};
 
+use crate::read::{entries, metadata_optional};
+
 /// The limit for the bytes that [`FileSystem::spare`] leaves free.
 const MAX_RESERVED_BYTES: u64 = 2 << 30;
 
@@ -56,6 +58,24 @@ pub fn usage(directory: &Path) -> u64 {
         Some(if metadata.is_dir() { own + usage(&entry.path()) } else { own })
     });
     sizes.sum()
+}
+
+/// Returns the total length of the files at or below a path. Follows no link.
+///
+/// # Errors
+/// A part of it cannot be read.
+pub fn bytes_in(path: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    let mut pending = vec![path.to_owned()];
+    while let Some(path) = pending.pop() {
+        let Some(metadata) = metadata_optional(&path)? else { continue };
+        if metadata.is_file() {
+            bytes += metadata.len();
+        } else if metadata.is_dir() {
+            pending.extend(entries(&path)?.iter().map(fs::DirEntry::path));
+        }
+    }
+    Ok(bytes)
 }
 
 /// Flushes the whole file system that holds `directory`, which is much cheaper than flushing

@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use muster_disk::{BOOT_ID_FILE, Trash, boot_id};
+use muster_disk::{Trash, boot_id};
 use rustix::fs::{Mode, OFlags, openat, syncfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -155,7 +155,7 @@ fn create_files_dir(folder: &Path) -> Result<PathBuf, Error> {
 
 fn write_marker(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
     let Unpacked { size, implied } = unpacked;
-    let boot = boot_id().map_err(Error::io("read", Path::new(BOOT_ID_FILE)))?;
+    let boot = boot_id().map_err(Error::io("complete the layer", folder))?;
     json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot })
 }
 

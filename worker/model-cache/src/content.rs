@@ -1,7 +1,7 @@
 //! Identifies the content of a model's files.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 /// Limit for the files of a model.
 pub(crate) const MAX_FILES: usize = 100_000;
-const BUFFER_BYTES: usize = 1 << 18;
 const MAX_READERS: usize = 8;
 /// A file system may give the same time to two writes that are this close.
 const CLOCK_RESOLUTION: Duration = Duration::from_secs(2);
@@ -191,15 +190,8 @@ impl Files {
 
 impl ModelFile {
     fn read(&self, progress: impl Fn(u64)) -> io::Result<Content> {
-        let mut file = File::open(&self.path)?;
         let mut hasher = Hasher::default();
-        let mut bytes = 0;
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while let length @ 1.. = file.read(&mut buffer)? {
-            hasher.update(&buffer[..length]);
-            bytes += length as u64;
-            progress(length as u64);
-        }
+        let bytes = hasher.update_from(File::open(&self.path)?, progress)?;
         Ok(Content { digest: hasher.finish(), bytes })
     }
 }

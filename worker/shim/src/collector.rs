@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_agent_core::training::sanitize_text;
-use muster_disk::{entries, metadata_optional, optional, unreadable};
+use muster_disk::{bytes_in, entries, optional, unreadable};
 use muster_model::{
     Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, StepOutputs, Timestamp,
 };
@@ -307,24 +307,6 @@ fn list_output_folder(name: &str, folder: &Path, outputs: &mut StepOutputs) {
     }
     outputs.values.insert(format!("{name}/"), sizes.join("/"));
     outputs.values.insert(name.to_owned(), names.join("/"));
-}
-
-/// Returns the total length of the files at or below a path. Follows no link.
-///
-/// # Errors
-/// A part of it cannot be read.
-pub fn bytes_in(path: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    let mut pending = vec![path.to_owned()];
-    while let Some(path) = pending.pop() {
-        let Some(metadata) = metadata_optional(&path)? else { continue };
-        if metadata.is_file() {
-            bytes += metadata.len();
-        } else if metadata.is_dir() {
-            pending.extend(entries(&path)?.iter().map(fs::DirEntry::path));
-        }
-    }
-    Ok(bytes)
 }
 
 /// Reads the next chunk of a file from `offset`. Returns `None` if there is no new data.

@@ -57,7 +57,6 @@ mod training;
 pub mod warm;
 pub mod watch;
 
-pub use collector::bytes_in;
 pub use curves::points::PointReader;
 pub use failure::Failure;
 pub use image::names_file_in;

@@ -29,6 +29,7 @@ mod workflow;
 use std::collections::BTreeMap;
 
 use muster_apimachinery::Column;
+use muster_model::steps::REPLICATED_JOB_LABEL;
 use muster_model::{
     CleanPodPolicy, FieldPath, GangSpec, JobKey, Millis, Naming, PodSpec, Rendezvous,
     RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
@@ -147,7 +148,7 @@ impl Kind for TrainJob {
         let index = replica.index.to_string();
         for (name, value) in [
             ("jobset.sigs.k8s.io/jobset-name", job.name.as_str()),
-            ("jobset.sigs.k8s.io/replicatedjob-name", &role),
+            (REPLICATED_JOB_LABEL, &role),
             ("jobset.sigs.k8s.io/replicatedjob-replicas", "1"),
             ("jobset.sigs.k8s.io/job-index", "0"),
             ("batch.kubernetes.io/job-name", &format!("{}-{role}-0", job.name)),

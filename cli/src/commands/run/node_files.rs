@@ -120,7 +120,9 @@ async fn save_to(
     let room = || {
         // Programs may write secrets.
         DirBuilder::new().recursive(true).mode(0o700).create(history.files_folder())?;
-        io::Result::Ok(MAX_SAVED_BYTES.saturating_sub(size_of_tree(&history.files_folder())?))
+        io::Result::Ok(
+            MAX_SAVED_BYTES.saturating_sub(muster_disk::bytes_in(&history.files_folder())?),
+        )
     };
 
     let Some(outputs) = Outputs::find(client, job, "").await? else {
@@ -301,12 +303,4 @@ fn names_path(text: &str, path: &str) -> bool {
 
 pub(super) fn namespace_option(job: &api::Ref) -> String {
     if job.namespace == "default" { String::new() } else { format!("-n {} ", job.namespace) }
-}
-
-fn size_of_tree(path: &Path) -> io::Result<u64> {
-    let metadata = fs::symlink_metadata(path)?;
-    if !metadata.is_dir() {
-        return Ok(metadata.len());
-    }
-    fs::read_dir(path)?.map(|entry| size_of_tree(&entry?.path())).sum()
 }

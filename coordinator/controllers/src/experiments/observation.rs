@@ -5,7 +5,7 @@
 
 use muster_kinds::experiments::{ExperimentStatus, TrialPhase};
 use muster_kinds::{Warning, WarningKind};
-use muster_model::{GangPhase, JobId, Millis, Timestamp};
+use muster_model::{JobId, Millis, Timestamp};
 use muster_state::{Level, Owned, State};
 
 use super::Experiment;
@@ -40,8 +40,7 @@ impl Experiment<'_> {
         }
 
         let state = self.view.state;
-        let is_queued = |job| state.gang(job).is_some_and(|gang| gang.phase == GangPhase::Waiting);
-        if !self.unfinished_jobs().all(is_queued) {
+        if !self.unfinished_jobs().all(|job| state.is_queued(job)) {
             return None;
         }
         self.waits?.of_job(state, self.unfinished_jobs().next()?)

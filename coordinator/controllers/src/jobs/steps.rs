@@ -1,11 +1,10 @@
 //! The status of the replicated jobs of a TrainJob or JobSet with steps.
 
+use muster_model::steps::REPLICATED_JOB_LABEL;
 use muster_model::{GangPhase, JobPhase, RoleSpec};
 use muster_state::{Gang, Job, JobStatus, RoleTally};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-const REPLICATED_JOB_LABEL: &str = "jobset.sigs.k8s.io/replicatedjob-name";
 
 /// How many Jobs of a replicated job are in each state. Each role is one Job.
 #[derive(Default, Serialize)]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use muster_apiserver::{Caller, LeaderView, job_summary, status_of};
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RUNS, RunState};
-use muster_model::{GangPhase, ObjectKey, Timestamp, Uid};
+use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{StepFolder, TaskProgress, TaskState};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -168,8 +168,7 @@ fn task_to_wire(
         _ if task.state != TaskState::Running || task.step.is_none() => None,
         None => Some("it failed and will be retried".into()),
         Some(job) => {
-            let is_new = matches!(state.gang(job), Some(gang) if gang.phase == GangPhase::Waiting)
-                && leader.waits.get(job).is_none();
+            let is_new = state.is_queued(job) && leader.waits.get(job).is_none();
             if is_new {
                 None
             } else {

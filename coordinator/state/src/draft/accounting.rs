@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    GangPhase, GangSpec, JobId, JobPhase, NodeId, Rank, RecentUsage, ReplicaId, ReplicaPhase,
-    RoleIndex, Slot, Timestamp, UsageRate, UserName,
+    GangPhase, GangSpec, GpuVendor, JobId, JobPhase, NodeId, Rank, RecentUsage, ReplicaId,
+    ReplicaPhase, RoleIndex, Slot, Timestamp, UsageRate, UserName,
 };
 
 use super::{Draft, Overlay};
@@ -14,9 +14,6 @@ use crate::change::Change;
 use crate::level::Feature;
 use crate::record::{Job, Replica};
 use crate::usage::{Allocation, EndReason, Period, SummaryKey, UsageId, UsageRecord, UsageSummary};
-
-/// The node label that names the type of its GPUs.
-const GPU_TYPE_LABEL: &str = "nvidia.com/gpu.product";
 
 /// How many rows one decision summarizes because of their age. It bounds the work after a long idle
 /// time.
@@ -281,7 +278,8 @@ impl<'d> Ledger<'d, '_> {
     fn gpu_type(&self, node: NodeId) -> &'d str {
         let draft = self.draft;
         let node = draft.node(node).or(draft.base.node(node));
-        node.and_then(|node| node.label(GPU_TYPE_LABEL)).map_or("unknown", String::as_str)
+        node.and_then(|node| node.label(GpuVendor::Nvidia.model_label()))
+            .map_or("unknown", String::as_str)
     }
 }
 

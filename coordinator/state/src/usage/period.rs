@@ -1,10 +1,10 @@
 //! Calendar periods in UTC.
 
 use jiff::tz::Offset;
-use muster_model::Timestamp;
+use muster_model::{Millis, Timestamp};
 
 const HOUR: u64 = 3_600_000;
-const DAY: u64 = 24 * HOUR;
+const DAY: u64 = Millis::DAY.0;
 
 /// The length of the periods into which usage is divided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,6 @@ use super::column::{Column, SortKey, Statistic};
 use super::record::Record;
 
 const MAX_TERMS: usize = 16;
-const DAY: u64 = 24 * 60 * 60 * 1000;
 /// Longer ones come first, because they start with shorter ones.
 const OPERATORS: [(&str, &[Ordering]); 7] = [
     ("<=", &[Ordering::Less, Ordering::Equal]),
@@ -87,7 +86,7 @@ impl<'q> Filter<'q> {
         };
         let mut filter = Self {
             only: query.get("only").unwrap_or_default(),
-            max_age: days.map(|days| Millis(days * DAY)),
+            max_age: days.map(|days| Millis(days * Millis::DAY.0)),
             now,
             ..Self::default()
         };

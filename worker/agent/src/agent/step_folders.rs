@@ -191,7 +191,7 @@ impl StepFolders {
             for entry in fs::read_dir(directory.path())? {
                 let entry = entry?;
                 let name = entry.file_name().to_string_lossy().into_owned();
-                match muster_shim::bytes_in(&entry.path()) {
+                match muster_disk::bytes_in(&entry.path()) {
                     Ok(size) => {
                         sizes.insert(name, size);
                     }

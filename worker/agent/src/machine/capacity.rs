@@ -29,6 +29,9 @@ pub enum Error {
     /// A standard file in `/proc` cannot be read.
     #[error("cannot read {path}: {source}; is /proc mounted?")]
     Read { path: PathBuf, source: io::Error },
+    /// The boot id cannot be read.
+    #[error("{0}; is /proc mounted?")]
+    BootId(#[source] io::Error),
     /// The size of the data directory's file system cannot be queried.
     #[error("cannot read the size of the file system of {path}: {source}")]
     FileSystem {
@@ -134,7 +137,7 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
         amd_gpus,
         labels,
         needs_gpu_uuids: needs_uuids,
-        boot_id: read(muster_disk::BOOT_ID_FILE)?.trim().to_owned(),
+        boot_id: muster_disk::boot_id().map_err(Error::BootId)?.trim().to_owned(),
         gpus,
         driver,
     })
@@ -243,7 +246,7 @@ fn labels(gpus: &[&Gpu]) -> BTreeMap<String, String> {
         labels.insert("kubernetes.io/hostname".into(), label_value(name.trim()));
     }
     if let Some(first) = gpus.first() {
-        labels.insert("nvidia.com/gpu.product".into(), label_value(&first.model));
+        labels.insert(GpuVendor::Nvidia.model_label().into(), label_value(&first.model));
         labels.insert("nvidia.com/gpu.count".into(), gpus.len().to_string());
         if first.memory > 0 {
             labels.insert("nvidia.com/gpu.memory".into(), (first.memory >> 20).to_string());

@@ -23,6 +23,7 @@
 
 use std::fmt;
 
+/// The portable variables, apart from [`NETWORK_VARIABLES`].
 const PORTABLE_VARIABLES: &[&str] = &[
     "HOME",
     "USER",
@@ -34,16 +35,6 @@ const PORTABLE_VARIABLES: &[&str] = &[
     "TZ",
     "TMPDIR",
     "TERM",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "FTP_PROXY",
-    "ALL_PROXY",
-    "NO_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "ftp_proxy",
-    "all_proxy",
-    "no_proxy",
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
     "REQUESTS_CA_BUNDLE",
@@ -57,18 +48,6 @@ const PORTABLE_VARIABLES: &[&str] = &[
     "HF_HUB_CACHE",
     "TRANSFORMERS_CACHE",
     "MUSTER_OPEN_STORE",
-    "NCCL_*",
-    "OFI_NCCL_*",
-    "NVSHMEM_*",
-    "OMPI_MCA_*",
-    "RCCL_*",
-    "HSA_*",
-    "FI_*",
-    "UCX_*",
-    "GLOO_SOCKET_IFNAME",
-    "TP_SOCKET_IFNAME",
-    "HYDRA_IFACE",
-    "I_MPI_HYDRA_IFACE",
 ];
 
 const HOST_VARIABLES: &[&str] = &[
@@ -135,7 +114,8 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Selects the agent's variables that every container may see.
 pub fn portable_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    [pick(agent, PORTABLE_VARIABLES), index_variables(agent)].concat()
+    let names = [PORTABLE_VARIABLES, NETWORK_VARIABLES].concat();
+    [pick(agent, &names), index_variables(agent)].concat()
 }
 
 /// Selects the agent's variables that only containers in the host environment may see.

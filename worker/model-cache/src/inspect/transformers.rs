@@ -61,12 +61,9 @@ pub(crate) struct BaseWeights {
 impl BaseWeights {
     pub(crate) fn check(&self, folder: &Path) -> io::Result<()> {
         let mut hasher = Hasher::default();
-        let mut buffer = vec![0; 1 << 18];
         for path in self.files.iter().map(|name| folder.join(name)) {
-            let Some(mut file) = muster_disk::optional(&path, File::open(&path))? else { break };
-            while let length @ 1.. = file.read(&mut buffer)? {
-                hasher.update(&buffer[..length]);
-            }
+            let Some(file) = muster_disk::optional(&path, File::open(&path))? else { break };
+            hasher.update_from(file, |_| {})?;
         }
         if hasher.finish().digits() == self.sha256 {
             return Ok(());

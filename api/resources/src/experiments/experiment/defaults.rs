@@ -1,5 +1,6 @@
 //! The defaults of an experiment. They are stored with it, as clients expect.
 
+use muster_model::steps::REPLICATED_JOB_LABEL;
 use serde_json::{Map, Value, json};
 
 use crate::experiments::{Objective, additional_objectives};
@@ -126,7 +127,7 @@ fn conditions(template: &mut Map<String, Value>) {
     let (succeeded, labels) = match kind {
         Some("Job") if version.starts_with("batch/") => ("Complete", None),
         Some("TrainJob") => {
-            let node = "jobset.sigs.k8s.io/replicatedjob-name";
+            let node = REPLICATED_JOB_LABEL;
             (
                 "Complete",
                 Some(json!({node: "node", "batch.kubernetes.io/job-completion-index": "0"})),

@@ -131,10 +131,8 @@ impl DataDirectory {
 
     /// Removes the module of 0.4. Its replicas have their own hard links to the files.
     pub(super) fn remove_old_module(&self) -> io::Result<()> {
-        match fs::remove_dir_all(self.0.join("module")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        let module = self.0.join("module");
+        muster_disk::optional(&module, fs::remove_dir_all(&module)).map(drop)
     }
 
     pub(super) fn accounts(&self) -> PathBuf {
