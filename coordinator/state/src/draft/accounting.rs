@@ -278,8 +278,8 @@ impl<'d> Ledger<'d, '_> {
     fn gpu_type(&self, node: NodeId) -> &'d str {
         let draft = self.draft;
         let node = draft.node(node).or(draft.base.node(node));
-        node.and_then(|node| node.label(GpuVendor::Nvidia.model_label()))
-            .map_or("unknown", String::as_str)
+        let model = GpuVendor::ALL.iter().find_map(|vendor| node?.label(vendor.model_label()));
+        model.map_or("unknown", String::as_str)
     }
 }
 

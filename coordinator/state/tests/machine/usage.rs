@@ -1,7 +1,7 @@
 //! The usage ledger. The random histories also check that it adds up.
 
 use muster_model::{
-    ExitStatus, JobId, Millis, Rank, ReplicaId, ResourceName, Resources, Timestamp, UserName,
+    ExitStatus, GpuVendor, JobId, Millis, Rank, ReplicaId, Resources, Timestamp, UserName,
 };
 use muster_state::{
     Apply, Body, EndReason, Grouping, Period, RegisterNode, State, UsageLimits, UsageQuery,
@@ -45,6 +45,10 @@ fn records(world: &World) -> Vec<UsageRecord> {
 
 /// A cluster with one node of two GPUs for each type.
 fn cluster(version: &str, gpu_types: &[&str]) -> World {
+    cluster_of(GpuVendor::Nvidia, version, gpu_types)
+}
+
+fn cluster_of(vendor: GpuVendor, version: &str, gpu_types: &[&str]) -> World {
     let mut world = World::new();
     announce(&mut world, version).unwrap();
     for (index, gpu_type) in gpu_types.iter().enumerate() {
@@ -53,8 +57,8 @@ fn cluster(version: &str, gpu_types: &[&str]) -> World {
         let register = RegisterNode {
             name: node.name,
             address: node.address,
-            capacity: node.capacity.with(ResourceName::nvidia_gpu(), 2),
-            labels: [("nvidia.com/gpu.product".to_owned(), (*gpu_type).to_owned())].into(),
+            capacity: node.capacity.with(vendor.resource(), 2),
+            labels: [(vendor.model_label().to_owned(), (*gpu_type).to_owned())].into(),
             version: node.version,
             agent: node.agent,
             cut_off: node.cut_off,
@@ -69,13 +73,17 @@ fn cluster(version: &str, gpu_types: &[&str]) -> World {
 
 /// Starts a job of alice, with one GPU for each replica.
 fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
+    start_on(GpuVendor::Nvidia, world, name, shape)
+}
+
+fn start_on(vendor: GpuVendor, world: &mut World, name: &str, shape: &Shape) -> JobId {
     let Body::Apply(mut manifests) = world.create(name, shape) else { unreachable!("it applies") };
     let Apply::Create(create) = &mut manifests[0] else { unreachable!("it creates") };
     create.uid.0 = name.into();
     create.owner = Some(UserName("alice".into()));
     for role in &mut create.gang.roles {
         role.pod.containers[0].requests =
-            Resources::new().with("cpu", 1000).with("nvidia.com/gpu", 1);
+            Resources::new().with("cpu", 1000).with(vendor.resource(), 1);
     }
     world.command(Body::Apply(manifests)).into_result().unwrap();
     world.settle();
@@ -108,6 +116,14 @@ fn an_attempt_counts_while_it_runs_and_its_record_outlives_the_job() {
 
     let restored = State::import(world.state.applied(), world.state.export()).unwrap();
     assert_eq!(total(&restored, world.now).unwrap().gpu_millis, 7 * HOUR.0);
+}
+
+#[test]
+fn the_type_of_amd_gpus_is_recorded() {
+    let mut world = cluster_of(GpuVendor::Amd, "0.4.0", &["MI300X"]);
+    start_on(GpuVendor::Amd, &mut world, "train", &Shape::ddp(1));
+    world.advance(HOUR);
+    assert_eq!(records(&world)[0].gpus.keys().collect::<Vec<_>>(), ["MI300X"]);
 }
 
 #[test]
