@@ -1479,6 +1479,9 @@ pub struct FindOutputsReply {
     /// False if its nodes keep no files for it. Paths of its working directory can still be read.
     #[prost(bool, tag = "5")]
     pub has_outputs: bool,
+    /// The node that has run the requested replica, even if its files have moved. Empty if unknown.
+    #[prost(string, tag = "6")]
+    pub replica_node: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutputsNode {

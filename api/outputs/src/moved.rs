@@ -4,6 +4,11 @@
 use crate::Class;
 use crate::versions::{Absorbed, Kind, Version};
 
+/// Returns the folder for the files of `node` whose paths are taken. Later moves append a number.
+pub fn aside_folder(node: &str) -> String {
+    format!("written-on-{node}")
+}
+
 /// What becomes of an entry of the other copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {

@@ -26,6 +26,8 @@ const MAX_ROWS: usize = 20;
 /// The nodes of a job.
 pub(crate) struct Outputs {
     pub(crate) nodes: JobNodes,
+    /// The node that has run the requested replica. Empty if it is unknown.
+    pub(crate) replica_node: String,
     /// False if the nodes keep no files for such a job.
     may_exist: bool,
 }
@@ -68,10 +70,12 @@ impl Outputs {
             let holder = Arc::new(RemoteNode { client: client.clone(), request });
             nodes.push(Node { record, holder });
         }
-        let api::FindOutputsReply { has_copies, removed_nodes, has_outputs, .. } = found;
+        let api::FindOutputsReply { has_copies, removed_nodes, has_outputs, replica_node, .. } =
+            found;
         let max_entries = outputs::MAX_ENTRIES_PER_NODE * nodes.len();
         Ok(Some(Self {
             nodes: JobNodes { nodes, has_copies, removed_nodes, max_entries },
+            replica_node,
             may_exist: has_outputs,
         }))
     }

@@ -134,6 +134,14 @@ fn the_outputs_of_a_gang_are_joined_and_rank_0_keeps_its_paths() {
         assert_eq!(contents, ["same\n", "0\n", "0\n", "1\n", "1\n"]);
         assert_eq!(run(&cluster, &format!("logs {name}")).stdout.lines().count(), 2);
 
+        for rank in [0, 1] {
+            let copied = run(&cluster, &format!("cp {name}/worker-{rank}:log ../own"));
+            assert_eq!(cluster.read("../own"), format!("{rank}\n"));
+            assert!(!copied.stderr.contains("warning"), "{copied:?}");
+        }
+        let folder = run(&cluster, &format!("cp {name}/worker-1:. ../{name}-folder"));
+        assert!(folder.stderr.contains("may not be this replica's"), "{folder:?}");
+
         let copy = format!("f=$(printf 'caf\\351-1'); muster cp {name}:$f ..; cat ../$f; rm ../$f");
         assert_eq!(cluster.shell(&copy).ok().stdout, "1\n");
         cluster.admin(&["nodes", "uncordon", drained]).ok();

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::{StreamExt as _, stream};
 use muster_disk::human_size;
 use muster_model::Generation;
+use muster_outputs::moved::aside_folder;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
     Area, Held, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_bookkeeping,
@@ -64,6 +65,9 @@ pub struct Listing {
     unchecked: Vec<Gap>,
     /// How many nodes with a copy of the job's folder have been removed from the cluster.
     removed_nodes: u32,
+    /// The files of which several nodes have written a version, each with the node that has
+    /// written the listed one.
+    writers: Vec<(Location, String)>,
     /// The path that each node was asked for.
     pub(super) path: Option<PathBuf>,
 }
@@ -131,6 +135,32 @@ impl JobNodes {
         }
         listing.require_all_nodes()?;
         Err(Error::NotFound(path.display().to_string()))
+    }
+
+    /// Lists the version that `writer` has written of the single file in `listing`, if a move has
+    /// set it aside in favour of another node's.
+    ///
+    /// # Errors
+    /// If the node that holds the files does not answer.
+    pub async fn list_set_aside(
+        &self,
+        listing: &Listing,
+        writer: &str,
+    ) -> Result<Option<Listing>, Error> {
+        let Some(path) = &listing.path else { return Ok(None) };
+        if !listing.is_single_file() || listing.versions_of_others(writer).is_empty() {
+            return Ok(None);
+        }
+
+        let path = Path::new(&aside_folder(writer)).join(path);
+        let aside = match self.list_path(&path).await {
+            Err(Error::NotFound(_)) => return Ok(None),
+            listed => listed?,
+        };
+        // The folder may be from an earlier move, after which the job has written the file again.
+        let generation = |of: &Listing| of.outputs.first().and_then(|file| file.generation);
+        let is_current = aside.is_single_file() && generation(&aside) == generation(listing);
+        Ok(is_current.then_some(aside))
     }
 
     async fn ask_all(&self, nodes: &[Node], path: Option<&Path>) -> Answers {
@@ -206,6 +236,14 @@ impl JobNodes {
         if unknown.len() == asked {
             gaps = unknown;
         }
+
+        let mut writers = Vec::new();
+        for held in listings.iter().flat_map(|listing| &listing.entries) {
+            if held.version.is_per_node && held.version.kind.is_file_or_link() {
+                writers.push((held.location.clone(), held.version.writer.clone()));
+            }
+        }
+
         let outputs = combine(&listings);
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
         let nodes = self.nodes.clone();
@@ -217,6 +255,7 @@ impl JobNodes {
             superseded,
             unchecked: Vec::new(),
             removed_nodes,
+            writers,
             path,
         }
     }
@@ -294,6 +333,19 @@ impl Listing {
             output.location.path.as_os_str().is_empty() && matches!(output.kind, Kind::File { .. })
         };
         self.path.is_some() && self.outputs.iter().all(is_that_file)
+    }
+
+    /// Returns the paths that several nodes have written, and whose listed version is not from
+    /// `writer`, each with the node that it is from.
+    pub fn versions_of_others(&self, writer: &str) -> Vec<(PathBuf, &str)> {
+        let mut versions = Vec::new();
+        for (location, node) in &self.writers {
+            let path = shown(self.path.as_deref(), location);
+            if node != writer && !is_bookkeeping(&path) {
+                versions.push((path, node.as_str()));
+            }
+        }
+        versions
     }
 
     /// Returns the path of an output in the job's workspace.

@@ -137,7 +137,10 @@ pub(super) async fn download_path(
     };
 
     let listing = outputs.nodes.list_path(path).await;
-    let listing = listing.map_err(|error| failure(job, error))?;
+    let mut listing = listing.map_err(|error| failure(job, error))?;
+    if !replica.is_empty() {
+        listing = Box::pin(version_of_replica(job, &outputs, listing)).await?;
+    }
     let downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
     if let Some(first) = downloaded.contested.first() {
         let name = &job.name;
@@ -153,6 +156,30 @@ pub(super) async fn download_path(
         warn_of_other_tmps(job, &outputs, inside).await;
     }
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
+}
+
+/// After a move, one node has the files of several replicas, and only one version keeps its path.
+/// Returns the requested replica's own version, or warns that `listing` may have another's.
+async fn version_of_replica(
+    job: &api::Ref,
+    outputs: &Outputs,
+    listing: Listing,
+) -> Result<Listing, Failure> {
+    let aside = outputs.nodes.list_set_aside(&listing, &outputs.replica_node).await;
+    if let Some(aside) = aside.map_err(|error| failure(job, error))? {
+        return Ok(aside);
+    }
+
+    let others = listing.versions_of_others(&outputs.replica_node);
+    if let Some((first, node)) = others.first() {
+        print_message(format!(
+            "warning: several nodes have written {}, and the copy has the version of node {node}, \
+             which may not be this replica's; `muster cp job://{} DIRECTORY` brings all versions",
+            some_paths(first, others.len()),
+            job.name
+        ));
+    }
+    Ok(listing)
 }
 
 /// Warns if more than one replica may have left `path` in its own `/tmp`.

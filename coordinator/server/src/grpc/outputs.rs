@@ -3,7 +3,7 @@
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
 use muster_folders::outputs::JobNodes;
-use muster_model::{AccessRole, ErrorCode, Namespace, SourceKind, Uid};
+use muster_model::{AccessRole, ErrorCode, Namespace, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::NoListing;
 use muster_state::State;
@@ -18,6 +18,7 @@ struct Found {
     uid: Uid,
     has_outputs: bool,
     nodes: JobNodes,
+    replica_node: Option<String>,
 }
 
 pub(super) async fn find(
@@ -25,13 +26,15 @@ pub(super) async fn find(
     request: Request<wire::FindOutputsRequest>,
 ) -> Result<wire::FindOutputsReply, Status> {
     let caller = caller(&request)?;
-    let Found { uid, has_outputs, nodes } = look_up(context, caller, request.into_inner()).await?;
+    let Found { uid, has_outputs, nodes, replica_node } =
+        look_up(context, caller, request.into_inner()).await?;
     Ok(wire::FindOutputsReply {
         uid: uid.0,
         has_outputs,
         has_copies: nodes.has_copies,
         nodes: nodes.nodes.into_iter().map(|node| node.record).collect(),
         removed_nodes: nodes.removed_nodes,
+        replica_node: replica_node.unwrap_or_default(),
     })
 }
 
@@ -109,7 +112,16 @@ async fn look_up(
         // The client then reads archives, as it does from an older coordinator.
         let unsupported = |error: NoListing| Status::unimplemented(error.to_string());
         let nodes = calls.nodes_with_outputs(state, id, rank).map_err(unsupported)?;
-        Ok(Found { uid: job.uid.clone(), has_outputs: job.has_files_on_nodes(), nodes })
+
+        let replica = rank.and_then(|rank| state.replica(ReplicaId { job: id, rank }));
+        let node = replica.and_then(|replica| state.node(replica.node));
+        let replica_node = node.map(|node| node.name.to_string());
+        Ok(Found {
+            uid: job.uid.clone(),
+            has_outputs: job.has_files_on_nodes(),
+            nodes,
+            replica_node,
+        })
     });
     finding.await?
 }
@@ -138,7 +150,7 @@ async fn look_up_claim(
                  claims that have some"
             )));
         }
-        Ok(Found { uid: Uid(String::new()), has_outputs: false, nodes })
+        Ok(Found { uid: Uid(String::new()), has_outputs: false, nodes, replica_node: None })
     });
     finding.await?
 }

@@ -17,7 +17,7 @@ use muster_blobs::Digest;
 use muster_folders::outputs::{CopyRecords, Found, Scan, with_path};
 use muster_folders::{List, tree};
 use muster_model::{Fence, Uid};
-use muster_outputs::moved::{Action, Existing, MainCopy};
+use muster_outputs::moved::{Action, Existing, MainCopy, aside_folder};
 use muster_outputs::versions::{Kind, Version, Versions, absorb, is_within};
 use muster_outputs::{Class, PARENT_FOLDER};
 use muster_privileges::{Account, Confinement, access_files};
@@ -311,7 +311,7 @@ impl Union<'_> {
 
     /// Returns the folder for the files whose paths are taken. It does not exist yet.
     fn unused_folder(&self) -> io::Result<PathBuf> {
-        let first = format!("written-on-{}", self.node);
+        let first = aside_folder(self.node);
         let further = (2..100).map(|number| format!("{first}-{number}"));
         let mut paths =
             std::iter::once(first.clone()).chain(further).map(|it| self.records[0].name.join(it));
