@@ -79,6 +79,8 @@ impl Installer {
             passed.insert(name.into(), scratch.clone().into());
         }
         passed.insert("UV_CACHE_DIR".into(), scratch.join("uv").into());
+        // The cache is deleted after the build, so symbolic links into it would lead nowhere.
+        passed.insert("UV_LINK_MODE".into(), "hardlink".into());
         passed.insert("PIP_CACHE_DIR".into(), scratch.join("pip").into());
         for name in ["USER", "LOGNAME"] {
             passed.insert(name.into(), self.confinement.account.name.clone().into());
@@ -132,6 +134,17 @@ fn remove_hazards(root: &File, folder: &Path, inner: &Path, python: &Path) -> io
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn packages_are_not_symbolic_links_into_the_temporary_cache() {
+        let mut machine = Machine::from_variables([("UV_LINK_MODE", "symlink")]);
+        machine.confine_installers("/tools".into());
+        let installer = Installer::of(&machine, "/environment".into()).unwrap();
+
+        let variables = installer.variables(&machine.for_tools());
+
+        assert_eq!(variables[std::ffi::OsStr::new("UV_LINK_MODE")], "hardlink");
+    }
 
     #[test]
     fn only_links_that_stay_inside_and_those_to_python_remain() {
