@@ -78,10 +78,23 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
         let is_local = host::require_local(data).is_ok();
         let found =
             if is_local { Endpoint::find_responding(data) } else { Endpoint::find_running(data) };
+        if found.is_none() && matches!(Login::load(), Ok(Some(_))) {
+            warn_if_login_is_ignored(global);
+        }
         found.map_or_else(|| daemon::start(global, data), Ok)
     };
     let endpoint = host::start_in_directory(|| data_dir(global), find_or_start)?;
     local_client(global, &endpoint)
+}
+
+/// Unlike `--data-dir`, the variable is easy to forget in a shell's profile.
+pub(crate) fn warn_if_login_is_ignored(global: &Global) {
+    if global.server.is_none() && std::env::var_os("MUSTER_DATA_DIR").is_some() {
+        print_message(
+            "warning: while MUSTER_DATA_DIR is set, commands use the Muster on this machine and \
+             ignore your login; unset it to use the cluster",
+        );
+    }
 }
 
 /// How long to wait for a stopped daemon to be started again.

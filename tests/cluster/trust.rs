@@ -194,6 +194,13 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
     assert_eq!(at_home(&["whoami", "-o", "name"]).ok().stdout.trim(), "ada");
     assert_eq!(at_home(&["get"]).code, 0);
 
+    let mut ignored = muster();
+    ignored.env("HOME", home.path()).env_remove("XDG_CONFIG_HOME");
+    ignored.env("MUSTER_DATA_DIR", home.path().join("data"));
+    ignored.args(["login", &secure.instance.server(), "--token-file", &token]);
+    let ignored = Outcome::of(ignored.output().expect("muster runs")).ok();
+    assert!(ignored.stderr.contains("ignore your login"), "{ignored:?}");
+
     let kept = home.path().join(".config/muster/login.json");
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!(mode(&kept), 0o600);
