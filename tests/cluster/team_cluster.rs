@@ -169,6 +169,20 @@ fn a_job_whose_rank_is_killed_resumes_from_its_checkpoint() {
 
 #[test]
 #[ignore = "verify: needs root"]
+fn a_dry_run_names_the_packages_of_an_environment_that_the_nodes_do_not_see() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let script = "/usr/bin/python3 -m venv --without-pip ../own; . ../own/bin/activate
+        package=$(echo ../own/lib/*/site-packages)/six-1.17.0.dist-info; mkdir $package
+        printf 'Name: six\\nVersion: 1.17.0\\n' >$package/METADATA; touch $package/RECORD
+        muster run --dry-run -- python -c pass";
+
+    let manifest = cluster.shell(script).ok().stdout;
+
+    assert!(manifest.contains("six==1.17.0") && !manifest.contains("/own"), "{manifest}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
 fn an_experiment_finds_the_best_value() {
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write("loss.sh", "echo loss=$((($1 - 2) * ($1 - 2)))");

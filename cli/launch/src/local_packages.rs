@@ -22,6 +22,11 @@ pub struct LocalPackages {
 }
 
 impl LocalPackages {
+    /// Whether nothing has to be sent.
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.texts.is_empty()
+    }
+
     pub(crate) fn is_small(&self) -> bool {
         let sizes = self.files.values().flat_map(fs::metadata).map(|metadata| metadata.len());
         self.files.len() <= MAX_SMALL_FILES && sizes.sum::<u64>() <= MAX_SMALL_BYTES

@@ -261,7 +261,13 @@ pub(crate) fn prepare_environment(
         _ => {}
     }
 
-    if !is_shared && let Some(prefix) = &resolved.prefix {
+    // A dry run installs nothing, so there may be no packages to list yet.
+    let is_missing =
+        flags.dry_run && resolved.project.as_ref().is_some_and(|project| !project.is_installed());
+    if !is_shared
+        && !is_missing
+        && let Some(prefix) = &resolved.prefix
+    {
         resolved = frozen::freeze(prefix, directory, &resolved.description, notify)?;
     }
     notify(&format!("environment: {}", resolved.description));

@@ -154,7 +154,19 @@ pub(super) async fn print(
         None => (muster_launch::nodes::this_machine(), KnownNames::default()),
     };
 
-    let training = training(args, &cluster_nodes, &known, true)?;
+    let mut is_shared = true;
+    if let Some(client) = &client
+        && args.workspace_request().workspace != Some(Workspace::Shared)
+        && let Ok(directory) =
+            std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")))
+    {
+        is_shared = folder::is_shared(client, &global.namespace, &directory).await?;
+    }
+
+    let training = training(args, &cluster_nodes, &known, is_shared)?;
+    if !training.local_packages.is_empty() {
+        print_message("warning: the manifest lacks the packages that are sent with the folder");
+    }
     if !training.attachments.secret_variables.is_empty() {
         let name = &training.attachments.own_secret;
         print_message(format!(
