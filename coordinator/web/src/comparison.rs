@@ -11,7 +11,7 @@ use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext};
 use muster_folders::Store;
 use muster_kinds::pipelines::RUNS;
-use muster_model::run_record::Code;
+use muster_model::run_record::{Code, LeftOut};
 use muster_model::{JobId, Uid};
 use muster_state::State;
 use serde::{Deserialize, Serialize};
@@ -76,6 +76,7 @@ struct Facts {
     unknown: Vec<Section>,
     /// `None` for a pipeline without code of a project.
     code: Option<Code>,
+    left_out: LeftOut,
     notes: Vec<String>,
 }
 
@@ -84,7 +85,14 @@ impl Facts {
         let kind = subject.kind().to_owned();
         let run =
             RunName { kind, namespace: subject.namespace.to_string(), name: subject.name.clone() };
-        Self { run, values: Vec::new(), unknown: Vec::new(), code: None, notes: Vec::new() }
+        Self {
+            run,
+            values: Vec::new(),
+            unknown: Vec::new(),
+            code: None,
+            left_out: LeftOut::default(),
+            notes: Vec::new(),
+        }
     }
 
     fn add(&mut self, section: Section, name: impl Into<String>, value: impl ToString) {

@@ -70,6 +70,25 @@ fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
 }
 
 #[test]
+fn a_record_has_the_root_marker_and_what_it_lacks_is_no_difference() {
+    let project = Project::new("fit.sh", "test -e .project-root");
+    shell(&project, "mkdir .github; touch .project-root .github/ci.yaml rows.csv");
+    muster(&project, &format!("run {FIT}")).ok();
+    muster(&project, "run --from fit").ok();
+
+    project.write("rows.csv.py", "pass");
+    muster(&project, &format!("run --workspace private {FIT}")).ok();
+    for (runs, change) in [("fit@1 fit@2", "added"), ("fit@2 fit@1", "removed")] {
+        let output = muster(&project, &format!("diff {runs} -o json")).ok().stdout;
+        let compared: Value = output.parse().unwrap();
+        let files = compared["code"][0]["files"].as_array().unwrap();
+        assert_eq!(files.len(), 1, "{output}");
+        assert_eq!(files[0]["path"], "rows.csv.py");
+        assert_eq!(files[0]["change"], change);
+    }
+}
+
+#[test]
 fn a_run_without_its_code_is_not_repeated() {
     let project = Project::new("fit.sh", "true");
     muster(&project, &format!("run --name expired {FIT}")).ok();

@@ -25,8 +25,16 @@ const SETTINGS_EXTENSIONS: [&str; 11] =
     ["yaml", "yml", "toml", "cfg", "ini", "conf", "gin", "jsonnet", "jinja", "j2", "lock"];
 /// These may also be data, so they have a lower limit.
 const TEXT_EXTENSIONS: [&str; 4] = ["json", "txt", "md", "in"];
-const SOURCE_NAMES: [&str; 5] =
-    ["Makefile", "Dockerfile", ".gitignore", IGNORE_FILE, ".python-version"];
+/// With the last two, rootutils and pyprojroot find the root of a project.
+const SOURCE_NAMES: [&str; 7] = [
+    "Makefile",
+    "Dockerfile",
+    ".gitignore",
+    IGNORE_FILE,
+    ".python-version",
+    ".project-root",
+    ".here",
+];
 /// Tools fill these with small files that are no sources.
 const GENERATED_FOLDERS: &str =
     "checkpoints checkpoint-* step-0* wandb mlruns lightning_logs node_modules site-packages";

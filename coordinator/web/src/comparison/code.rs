@@ -76,6 +76,9 @@ pub(super) fn changes(
         let entries = old.entries().iter().chain(new.entries());
         let mut paths: BTreeSet<&Path> = entries.map(|entry| &*entry.path).collect();
         paths.retain(|path| file_at(old, path) != file_at(new, path));
+        for (side, recorded) in [(&runs[0], old), (facts, new)] {
+            drop_unrecorded(&mut paths, side, recorded, notes);
+        }
 
         let to = facts.run.name.clone();
         if paths.len() > MAX_FILES {
@@ -85,6 +88,24 @@ pub(super) fn changes(
         changes.push(CodeChanges { from: runs[0].run.name.clone(), to, files: files.collect() });
     }
     Ok(changes)
+}
+
+/// Drops the paths that a run has left out of its record. They would look added or removed.
+fn drop_unrecorded(
+    paths: &mut BTreeSet<&Path>,
+    facts: &Facts,
+    list: &List,
+    notes: &mut Vec<String>,
+) {
+    let left_out = &facts.left_out;
+    paths.retain(|path| {
+        list.get(path).is_some() || !left_out.paths.iter().any(|it| path.starts_with(it))
+    });
+
+    if left_out.more > 0 && paths.iter().any(|path| list.get(path).is_none()) {
+        let name = &facts.run.name;
+        notes.push(format!("files that {name} seems to lack may only be missing from its record"));
+    }
 }
 
 /// Of the mode, only the right to run a file counts, because the rest follows the user's umask.

@@ -138,6 +138,7 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
         return;
     }
     facts.notes.extend(record.unrecorded.iter().map(|input| format!("not recorded: {input}")));
+    facts.left_out.clone_from(&record.left_out);
     if let Some(paths) = record.left_out.describe(MAX_PATHS_SHOWN) {
         facts.notes.push(format!("not recorded: {paths}"));
     }
