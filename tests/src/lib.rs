@@ -57,7 +57,7 @@ pub use orphans::{MARKER_ENV_VAR, replica_processes};
 pub use pipeline::ShellPipeline;
 pub use podman::{PODMAN_IMAGE, Podman};
 pub use port::free_port;
-pub use process::{command_line, resident_bytes};
+pub use process::{command_line, resident_bytes, restore_priority_of_children};
 pub use random::SeededRng;
 pub use skip::{SkipCause, has_programs, record_skip};
 pub use team_cluster::{TeamCluster, environment_with};

@@ -65,7 +65,11 @@ async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was(
     let first = replica(&lab.job, python("main", "python -m pip --version"));
     assert!(node.run(&first).await.is_success());
     let stored = || store(&folder).list().expect("a list").remove(0);
-    until("the agent to compile the environment", || !stored().needs_bytecode).await;
+    until("the agent to compile the environment", || {
+        muster_tests::restore_priority_of_children();
+        !stored().needs_bytecode
+    })
+    .await;
     let environment = stored().path;
     let before = files(&environment);
 

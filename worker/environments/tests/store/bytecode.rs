@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use muster_environments::{Environment, Machine, PruneRule};
+use muster_tests::{restore_priority_of_children, until};
 
 use crate::support::{TestStore, python, this_machine};
 
@@ -13,6 +14,16 @@ fn offline_store() -> TestStore {
     let mut variables = this_machine();
     variables.insert("MUSTER_UV".into(), "off".into());
     TestStore::on(Machine::from_variables(variables))
+}
+
+fn compile(fixture: &TestStore, environment: &Environment) {
+    let compilation = fixture.store.claim_compilation(environment).unwrap().unwrap();
+    let thread = std::thread::spawn(move || compilation.run().unwrap());
+    until("the environment is compiled", || {
+        restore_priority_of_children();
+        thread.is_finished().then_some(())
+    });
+    thread.join().unwrap();
 }
 
 /// Adds a source to the environment, and returns where Python looks for its bytecode.
@@ -44,7 +55,7 @@ fn a_build_leaves_modules_that_it_does_not_import_for_later() {
             print(os.path.exists(u.cache_from_source(u.find_spec('six').origin)))";
         assert_eq!(python(&built.path, is_cached), "False", "{variables:?}");
 
-        fixture.store.claim_compilation(&built).unwrap().unwrap().run().unwrap();
+        compile(&fixture, &built);
         assert_loads_from_bytecode(&built, "six");
     }
 }
@@ -67,7 +78,7 @@ fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
     drop(interrupted);
 
     let found = fixture.ensure("").unwrap();
-    fixture.store.claim_compilation(&found).unwrap().unwrap().run().unwrap();
+    compile(&fixture, &found);
 
     assert_eq!(fs::metadata(&done).unwrap().ino(), done_inode);
     assert!(!invalid.exists());
@@ -112,7 +123,7 @@ fn a_confined_compilation_runs_no_package_and_leaves_files_that_only_root_can_ch
     let hook = bytecode.ancestors().nth(3).unwrap().join("hook.pth");
     fs::write(&hook, "import os; os._exit(1)\n").unwrap();
 
-    fixture.store.claim_compilation(&built).unwrap().unwrap().run().unwrap();
+    compile(&fixture, &built);
 
     fs::remove_file(hook).unwrap();
     assert_loads_from_bytecode(&built, "package.module");
