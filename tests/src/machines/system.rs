@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 use crate::binary::{Outcome, muster_binary};
 use crate::cache::environments;
 use crate::net::Net;
+use crate::process::children_of;
 
 const BOOT_SCRIPT: &str = include_str!("boot.sh");
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
@@ -23,6 +24,7 @@ const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
 pub(super) struct System {
     /// `unshare`, whose only child is the machine's first process.
     launcher: Child,
+    first_process: u32,
 }
 
 /// Who runs a command on a machine, and where.
@@ -64,24 +66,22 @@ impl System {
             let output = launcher.wait_with_output().expect("the child can be awaited");
             return Err(Outcome::of(output).stderr.trim().to_owned());
         }
-        Ok(Self { launcher })
-    }
 
-    fn first_process(&self) -> u32 {
-        child_of(self.launcher.id()).expect("the machine runs")
+        let first_process = child_of(launcher.id()).expect("the machine runs");
+        Ok(Self { launcher, first_process })
     }
 
     /// Returns the path at which the test reaches an absolute path of the machine.
     pub(super) fn host_path(&self, path: &Path) -> PathBuf {
         let relative = path.strip_prefix("/").expect("an absolute path");
-        Path::new(&format!("/proc/{}/root", self.first_process())).join(relative)
+        Path::new(&format!("/proc/{}/root", self.first_process)).join(relative)
     }
 
     /// Wraps `command` so that it runs on the machine, without the variables of the test's process.
     /// The command becomes a child of the wrapper, and is killed with it.
     pub(super) fn wrap(&self, login: Login, command: &Command) -> Command {
         let mut wrapped = Command::new("nsenter");
-        wrapped.arg(format!("--target={}", self.first_process()));
+        wrapped.arg(format!("--target={}", self.first_process));
         wrapped.args(["--mount", "--pid", "--uts", "--ipc", "--net", "--"]);
         wrapped.args(["setpriv", "--reuid", login.user, "--regid", login.user, "--init-groups"]);
         wrapped.args(["--pdeathsig", "KILL", "env", "--chdir", login.directory]);
@@ -110,13 +110,7 @@ impl Drop for System {
 
 /// Returns the child of a process that has at most one.
 pub(super) fn child_of(pid: u32) -> Option<u32> {
-    let parent = format!("\nPPid:\t{pid}\n");
-    let mut processes = fs::read_dir("/proc").expect("/proc is mounted").flatten();
-    processes.find_map(|process| {
-        let child = process.file_name().to_str()?.parse().ok()?;
-        let status = fs::read_to_string(process.path().join("status")).ok()?;
-        status.contains(&parent).then_some(child)
-    })
+    children_of(pid).next()
 }
 
 /// Returns the path of the environments without symbolic links, which is the one they contain.

@@ -329,9 +329,9 @@ impl Node {
 /// Waits until a condition holds, without blocking a thread.
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-    while !condition() {
+    while let Some(pause) = traces::pause_unless(&condition) {
         assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -9,12 +9,22 @@ use muster_model::Uid;
 /// The timeout for any expected event. It is long enough for a busy machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Returns the pause before the next poll, or `None` if the condition holds. Many conditions read
+/// all of `/proc` or start a program, and must leave the CPU to the process that they wait for.
+pub(crate) fn pause_unless(condition: impl FnOnce() -> bool) -> Option<Duration> {
+    let started = Instant::now();
+    if condition() {
+        return None;
+    }
+    Some((started.elapsed() * 4).clamp(Duration::from_millis(2), Duration::from_millis(100)))
+}
+
 /// Waits until a condition holds. Panics with `what` on timeout.
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
+    while let Some(pause) = pause_unless(&mut condition) {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::park_timeout(Duration::from_millis(5));
+        std::thread::park_timeout(pause);
     }
 }
 
