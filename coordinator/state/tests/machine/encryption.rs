@@ -34,6 +34,7 @@ fn restart(world: &mut World, keys: &'static [&'static str]) {
     let digest = world.state.digest();
     world.state = State::import(world.state.applied(), world.state.export()).unwrap();
     world.state.set_keys(Keys::new(Toy(keys)));
+    world.is_checked = false;
     world.follower = world.state.clone();
     assert_eq!(world.state.digest(), digest);
 }
@@ -222,6 +223,7 @@ fn a_backup_needs_no_key_and_is_encrypted_again_with_the_same_versions() {
     let encryption = Encryption::initial(KeyId("new".into()), Timestamp(1));
     let version = world.state.tables().objects.version(&key("s"));
     world.state = read_back.encrypted_with(Keys::new(Toy(&["new"])), encryption).unwrap();
+    world.is_checked = false;
     restart(&mut world, &["new"]);
     assert_eq!(plain_records(&world.state), 0);
     assert_eq!(world.state.tables().objects.version(&key("s")), version);

@@ -51,6 +51,8 @@ pub(crate) struct World {
     planner: Option<Planner>,
     /// Whether the scheduler may be refused, as when two jobs are the first users of a claim.
     pub(crate) tolerates_stale_plans: bool,
+    /// Whether the invariants were checked in this state. Clear it after replacing the state.
+    pub(crate) is_checked: bool,
     uids: u32,
 }
 
@@ -180,6 +182,7 @@ impl World {
             effects: Vec::new(),
             planner: None,
             tolerates_stale_plans: false,
+            is_checked: false,
             uids: 0,
         }
     }
@@ -223,7 +226,12 @@ impl World {
         self.state.apply(index, &decision.changes);
         let copy = Changes::decode(&decision.changes.encode()).expect("own changes decode");
         self.follower.apply(index, &copy);
-        let checks = invariants::check(&self.state)
+
+        // Many commands change nothing, and this check encodes and decodes the whole state.
+        let is_known = self.is_checked && decision.changes.is_empty();
+        let state_check = if is_known { Ok(()) } else { invariants::check(&self.state) };
+        self.is_checked = true;
+        let checks = state_check
             .and_then(|()| invariants::check_step(&before, &self.state))
             .and_then(|()| invariants::check_capacity(&before, &self.state));
         if let Err(violation) = checks {
