@@ -193,7 +193,7 @@ impl Program {
                 if self.input.len() + bytes.len() > 2 * INPUT_WINDOW_BYTES as usize {
                     return Err("it sends more input than the window allows");
                 }
-                self.input.extend(bytes);
+                self.input.extend(&bytes[..]);
             }
             Input::StdinEnd(_) => self.input_ended = true,
             Input::Size(size) => self.resize(size),
