@@ -82,6 +82,7 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
         started: status.started,
         completed: status.completed,
         ready,
+        is_queued: state.is_queued(id),
         progress: status.progress.as_ref().map(|progress| progress.json.as_str()),
         roles: if job.external { Vec::new() } else { role_counts(job, gang) },
     });

@@ -137,6 +137,7 @@ impl Report<'_> {
             completed: matches!(self.ledger.phase, Phase::Ended { .. })
                 .then_some(self.ledger.since),
             ready: None,
+            is_queued: false,
             progress: None,
             roles: self.roles,
         };

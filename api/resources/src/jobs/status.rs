@@ -45,6 +45,8 @@ pub struct JobView<'j> {
     /// Whether the job's only replica is ready. `None` if it is not running or the job has
     /// several replicas.
     pub ready: Option<bool>,
+    /// Whether it waits for Muster's scheduler to give it nodes.
+    pub is_queued: bool,
     /// The last progress report of the training program, as JSON.
     pub progress: Option<&'j str>,
     /// Its roles. Empty for a job that another controller manages.

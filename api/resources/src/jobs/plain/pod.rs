@@ -167,6 +167,7 @@ fn status(job: &JobView<'_>) -> Map<String, Value> {
     let phase = match () {
         () if holds(ConditionType::Succeeded) => "Succeeded",
         () if holds(ConditionType::Failed) => "Failed",
+        () if job.is_queued => "Pending",
         () if holds(ConditionType::Running) || holds(ConditionType::Restarting) => "Running",
         () => "Pending",
     };

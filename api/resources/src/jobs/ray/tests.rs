@@ -180,6 +180,7 @@ fn the_status_has_the_states_of_kuberay() {
             started: None,
             completed: None,
             ready: None,
+            is_queued: false,
             progress: None,
             roles: vec![RoleCounts { role, pending: 1, active: 0, succeeded: 0, failed: 0 }],
         };

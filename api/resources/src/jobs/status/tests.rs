@@ -47,6 +47,7 @@ fn a_job_is_shown_as_upstream_shows_it() {
         started: Some(Timestamp(1_795_426_507_000)),
         completed: Some(Timestamp(1_795_426_526_000)),
         ready: None,
+        is_queued: false,
         progress: None,
         roles: vec![counts("Master", [0, 1, 0]), counts("Worker", [1, 0, 1])],
     });
@@ -129,6 +130,7 @@ fn a_job_of_another_controller_has_an_empty_status() {
         started: None,
         completed: None,
         ready: None,
+        is_queued: false,
         progress: None,
         roles: Vec::new(),
     });

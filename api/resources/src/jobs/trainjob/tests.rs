@@ -478,6 +478,7 @@ fn status(kind: ConditionType, holds: bool, counts: (u32, u32, u32)) -> Value {
         started: None,
         completed: None,
         ready: None,
+        is_queued: false,
         progress: None,
         roles: vec![crate::RoleCounts { role, pending: 0, active, succeeded, failed }],
     });

@@ -127,6 +127,7 @@ fn shown_because(kind: ConditionType, overdue: bool, counts: (u32, u32, u32)) ->
         started: Some(Timestamp(0)),
         completed: Some(Timestamp(1000)),
         ready: None,
+        is_queued: false,
         progress: None,
         roles: vec![crate::RoleCounts { role, pending: 0, active, succeeded, failed }],
     })

@@ -56,7 +56,7 @@ fn restart_policy_and_deadline_are_those_of_the_pod() {
 #[test]
 fn the_status_has_a_phase() {
     let admitted = admitted(&pod());
-    let shown = |kind: ConditionType| {
+    let status = |kind: ConditionType, is_queued| {
         let mut conditions = Conditions::default();
         conditions.set(Condition {
             kind,
@@ -80,17 +80,21 @@ fn the_status_has_a_phase() {
             started: Some(Timestamp(0)),
             completed: None,
             ready: None,
+            is_queued,
             progress: None,
             roles: Vec::new(),
         };
 
         crate::show(&view)["status"].to_string()
     };
+    let shown = |kind| status(kind, false);
 
     let start = r#""startTime":"1970-01-01T00:00:00Z""#;
     let plain = |phase: &str| format!(r#"{{"phase":"{phase}",{start}}}"#);
     assert_eq!(shown(ConditionType::Created), plain("Pending"));
     assert_eq!(shown(ConditionType::Running), plain("Running"));
+    assert_eq!(shown(ConditionType::Restarting), plain("Running"));
+    assert_eq!(status(ConditionType::Restarting, true), plain("Pending"), "it was evicted");
     assert_eq!(shown(ConditionType::Succeeded), plain("Succeeded"));
     assert_eq!(
         shown(ConditionType::Failed),
