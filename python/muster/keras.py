@@ -14,6 +14,7 @@ import keras
 from . import Checkpoint, Error
 from ._best_model import values_of_all_ranks
 from ._callbacks import (
+    LateValues,
     Schedule,
     capture_random_state,
     exit_if_stopping,
@@ -57,6 +58,7 @@ class MusterCallback(keras.callbacks.Callback):
         )
         self._progress = self._schedule.progress
         self._has_seen_monitor = False
+        self._late_values = LateValues()
         self._train_function: Any = None
         """The model's own function, while finished batches are being skipped."""
 
@@ -111,10 +113,14 @@ class MusterCallback(keras.callbacks.Callback):
     def on_epoch_end(self, epoch: int, logs: Any = None) -> None:
         if self._train_function:
             self._stop_skipping()
-        if logs and self._monitor in logs:
+        if self._monitor and logs and self._monitor in logs:
             self._has_seen_monitor = True
             # With torch, each rank may compute its own metrics, but all have to save together.
-            self._schedule.record_score(values_of_all_ranks(float(logs[self._monitor]))[0])
+            score = values_of_all_ranks(float(logs[self._monitor]))[0]
+            self._schedule.record_score(score)
+            # The loss is reported with every batch.
+            if self._monitor != "loss":
+                self._late_values.report(self._schedule.step, {self._monitor: score})
         elif self._monitor and not self._has_seen_monitor:
             ranks().warn(f"monitor is {self._monitor!r}, but this epoch has only {sorted(logs)}")
         self._progress.has_stopped_early = self.model.stop_training

@@ -152,13 +152,16 @@ fn check_callback(framework: &str, ranks: usize) {
     assert_eq!(training.listing()["checkpoints"][0]["pins"], json!(["best"]));
     instance.muster(&["checkpoints", "verify", JOB]).ok();
 
-    if framework == "lightning" {
-        // The module has neither a logger nor a progress bar, so only the callback reports this.
-        until("the monitored metric is a curve", || {
-            let curves = instance.muster(&["curves", JOB, "--csv"]).stdout;
-            curves.contains(",loss,step,20,").then_some(())
-        });
-    }
+    // The scripts have neither a logger nor a progress bar, so only the callback reports this.
+    let monitor = match framework {
+        "lightning" => "loss",
+        "keras" => "val_loss",
+        _ => return,
+    };
+    until("the monitored metric is a curve", || {
+        let curves = instance.muster(&["curves", JOB, "--csv"]).stdout;
+        curves.contains(&format!(",{monitor},step,20,")).then_some(())
+    });
 }
 
 #[test]
