@@ -98,6 +98,8 @@ fn socket(folder: &Path) -> PathBuf {
 fn podman(folder: &Path) -> Command {
     let mut command = Command::new("podman");
     command.current_dir(folder).env("CONTAINERS_REGISTRIES_CONF", folder.join(REGISTRIES_FILE));
+    // For each request of its version, Podman searches the database of dpkg several times.
+    command.env("DPKG_ADMINDIR", folder.join("no-packages"));
     for (flag, name) in [("--root", "root"), ("--runroot", "run"), ("--tmpdir", "tmp")] {
         command.arg(flag).arg(folder.join(name));
     }
