@@ -22,6 +22,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 FOLDER = Path(sys.argv[1])
+# FOLDER also holds the daemons' data, which a restarting job would take for its own files.
+PROJECT = FOLDER / "project"
 OWNERS = {"vision": "ada", "speech": "bob"}
 GPUS_PER_TEAM = 4
 GATEWAY_PORT = 7447
@@ -53,7 +55,7 @@ jobs = set()
 def call(*arguments, team=None, stdin=""):
     user = ["--token-file", FOLDER / f"{team}.token", "-n", team] if team else []
     command = [os.environ["MUSTER"], *user, *arguments]
-    return subprocess.run(command, input=stdin, capture_output=True, text=True, cwd=FOLDER)
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, cwd=PROJECT)
 
 
 def muster(*arguments, **options):
@@ -169,7 +171,7 @@ def run_pipeline():
             }
         },
     }
-    file = FOLDER / "pipeline.json"
+    file = PROJECT / "pipeline.json"
     file.write_text(json.dumps(pipeline))
     submitted = call("pipeline", "run", file, "--name", name, "--detach", team="speech")
     if submitted.returncode in (EXIT_UNREACHABLE, EXIT_TIMEOUT):
@@ -319,6 +321,7 @@ def repeat(work, *arguments):
 
 
 def main():
+    PROJECT.mkdir()
     (FOLDER / "program.sh").write_text(PROGRAM)
     twice = FOLDER / "twice"
     create_teams()
