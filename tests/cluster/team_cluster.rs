@@ -179,6 +179,10 @@ fn a_dry_run_names_the_packages_of_an_environment_that_the_nodes_do_not_see() {
     let manifest = cluster.shell(script).ok().stdout;
 
     assert!(manifest.contains("six==1.17.0") && !manifest.contains("/own"), "{manifest}");
+
+    cluster.write("../outside.py", "pass");
+    let outside = cluster.muster(&["run", "--dry-run", "--", "python", "../outside.py"]).ok();
+    assert!(outside.stderr.contains("needs nodes that see this folder"), "{outside:?}");
 }
 
 #[test]

@@ -264,10 +264,12 @@ pub(crate) fn prepare_environment(
     // A dry run installs nothing, so there may be no packages to list yet.
     let is_missing =
         flags.dry_run && resolved.project.as_ref().is_some_and(|project| !project.is_installed());
-    if !is_shared
-        && !is_missing
-        && let Some(prefix) = &resolved.prefix
-    {
+    if !is_shared && is_missing {
+        notify(
+            "warning: the manifest names an environment that the nodes do not see; install the \
+             project and repeat the dry run to list its packages",
+        );
+    } else if !is_shared && let Some(prefix) = &resolved.prefix {
         resolved = frozen::freeze(prefix, directory, &resolved.description, notify)?;
     }
     notify(&format!("environment: {}", resolved.description));

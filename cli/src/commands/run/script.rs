@@ -163,7 +163,17 @@ pub(super) async fn print(
         is_shared = folder::is_shared(client, &global.namespace, &directory).await?;
     }
 
-    let training = training(args, &cluster_nodes, &known, is_shared)?;
+    let training = match training(args, &cluster_nodes, &known, is_shared) {
+        // The manifest may be meant for other nodes than those that are ready now.
+        Err(failure) if !is_shared => {
+            let in_place = training(args, &cluster_nodes, &known, true)?;
+            print_message(format!(
+                "warning: the manifest needs nodes that see this folder: {failure}"
+            ));
+            in_place
+        }
+        built => built?,
+    };
     if !training.local_packages.is_empty() {
         print_message("warning: the manifest lacks the packages that are sent with the folder");
     }
