@@ -118,8 +118,8 @@ class MusterCallback(keras.callbacks.Callback):
             # With torch, each rank may compute its own metrics, but all have to save together.
             score = values_of_all_ranks(float(logs[self._monitor]))[0]
             self._schedule.record_score(score)
-            # The loss is reported with every batch.
-            if self._monitor != "loss":
+            # One value per epoch would displace the curve of a metric of the training.
+            if self._monitor.startswith("val_"):
                 self._late_values.report(self._schedule.step, {self._monitor: score})
         elif self._monitor and not self._has_seen_monitor:
             ranks().warn(f"monitor is {self._monitor!r}, but this epoch has only {sorted(logs)}")
