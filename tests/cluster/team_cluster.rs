@@ -176,8 +176,10 @@ fn a_dry_run_names_the_packages_of_an_environment_that_the_nodes_do_not_see() {
         printf 'Name: six\\nVersion: 1.17.0\\n' >$package/METADATA; touch $package/RECORD
         muster run --dry-run -- python -c pass";
 
-    let manifest = cluster.shell(script).ok().stdout;
+    let printed = cluster.shell(script).ok();
 
+    assert!(printed.stderr.contains("`--workspace private`"), "{printed:?}");
+    let manifest = printed.stdout;
     assert!(manifest.contains("six==1.17.0") && !manifest.contains("/own"), "{manifest}");
 
     cluster.write("../outside.py", "pass");

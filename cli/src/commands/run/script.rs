@@ -195,6 +195,11 @@ pub(super) async fn print(
     let request = args.workspace_request();
     if let Some(workspace) = request.chosen() {
         manifest["metadata"]["annotations"][WORKSPACE] = workspace.to_string().into();
+    } else if !is_shared {
+        print_message(
+            "the nodes do not see this folder; to send it, submit the manifest with `--workspace \
+             private`",
+        );
     }
     if !request.share.is_empty() {
         print_message("the manifest does not record --share; give it again when you submit it");
