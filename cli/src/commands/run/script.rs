@@ -166,7 +166,8 @@ pub(super) async fn print(
     let training = match training(args, &cluster_nodes, &known, is_shared) {
         // The manifest may be meant for other nodes than those that are ready now.
         Err(failure) if !is_shared => {
-            let in_place = training(args, &cluster_nodes, &known, true)?;
+            is_shared = true;
+            let in_place = training(args, &cluster_nodes, &known, is_shared)?;
             print_message(format!(
                 "warning: the manifest needs nodes that see this folder: {failure}"
             ));
