@@ -8,4 +8,5 @@ pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod recording;
 pub(crate) mod submit;
+pub(crate) mod watch;
 pub(crate) mod workspace;

@@ -3,7 +3,8 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, ChildStdout, Stdio};
 
-use muster_tests::{Instance, Job, Role};
+use muster_tests::{Instance, Job, Role, until, until_message};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 /// A running `muster run` command.
@@ -57,6 +58,40 @@ fn an_init_container_is_heard_while_it_runs() {
     assert_eq!(follower.line(), "[master-0 fetch] before");
     std::fs::write(&gate, "").expect("the file system is writable");
     assert_eq!(follower.finish(), "[master-0 fetch] after\n[master-0] main\n");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn waiting_commands_survive_a_broken_watch_and_notice_a_deletion_that_they_missed() {
+    let mut instance = Instance::up_separately();
+    let gate = instance.data().join("gate");
+    let job = Job::shell("slow", 0, &format!("trap '' TERM; {}", gated(&gate)));
+    instance.submit(job).ok();
+    instance.wait_for_logs("slow", "before", 1);
+
+    let mut commands = Vec::new();
+    for arguments in [&["wait", "slow", "--for", "delete"][..], &["delete", "slow"]] {
+        let mut command = instance.command(arguments);
+        let mut child = command.stderr(Stdio::piped()).spawn().expect("muster runs");
+        until_message(&mut child, "waiting for slow");
+        kill_process(Pid::from_child(&child), Signal::STOP).expect("it is waiting");
+        commands.push(child);
+    }
+
+    instance.kill(Role::Coordinator);
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    std::fs::write(&gate, "").expect("the file system is writable");
+    instance.muster(&["wait", "pytorchjob/slow", "--for", "delete"]).ok();
+
+    for child in &commands {
+        kill_process(Pid::from_child(child), Signal::CONT).expect("it is stopped");
+    }
+    for mut child in commands {
+        until("the command ends", || child.try_wait().expect("the child can be awaited"));
+        let output = child.wait_with_output().expect("a pipe can be read");
+        assert!(output.status.success(), "{output:?}");
+    }
 }
 
 #[test]

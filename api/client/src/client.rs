@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::changes::Changes;
 use crate::error::Error;
-use crate::leader_channel::{Connection, LeaderChannel, NextTarget};
+use crate::leader_channel::{Connection, LeaderChannel};
 use crate::retry::{RetryCallback, RetryPolicy, RetryState};
 use crate::stream::{
     AddressStream, BackupStream, CurveStream, ExecStream, FilesStream, ListStream, LogStream,
@@ -598,20 +598,11 @@ impl Client {
     /// # Errors
     /// If the logs cannot be read.
     pub async fn logs(&self, request: api::LogsRequest) -> Result<LogStream, Error> {
-        let mut redirects = 3;
-        loop {
-            let (address, mut service) = self.muster();
-            let error = match service.logs(request.clone()).await {
-                Ok(chunks) => return Ok(ServerStream::new(chunks, &address, &self.channel)),
-                Err(status) => Error::from_status(&status, &address),
-            };
-            if self.channel.record_failure(&address, &error) != NextTarget::NamedLeader
-                || redirects == 0
-            {
-                return Err(error);
-            }
-            redirects -= 1;
-        }
+        with_retries!(self, |address, service: muster| async {
+            let mut service = service;
+            let chunks = service.logs(request.clone()).await?;
+            Ok(ServerStream::new(chunks, &address, &self.channel))
+        })
     }
 
     /// Runs a program in a replica, or reattaches to one. The first message names the program and

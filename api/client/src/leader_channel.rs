@@ -246,7 +246,7 @@ fn channel(
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
     use tonic::Code;
 
     use muster_model::ErrorCode;
@@ -329,6 +329,23 @@ mod tests {
         let (status, ()) = tokio::join!(client.status(), member);
         let error = status.unwrap_err();
         assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn logs_are_requested_from_the_next_member_when_one_is_down() {
+        // A socket that is bound but does not listen refuses connections.
+        let sockets = [TcpSocket::new_v4().unwrap(), TcpSocket::new_v4().unwrap()];
+        let mut members = Vec::new();
+        for socket in &sockets {
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            members.push(format!("http://{}", socket.local_addr().unwrap()));
+        }
+        let one_round = RetryPolicy { timeout: Duration::from_nanos(1), ..RetryPolicy::default() };
+        let client = Client::new(&members.join(","), credentials()).unwrap().with_retry(one_round);
+
+        let error = client.logs(crate::api::LogsRequest::default()).await.unwrap_err();
+        let Error::Unreachable { address, .. } = &error else { panic!("{error:?}") };
+        assert_eq!(*address, members[1]);
     }
 
     #[tokio::test]

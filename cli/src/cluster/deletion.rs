@@ -2,6 +2,7 @@
 
 use muster_client::{Client, api};
 
+use super::watch::{Update, Watch};
 use crate::exit::Failure;
 use crate::output::Spinner;
 use crate::target::Target;
@@ -45,10 +46,15 @@ pub(crate) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Resul
         name: object.name.clone(),
         ..api::WatchRequest::default()
     };
-    let mut events = client.watch(request).await?;
+    let mut watch = Watch::open(client, request).await?;
     let mut spinner = None;
     let mut seen = false;
-    while let Some(event) = events.next().await? {
+    loop {
+        let Update::Event(event) = watch.next().await? else {
+            seen = false;
+            continue;
+        };
+
         let is_target =
             event.object.and_then(|changed| changed.r#ref).is_some_and(|r| r.uid == object.uid);
         match (event.r#type, is_target) {
@@ -64,5 +70,4 @@ pub(crate) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Resul
             _ => {}
         }
     }
-    Ok(())
 }

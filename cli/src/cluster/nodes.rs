@@ -9,6 +9,7 @@ use muster_model::{GpuVendor, NodeFaultKind, Quantity};
 use serde_json::Value;
 
 use super::objects::parse_all;
+use super::watch::Watch;
 use crate::exit::Failure;
 
 /// How long to wait for the first agent to join after Muster has started.
@@ -182,14 +183,14 @@ pub(crate) fn faults_of(node: &Value) -> Vec<FaultCondition> {
 /// Waits for a node that is ready.
 async fn wait_for_node(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
     let request = api::WatchRequest { kind: "nodes".into(), ..api::WatchRequest::default() };
-    let mut events = client.watch(request).await?;
-    while events.next().await?.is_some() {
+    let mut watch = Watch::open(client, request).await?;
+    loop {
+        watch.next().await?;
         let nodes = schedulable(&list(client).await?)?;
         if !nodes.is_empty() {
             return Ok(nodes);
         }
     }
-    Ok(Vec::new())
 }
 
 async fn list(client: &Client) -> Result<Vec<api::Object>, Error> {

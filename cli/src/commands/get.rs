@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use muster_apimachinery::LabelSelector;
@@ -13,6 +12,7 @@ use muster_model::JobName;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
+use crate::cluster::watch::{Update, Watch};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::guesses::{VOLUME_WORDS, VOLUMES_TIP};
@@ -219,8 +219,6 @@ fn namespace(global: &Global, args: &Get) -> String {
 
 /// A watch prints its first table in parts of this size.
 const MAX_INITIAL_BYTES: usize = 16 << 20;
-/// The pause before a broken watch is reopened.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 async fn watch(
     client: &Client,
@@ -244,22 +242,14 @@ async fn watch(
         ..api::WatchRequest::default()
     };
 
-    let mut events = client.watch(request.clone()).await?;
+    let mut watch = Watch::open(client, request).await?;
     let mut printer = WatchPrinter::new(args);
     loop {
-        let event = tokio::select! {
-            event = events.next() => event,
+        let update = tokio::select! {
+            update = watch.next() => update?,
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         };
-        let event = match event {
-            Ok(Some(event)) => event,
-            Err(error) if !error.is_transient() => return Err(error.into()),
-            Ok(None) | Err(_) => {
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-                events = client.watch(request.clone()).await?;
-                continue;
-            }
-        };
+        let Update::Event(event) = update else { continue };
 
         match (event.r#type(), event.object) {
             (Type::Synced, _) => printer.synced()?,

@@ -16,6 +16,7 @@ use super::serve;
 use crate::args::Global;
 use crate::args::duration::seconds;
 use crate::cluster::objects::parse;
+use crate::cluster::watch::{Update, Watch};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::inference;
@@ -194,21 +195,13 @@ async fn wait(
         ..api::WatchRequest::default()
     };
 
-    let mut events = client.watch(request.clone()).await?;
+    let mut watch = Watch::open(client, request).await?;
     let mut seen = false;
     let mut spinner = None;
     loop {
-        let event = match events.next().await {
-            Ok(Some(event)) => event,
-            Ok(None) => {
-                events = client.watch(request.clone()).await?;
-                continue;
-            }
-            Err(error) if error.is_transient() => {
-                events = client.watch(request.clone()).await?;
-                continue;
-            }
-            Err(error) => return Err(error.into()),
+        let Update::Event(event) = watch.next().await? else {
+            seen = false;
+            continue;
         };
 
         let verdict = match (event.r#type(), &event.object) {

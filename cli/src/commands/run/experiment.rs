@@ -23,6 +23,7 @@ use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::cluster::watch::{Update, Watch};
 use crate::commands::cp;
 use crate::commands::experiment::results::Results;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
@@ -312,23 +313,21 @@ async fn follow(
     let mut shown_warnings = warned.to_vec();
     let mut was_waiting = false;
 
-    let mut events = client.watch(request.clone()).await?;
+    let mut watch = Watch::open(client, request).await?;
+    let mut seen = false;
     loop {
-        let event = match events.next().await {
-            Ok(Some(event)) => event,
-            Err(error) if !error.is_transient() => return Err(error.into()),
-            _ => {
-                events = client.watch(request.clone()).await?;
-                continue;
-            }
+        let Update::Event(event) = watch.next().await? else {
+            seen = false;
+            continue;
         };
 
-        if event.r#type() == Type::Deleted {
+        if event.r#type() == Type::Deleted || (event.r#type() == Type::Synced && !seen) {
             let message = format!("{} was deleted", experiment.name);
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
 
         let Some(object) = event.object else { continue };
+        seen = true;
         let object: Value = decode(&object.json)?;
         let status = ExperimentStatus::of(&object)?;
         for warning in &status.warnings {
