@@ -145,6 +145,7 @@ class Schedule:
         self._every_n_steps, self._every_n_epochs = every_n_steps, every_n_epochs
         self._sign = 1 if mode == "min" else -1
         self._new_best_score: float | None = None
+        self._late_values = LateValues()
 
     @property
     def is_due(self) -> bool:
@@ -163,7 +164,12 @@ class Schedule:
         interval = self._every_n_epochs
         self._is_scheduled |= is_last or (interval is not None and epochs % interval == 0)
 
-    def record_score(self, score: float) -> None:
+    def record_score(self, number: int, name: str, score: float, *, is_validation: bool) -> None:
+        """Takes the monitored metric at step `number`, which need not be finished yet."""
+        # One value per epoch would displace the curve that a training metric has for every step.
+        if is_validation:
+            self._late_values.report(number, {name: score})
+
         best = self.progress.best_score
         if not math.isnan(score) and (best is None or self._sign * score < self._sign * best):
             self._new_best_score, self._is_scheduled = score, True

@@ -14,7 +14,6 @@ import keras
 from . import Checkpoint, Error
 from ._best_model import values_of_all_ranks
 from ._callbacks import (
-    LateValues,
     Schedule,
     capture_random_state,
     exit_if_stopping,
@@ -58,7 +57,6 @@ class MusterCallback(keras.callbacks.Callback):
         )
         self._progress = self._schedule.progress
         self._has_seen_monitor = False
-        self._late_values = LateValues()
         self._train_function: Any = None
         """The model's own function, while finished batches are being skipped."""
 
@@ -117,10 +115,10 @@ class MusterCallback(keras.callbacks.Callback):
             self._has_seen_monitor = True
             # With torch, each rank may compute its own metrics, but all have to save together.
             score = values_of_all_ranks(float(logs[self._monitor]))[0]
-            self._schedule.record_score(score)
-            # One value per epoch would displace the curve of a metric of the training.
-            if self._monitor.startswith("val_"):
-                self._late_values.report(self._schedule.step, {self._monitor: score})
+            is_validation = self._monitor.startswith("val_")
+            self._schedule.record_score(
+                self._schedule.step, self._monitor, score, is_validation=is_validation
+            )
         elif self._monitor and not self._has_seen_monitor:
             ranks().warn(f"monitor is {self._monitor!r}, but this epoch has only {sorted(logs)}")
         self._progress.has_stopped_early = self.model.stop_training

@@ -14,13 +14,7 @@ from lightning.fabric.utilities.data import _set_sampler_epoch, sized_len
 from lightning.pytorch import Trainer, callbacks
 
 from . import Checkpoint, Error
-from ._callbacks import (
-    LateValues,
-    Schedule,
-    capture_random_state,
-    exit_if_stopping,
-    restore_random_state,
-)
+from ._callbacks import Schedule, capture_random_state, exit_if_stopping, restore_random_state
 
 __all__ = ["MusterCallback"]
 
@@ -57,7 +51,6 @@ class MusterCallback(callbacks.Checkpoint):
         )
         self._progress = self._schedule.progress
         self._loader_states: list[Any] = []
-        self._late_values = LateValues()
 
     @property
     def best_model_path(self) -> str:
@@ -147,10 +140,9 @@ class MusterCallback(callbacks.Checkpoint):
                 f"monitor is {self._monitor!r}, but the module has logged only {sorted(metrics)}"
             )
         score = trainer.strategy.broadcast(float(metrics[self._monitor]))
-        self._schedule.record_score(score)
-        # Without validation, one value per epoch would displace a logger's curve of every step.
-        if trainer.enable_validation:
-            self._late_values.report(trainer.global_step, {self._monitor: score})
+        self._schedule.record_score(
+            trainer.global_step, self._monitor, score, is_validation=trainer.enable_validation
+        )
 
     def _save_if_due(self, trainer: Trainer) -> None:
         if self._schedule.is_due and not trainer.fast_dev_run:
