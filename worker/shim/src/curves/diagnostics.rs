@@ -8,8 +8,7 @@ const SEVERE_LEVELS: [char; 3] = ['W', 'E', 'F'];
 const MAX_PREFIX_WORDS: usize = 4;
 /// The levels as Transformers writes them.
 const SEVERE_PREFIXES: [&str; 2] = ["[WARNING|", "[ERROR|"];
-const LIGHTNING_FOLDERS: [&str; 3] =
-    ["-packages/lightning/", "-packages/lightning_fabric/", "-packages/pytorch_lightning/"];
+const PACKAGE_FOLDERS: [&str; 2] = ["/site-packages/", "/dist-packages/"];
 /// A traceback indents source code by four spaces, of which one may go with the label of a rank.
 const SOURCE_INDENT: &str = "   ";
 /// The first line of each kind has a colon, a quote, a bar, or the C of NCCL.
@@ -52,7 +51,7 @@ impl Diagnostics {
             }
             Self::InTraceback if is_exception(line) => true,
             Self::AfterWarning if is_indented => true,
-            _ => is_library_message(line) || is_lightning_warning(line),
+            _ => is_library_message(line),
         }
     }
 }
@@ -75,10 +74,13 @@ fn is_python_warning(line: &str) -> bool {
     ends_in_line_number(place) && !category.contains(' ')
 }
 
-/// Lightning prints its warnings without a category: `FILE:12: text`.
-fn is_lightning_warning(line: &str) -> bool {
-    let Some((place, _)) = line.split_once(": ") else { return false };
-    ends_in_line_number(place) && LIGHTNING_FOLDERS.iter().any(|folder| place.contains(*folder))
+/// Matches `/lib/site-packages/loop.py:12: text`, a warning from which the category was removed.
+fn begins_with_place_in_package(line: &str) -> bool {
+    line.starts_with('/')
+        && line.split_once(": ").is_some_and(|(place, _)| {
+            ends_in_line_number(place)
+                && PACKAGE_FOLDERS.iter().any(|folder| place.contains(*folder))
+        })
 }
 
 fn is_exception(line: &str) -> bool {
@@ -90,7 +92,9 @@ fn is_library_message(line: &str) -> bool {
     if line.contains(" NCCL INFO ") || line.contains(" NCCL WARN ") {
         return true;
     }
-    if SEVERE_PREFIXES.iter().any(|prefix| line.starts_with(*prefix)) {
+    if SEVERE_PREFIXES.iter().any(|prefix| line.starts_with(*prefix))
+        || begins_with_place_in_package(line)
+    {
         return true;
     }
     let words = line.split_ascii_whitespace().take(MAX_PREFIX_WORDS);
@@ -140,7 +144,8 @@ mod tests {
             "node-1:77:78 [0] net_ib.cc:100 NCCL WARN status=12",
             "[WARNING|trainer.py:12] 2026-12-30 02:00:00,123 >> max_length=20",
             "/lib/loader.py:626: UserWarning: try num_workers=2",
-            "/lib/site-packages/lightning/pytorch/loop.py:217: use `Trainer(devices=1)`",
+            "/lib/site-packages/lightning/pytorch/loop.py:217: Trainer(log_every_n_steps=50)",
+            "/usr/lib/python3/dist-packages/loader.py:9: try num_workers=2",
         ] {
             assert!(remaining(line).is_empty(), "{line}");
         }
@@ -152,6 +157,7 @@ mod tests {
             "I1230 02:00:00.123456 77 train.py:12] step=1 loss=0.5",
             "I1230 02:00:00.123456 77 solver.cpp:228] Iteration 100, loss = 0.3",
             "/home/me/lightning/train.py:12: loss=0.5",
+            "INFO /lib/site-packages/trainer/loop.py:12: loss=0.5",
             "INFO:root:loss=0.5",
             "WARNING:root:loss=0.5",
             "[rank0]: 2026-12-30 02:00:00,123 - INFO - err=0.03",

@@ -80,7 +80,7 @@ fn pairs(line: &str) -> Vec<Pair<'_>> {
     let mut has_qualifier = false;
     let mut is_in_warning = false;
     let mut previous = "";
-    for word in words::of(line) {
+    for word in outside_backticks(line).flat_map(words::of) {
         let number = word.number();
         let is_assigned = number.is_some_and(|number| number.separator == Separator::Equals);
         if !is_assigned && vocabulary::is_qualifier(word.text()) {
@@ -106,6 +106,21 @@ fn pairs(line: &str) -> Vec<Pair<'_>> {
         }
     }
     pairs
+}
+
+/// Returns the parts of a line around quoted code, whose numbers are settings.
+fn outside_backticks(line: &str) -> impl Iterator<Item = &str> {
+    let mut rest = Some(line);
+    std::iter::from_fn(move || {
+        let text = rest.take()?;
+        if let Some((before, code)) = text.split_once('`')
+            && let Some((_, after)) = code.split_once('`')
+        {
+            rest = Some(after);
+            return Some(before);
+        }
+        Some(text)
+    })
 }
 
 impl Pair<'_> {
