@@ -1,4 +1,4 @@
-//! Maintains the store of folders after jobs have used it, without delaying them.
+//! Maintains the store of folders after jobs have used it, without delaying their start.
 
 use std::sync::mpsc;
 use std::thread;
@@ -35,7 +35,9 @@ impl FolderUpkeep {
 }
 
 fn maintain(caches: &NodeCaches, requests: &mpsc::Receiver<UsedFolder>) {
-    // Jobs have priority. On Linux this call affects only the current thread.
+    // On Linux this call affects only the current thread, which then yields to the agent's others.
+    // With autogroups it does not yield to jobs, as they have sessions of their own. That is
+    // acceptable: a start causes at most one copy, and a busy node must still free its disk.
     let _ = rustix::process::setpriority_process(None, 19);
 
     while let Ok(first) = requests.recv() {
