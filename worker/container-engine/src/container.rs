@@ -49,7 +49,7 @@ impl Engine {
         self.check_user(container).await?;
         let options = CreateContainerOptionsBuilder::new().name(&container.name).build();
         let body = self.body(container);
-        if self.is_podman && !container.gpus.is_empty() {
+        if !container.gpus.is_empty() && self.is_podman().await? {
             return libpod::create(&self.socket, container, body).await;
         }
         match self.api.create_container(Some(options), body).await {

@@ -42,33 +42,36 @@ pub struct Engine {
     /// non-root agent.
     pub(crate) user: Option<String>,
     pub(crate) socket: PathBuf,
-    pub(crate) is_podman: bool,
 }
 
 impl Engine {
     /// Connects to the engine at `socket`.
     pub async fn connect(socket: &Path) -> Result<Self, Failure> {
-        let unreachable = |error: &ApiError| {
-            Failure::transient(format!(
-                "the container engine at {} does not answer: {}; start it, such as with systemctl \
-                 start podman.socket",
-                socket.display(),
-                error_message(error)
-            ))
-        };
         let address = socket.to_string_lossy();
         let api = Docker::connect_with_socket(&address, REQUEST_TIMEOUT_SECS, API_DEFAULT_VERSION)
-            .map_err(|error| unreachable(&error))?;
-        let api = api.negotiate_version().await.map_err(|error| unreachable(&error))?;
-        let version = api.version().await.map_err(|error| unreachable(&error))?;
-        let mut parts = version.components.iter().flatten();
-        let is_podman = parts.any(|part| part.name.contains("Podman"));
+            .map_err(|error| no_answer(socket, &error))?;
+        let api = api.negotiate_version().await.map_err(|error| no_answer(socket, &error))?;
         let own_uid = rustix::process::geteuid();
         let owner = socket.metadata().map_or(0, |found| found.uid());
         let user = (!own_uid.is_root() && owner != own_uid.as_raw())
             .then(|| format!("{own_uid}:{}", rustix::process::getegid()));
-        Ok(Self { api, user, socket: socket.to_owned(), is_podman })
+        Ok(Self { api, user, socket: socket.to_owned() })
     }
+
+    /// Only asked where it matters, because Podman is slow to report its version.
+    pub(crate) async fn is_podman(&self) -> Result<bool, Failure> {
+        let version = self.api.version().await.map_err(|error| no_answer(&self.socket, &error))?;
+        Ok(version.components.iter().flatten().any(|part| part.name.contains("Podman")))
+    }
+}
+
+fn no_answer(socket: &Path, error: &ApiError) -> Failure {
+    Failure::transient(format!(
+        "the container engine at {} does not answer: {}; start it, such as with systemctl start \
+         podman.socket",
+        socket.display(),
+        error_message(error)
+    ))
 }
 
 /// Returns the engine's own message of an error, or else its root cause.
