@@ -17,6 +17,7 @@ use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
 pub(crate) const RELEASED_COMMIT: &str = "a68d767d";
+const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
 const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";
 /// Names the repository whose program and packages the [`ORIGIN_CHECKS`] expect.
@@ -26,9 +27,18 @@ const ORIGIN_CHECKS: [&str; 2] = ["tests/cluster/under_test.rs", "python/tests/c
 
 /// Returns the unoptimized binary of the release, building it if needed.
 pub(crate) fn binary(root: &Path) -> Result<PathBuf, String> {
-    let tree = root.join("target/released/program");
+    let tree = root.join(PROGRAM_TREE);
     build(root, &tree, RELEASED_COMMIT, "dev")?;
     Ok(tree.join("target/debug/muster"))
+}
+
+/// Returns the unoptimized operator of the release, building it if needed.
+pub(crate) fn operator(root: &Path) -> Result<PathBuf, String> {
+    let operator = binary(root)?.with_file_name("muster-operator");
+    if !operator.exists() {
+        build_package(&root.join(PROGRAM_TREE), "muster-operator", "dev")?;
+    }
+    Ok(operator)
 }
 
 /// Returns the optimized binary of a commit, building it if needed.
@@ -42,10 +52,14 @@ fn build(root: &Path, tree: &Path, commit: &str, profile: &str) -> Result<(), St
     install_once(tree, commit, || {
         println!("xtask: building {commit}");
         check_out(root, tree, commit)?;
-        let mut build = crate::command("cargo");
-        build.args(["build", "--package=muster", "--target-dir=target", "--profile", profile]);
-        run(build.current_dir(tree))
+        build_package(tree, "muster", profile)
     })
+}
+
+fn build_package(tree: &Path, package: &str, profile: &str) -> Result<(), String> {
+    let mut build = crate::command("cargo");
+    build.args(["build", "--package", package, "--target-dir=target", "--profile", profile]);
+    run(build.current_dir(tree))
 }
 
 /// Runs the release's cluster tests up to a tier and, without filters, its Python tests.

@@ -138,7 +138,15 @@ fn run_tests(
     let run = if selection == Selection::UpTo(Tier::Verify) {
         Run { build: BUILD, selection, filters, variables: Vec::new() }
     } else {
-        Run { build: BUILD_WORKSPACE, selection, filters, variables: long_settings(root)? }
+        let mut variables = long_settings(root)?;
+        // Whoever names a binary may be testing another release, or avoiding the build.
+        let names_release = ["MUSTER_RELEASED", "MUSTER_RELEASED_OPERATOR"]
+            .iter()
+            .any(|name| std::env::var_os(name).is_some());
+        if selection == Selection::UpTo(Tier::Long) && !names_release {
+            variables.push(("MUSTER_RELEASED_OPERATOR", released::operator(root)?.into()));
+        }
+        Run { build: BUILD_WORKSPACE, selection, filters, variables }
     };
     suite::run(root, run, results)
 }
@@ -217,8 +225,11 @@ fn timed(name: &str, check: impl FnOnce() -> Findings) -> Findings {
 fn cargo(root: &Path, line: &str) -> Command {
     let mut command = super::command("cargo");
     command.args(line.split(' ')).current_dir(root);
-    // The compiler is faster if its allocator, jemalloc, uses huge pages.
-    command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    // The compiler is faster if its allocator, jemalloc, uses huge pages. Cargo would pass the
+    // variable on to the programs that it runs.
+    if matches!(line.split(' ').next(), Some("build" | "clippy" | "doc")) {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     command
 }
 
