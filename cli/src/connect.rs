@@ -9,6 +9,7 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -78,23 +79,10 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
         let is_local = host::require_local(data).is_ok();
         let found =
             if is_local { Endpoint::find_responding(data) } else { Endpoint::find_running(data) };
-        if found.is_none() && matches!(Login::load(), Ok(Some(_))) {
-            warn_if_login_is_ignored(global);
-        }
         found.map_or_else(|| daemon::start(global, data), Ok)
     };
     let endpoint = host::start_in_directory(|| data_dir(global), find_or_start)?;
     local_client(global, &endpoint)
-}
-
-/// Unlike `--data-dir`, the variable is easy to forget in a shell's profile.
-pub(crate) fn warn_if_login_is_ignored(global: &Global) {
-    if global.server.is_none() && std::env::var_os("MUSTER_DATA_DIR").is_some() {
-        print_message(
-            "warning: while MUSTER_DATA_DIR is set, commands use the Muster on this machine and \
-             ignore your login; unset it to use the cluster",
-        );
-    }
 }
 
 /// How long to wait for a stopped daemon to be started again.
@@ -123,11 +111,7 @@ fn configured_client(global: &Global) -> Result<Option<Client>, Failure> {
     if let Some(server) = &global.server {
         return client(server, credentials(global, server)?).map(Some);
     }
-    // An explicit `--data-dir` selects the coordinator that runs on it, so the login is ignored.
-    if global.data_dir.is_some() {
-        return Ok(None);
-    }
-    let Some(login) = Login::load()? else { return Ok(None) };
+    let Some(login) = active_login(global)? else { return Ok(None) };
     let credentials = match &global.token_file {
         Some(path) => from_file(&login.server, path)?,
         None => login.credentials()?,
@@ -156,12 +140,28 @@ fn login_client(login: &Login, credentials: Credentials) -> Result<Client, Failu
 
 /// Returns the login, unless `--server` or `--data-dir` selects another coordinator.
 pub(crate) fn active_login(global: &Global) -> Result<Option<Login>, Failure> {
-    match &global.server {
-        Some(server) if is_tls(server) => {
+    match (&global.server, &global.data_dir) {
+        (Some(server), _) if is_tls(server) => {
             Ok(Login::load()?.filter(|login| login_applies(global, login, server)))
         }
-        None if global.data_dir.is_none() => Login::load(),
-        _ => Ok(None),
+        (Some(_), _) => Ok(None),
+        (None, None) => Login::load(),
+        (None, Some(data)) => {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| warn_if_variable_hides_login(data));
+            Ok(None)
+        }
+    }
+}
+
+/// Unlike `--data-dir`, the variable is easy to forget in a shell's profile.
+fn warn_if_variable_hides_login(data: &Path) {
+    let is_from_variable = std::env::var_os("MUSTER_DATA_DIR").as_deref() == Some(data.as_os_str());
+    if is_from_variable && matches!(Login::load(), Ok(Some(_))) {
+        print_message(
+            "warning: while MUSTER_DATA_DIR is set, commands use the Muster on this machine and \
+             ignore your login; unset it to use the cluster",
+        );
     }
 }
 
@@ -233,7 +233,7 @@ fn credentials(global: &Global, server: &str) -> Result<Credentials, Failure> {
     from_data_dir(server, &data_dir(global)?)
 }
 
-fn is_tls(server: &str) -> bool {
+pub(crate) fn is_tls(server: &str) -> bool {
     server.starts_with("https://")
 }
 

@@ -196,10 +196,11 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
 
     let mut ignored = muster();
     ignored.env("HOME", home.path()).env_remove("XDG_CONFIG_HOME");
-    ignored.env("MUSTER_DATA_DIR", home.path().join("data"));
-    ignored.args(["login", &secure.instance.server(), "--token-file", &token]);
+    ignored.env("MUSTER_DATA_DIR", data).arg("get");
     let ignored = Outcome::of(ignored.output().expect("muster runs")).ok();
-    assert!(ignored.stderr.contains("ignore your login"), "{ignored:?}");
+    assert_eq!(ignored.stderr.matches("ignore your login").count(), 1, "{ignored:?}");
+    let chosen = at_home(&["get", "--data-dir", &data.to_string_lossy()]).ok();
+    assert!(!chosen.stderr.contains("ignore your login"), "{chosen:?}");
 
     let kept = home.path().join(".config/muster/login.json");
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;

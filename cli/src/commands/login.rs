@@ -17,7 +17,7 @@ use serde_json::json;
 use self::args::Login as Args;
 use super::token::grant;
 use crate::args::{Format, Global};
-use crate::connect::{connect, read_token, unauthenticated, warn_if_login_is_ignored};
+use crate::connect::{connect, read_token, unauthenticated};
 use crate::discovery::{TrustArgs, discover, discover_with_authority};
 use crate::exit::Failure;
 use crate::known_members::{self, KnownMembers, working_addresses};
@@ -35,8 +35,6 @@ pub(super) const INVITATION_MARK: &str = "#/invitation/";
 /// Saves the login only if the coordinator accepts the token or the sign-in.
 pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
     let Target { mut login, mut servers, trust } = target(args)?;
-    warn_if_login_is_ignored(global);
-
     let link = args.url.clone().filter(|url| url.contains(INVITATION_MARK));
     let text = match (link, &global.token_file) {
         (Some(link), _) => link,
