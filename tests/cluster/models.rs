@@ -237,6 +237,16 @@ fn the_guide_leads_from_a_training_to_a_prediction() {
     let call = call.replace("http://127.0.0.1:7447/serving/default/iris", url);
     assert_eq!(shell(&call), r#"{"predictions":[1]}"#);
 
+    // With this header, the gateway treats curl like a program of another user.
+    let home = tempfile::tempdir().expect("a directory");
+    fs::write(home.path().join(".curlrc"), "header = \"Via: proxy\"\n").expect("it is writable");
+    let mut again = instance.command(&["serve", "iris.joblib", "-o", "json"]);
+    again.current_dir(folder.path()).env("CURL_HOME", home.path());
+    let again = Outcome::of(again.output().expect("it runs")).ok().json();
+    let curl = again["curl"].as_str().expect("a command");
+    let answer = shell(&format!("export CURL_HOME='{}'; {curl}", home.path().display()));
+    assert!(answer.starts_with(r#"{"predictions":["#), "{curl}: {answer}");
+
     // The same library loads it, so no other environment is built.
     let saved = fs::read(folder.path().join("iris.joblib")).expect("it was saved");
     fs::write(folder.path().join("iris.joblib"), &saved[..saved.len() - 4])

@@ -1,5 +1,6 @@
 //! Builds a curl command that calls a service.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::chosen::Chosen;
 use crate::args::Global;
-use crate::connect::{active_login, data_dir, read_token};
+use crate::connect::{active_login, data_dir, is_tls, read_token};
 use crate::exit::Failure;
 use crate::login::{Login, config_folder};
 use crate::output::print_message;
@@ -53,15 +54,34 @@ pub(super) async fn usage(
     latest_url: &str,
     name: &str,
 ) -> Result<Usage, Failure> {
+    let is_plain_gateway = !is_tls(url);
+    let mut url = url.to_owned();
+    let mut example_url = format!("{latest_url}/v1/models/{name}/example");
+    let is_notebook = std::env::var_os(GATEWAY_VARIABLE).is_some();
+    let mut needs_credentials = !is_plain_gateway || (global.token_file.is_some() && !is_notebook);
+    if !needs_credentials && !is_notebook && is_refused_on_loopback(&example_url).await {
+        needs_credentials = true;
+        // The gateway accepts TLS on the same port. Without it, a certificate cannot be used, and
+        // a token would go to whichever program has that port on this machine.
+        if is_tls(&client.address()) {
+            url = url.replacen("http://", "https://", 1);
+            example_url = example_url.replacen("http://", "https://", 1);
+        }
+    }
+
     let mut words = vec!["curl".to_owned()];
-    if let Some(file) = write_settings(client, global, url).await? {
+    if needs_credentials {
+        let file = write_settings(client, global, &url).await?;
         words.extend(["-K".to_owned(), file.display().to_string()]);
     }
 
-    let has_proxy = ["http_proxy", "all_proxy", "ALL_PROXY"]
+    let proxies: &[&str] =
+        if is_tls(&url) { &["https_proxy", "HTTPS_PROXY"] } else { &["http_proxy"] };
+    let has_proxy = proxies
         .iter()
+        .chain(&["all_proxy", "ALL_PROXY"])
         .any(|name| std::env::var_os(name).is_some());
-    if has_proxy && url.starts_with("http://") {
+    if has_proxy && is_plain_gateway {
         words.extend(["--noproxy".to_owned(), "*".to_owned()]);
     }
 
@@ -69,7 +89,7 @@ pub(super) async fn usage(
     let answer = tokio::process::Command::new("curl")
         .args(&words[1..])
         .args(["--silent", "--show-error", "--fail", "--max-time", "20"])
-        .arg(format!("{latest_url}/v1/models/{name}/example"))
+        .arg(example_url)
         .stdin(Stdio::null())
         .output()
         .await;
@@ -103,19 +123,26 @@ pub(super) async fn usage(
     Ok(Usage { command, chosen: example.chosen, warnings: example.warnings })
 }
 
-/// Writes the credentials to a file of curl's options, which keeps them off the command line.
-/// Returns that file, or `None` if the gateway needs no credentials.
-async fn write_settings(
-    client: &Client,
-    global: &Global,
-    url: &str,
-) -> Result<Option<PathBuf>, Failure> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let is_notebook = std::env::var_os(GATEWAY_VARIABLE).is_some();
-    if scheme == "http" && (global.token_file.is_none() || is_notebook) {
-        return Ok(None);
+/// Whether a gateway on loopback asks for credentials. It admits only some programs of the
+/// coordinator's own user without them.
+async fn is_refused_on_loopback(url: &str) -> bool {
+    let address = url.split('/').nth(2).and_then(|address| address.parse::<SocketAddr>().ok());
+    if !address.is_some_and(|address| address.ip().is_loopback()) {
+        return false;
     }
 
+    let answer = tokio::process::Command::new("curl")
+        .args(["--silent", "--noproxy", "*", "--max-time", "5", "--output", "/dev/null"])
+        .args(["--write-out", "%{http_code}", url])
+        .stdin(Stdio::null())
+        .output()
+        .await;
+    answer.is_ok_and(|answer| answer.stdout == b"401")
+}
+
+/// Writes the credentials to a file of curl's options, which keeps them off the command line.
+async fn write_settings(client: &Client, global: &Global, url: &str) -> Result<PathBuf, Failure> {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let address = rest.split('/').next().unwrap_or(rest);
     let folder = config_folder().map_or_else(|| data_dir(global), Ok)?;
     let stem = address.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
@@ -125,7 +152,7 @@ async fn write_settings(
         written.map(|()| file).map_err(|error| Failure::usage(error.to_string()))
     };
 
-    let proof = proof(global)?;
+    let proof = proof(client, global)?;
     let mut options = vec![match &proof {
         Proof::Token(token) => ("header", format!("Authorization: Bearer {token}")),
         Proof::Certificate(file) => ("cert", file.display().to_string()),
@@ -136,11 +163,11 @@ async fn write_settings(
     }
 
     let lines = options.iter().map(|(name, value)| format!("{name} = {}\n", json!(value)));
-    write("curl", &lines.collect::<String>()).map(Some)
+    write("curl", &lines.collect::<String>())
 }
 
 /// Chooses as [`crate::connect`] does.
-fn proof(global: &Global) -> Result<Proof, Failure> {
+fn proof(client: &Client, global: &Global) -> Result<Proof, Failure> {
     let bearer = |token: String| {
         Proof::Token(UserToken::parse(&token).map_or(token.clone(), |user| user.bearer()))
     };
@@ -150,6 +177,9 @@ fn proof(global: &Global) -> Result<Proof, Failure> {
     Ok(match active_login(global)? {
         Some(login) if login.token.is_empty() => Proof::Certificate(Login::certificate_path()?),
         Some(login) => bearer(login.token),
+        None if !is_tls(&client.address()) => {
+            bearer(read_token(&muster_coordinator::token_path(&data_dir(global)?))?)
+        }
         None => Proof::Certificate(muster_coordinator::operator_path(&data_dir(global)?)),
     })
 }
