@@ -13,9 +13,8 @@ use muster_client::api;
 
 use self::args::{Disk, DiskCommand};
 use crate::args::{Format, Global};
-use crate::connect::{connect, data_dir};
+use crate::connect::{active_login, connect, data_dir};
 use crate::exit::Failure;
-use crate::login::Login;
 use crate::output::print_message;
 use crate::startup::node_options::AGENT_DIRECTORY;
 
@@ -55,6 +54,16 @@ pub(super) async fn run(global: &Global, args: &Disk) -> Result<ExitCode, Failur
         Err(error) => return Err(error),
     };
     report::print(&reply, format)?;
+    if !asks_for_cluster
+        && matches!(format, Format::Table | Format::Wide)
+        && let Some(runs) = caches::saved_runs(global)?
+    {
+        let size = muster_disk::human_size(runs.size);
+        print_message(format!(
+            "saved runs take {size} on this machine, in {}",
+            runs.path.display()
+        ));
+    }
     for node in args.nodes.iter().filter(|node| reply.items.iter().all(|item| item.node != **node))
     {
         print_message(format!("no node named {node} has data that is shown to you"));
@@ -80,5 +89,5 @@ fn is_workstation(global: &Global) -> Result<bool, Failure> {
     if may_exist(AGENT_DIRECTORY) || may_exist("coordinator") {
         return Ok(false);
     }
-    Ok(global.server.is_some() || global.data_dir.is_none() && Login::load()?.is_some())
+    Ok(global.server.is_some() || active_login(global)?.is_some())
 }

@@ -42,15 +42,20 @@ pub(crate) struct StoredRun {
 }
 
 impl RunHistory {
+    /// Returns the folder with the histories of all namespaces.
+    pub(crate) fn root(global: &Global) -> Result<PathBuf, Failure> {
+        Ok(data_dir(global)?.join("runs"))
+    }
+
     /// Returns the history of a job name.
     pub(crate) fn of(global: &Global, namespace: &str, name: &str) -> Result<Self, Failure> {
         let (name, _) = RunNumber::split(name);
-        Ok(Self { folder: data_dir(global)?.join("runs").join(namespace).join(name) })
+        Ok(Self { folder: Self::root(global)?.join(namespace).join(name) })
     }
 
     /// Returns the earlier runs of all names in a namespace.
     pub(crate) fn all(global: &Global, namespace: &str) -> Result<Vec<StoredRun>, Failure> {
-        let folders = entries(&data_dir(global)?.join("runs").join(namespace))?;
+        let folders = entries(&Self::root(global)?.join(namespace))?;
         let mut runs = Vec::new();
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
             runs.extend(Self { folder }.runs()?);

@@ -1,12 +1,13 @@
 //! The caches on this machine, their sizes and their budgets.
 
-use muster_disk::{BudgetUsage, human_size};
+use muster_disk::{BudgetUsage, CacheUsage, human_size};
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global};
 use crate::connect::local_data_dir;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
+use crate::runs::history::RunHistory;
 use crate::startup::node_options::{node_caches, unreadable_data_dir};
 
 pub(super) fn print(global: &Global, format: Format) -> Result<(), Failure> {
@@ -16,6 +17,10 @@ pub(super) fn print(global: &Global, format: Format) -> Result<(), Failure> {
         muster_coordinator::disk_usage(&data)
             .map_err(|error| unreadable_data_dir(&data, &error))?,
     );
+    if let Some(runs) = saved_runs(global)? {
+        budgets.push(BudgetUsage { limit: None, caches: vec![runs] });
+    }
+
     match format {
         Format::Json | Format::Yaml => print_value(&budgets.iter().map(to_json).collect(), format)?,
         Format::Name => {
@@ -27,6 +32,13 @@ pub(super) fn print(global: &Global, format: Format) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Measures the logs and outputs that `muster run` has saved on this machine, if there are any.
+pub(super) fn saved_runs(global: &Global) -> Result<Option<CacheUsage>, Failure> {
+    let path = RunHistory::root(global)?;
+    let size = muster_disk::usage(&path);
+    Ok((size > 0).then_some(CacheUsage { name: "saved-runs", path, size }))
 }
 
 /// One row for each cache, followed by a total if several caches share the budget.

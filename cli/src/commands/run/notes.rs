@@ -13,7 +13,6 @@ use serde_json::Value;
 
 use crate::args::Global;
 use crate::commands::checkpoints::saved::{found_or_warn, subfolders};
-use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::json::decode;
@@ -63,7 +62,7 @@ pub(super) fn uid_of(manifest: &Value) -> &str {
 }
 
 fn namespace_folder(global: &Global, namespace: &str) -> Result<PathBuf, Failure> {
-    Ok(data_dir(global)?.join("runs").join(namespace))
+    Ok(RunHistory::root(global)?.join(namespace))
 }
 
 impl Notes {

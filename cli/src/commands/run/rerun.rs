@@ -17,7 +17,6 @@ use super::notes::{self, Notes};
 use super::refusals::with_flags;
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
-use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::json::decode;
@@ -243,7 +242,7 @@ async fn mention_awaited_files(client: &Client, global: &Global, training: &Trai
 /// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one
 /// command could delete the job that another has just created.
 pub(super) async fn lock_names(global: &Global) -> Result<File, Failure> {
-    let folder = data_dir(global)?.join("runs");
+    let folder = RunHistory::root(global)?;
     std::fs::create_dir_all(&folder)?;
     let file = File::create(folder.join("lock"))?;
     let locked = tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await;
