@@ -36,7 +36,9 @@ fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
         assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
     }
 
-    assert!(muster("disk").ok().stderr.contains("earlier runs take"));
+    let disk = muster("disk").ok();
+    assert!(disk.stderr.contains("earlier runs take"), "{disk:#?}");
+    assert!(disk.stdout.contains("saved-runs"), "{disk:#?}");
     assert_eq!(muster("disk prune --older-than 1h").ok().stdout, "");
     assert_eq!(muster("disk prune --keep 1").ok().stdout, "pytorchjob/fit@1 deleted\n");
     let runs = muster("get runs -o json").ok().json();
@@ -87,7 +89,12 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
 
     let muster = |words: &[&str]| project.instance.muster(words);
     let copy = project.folder.join("copy").display().to_string();
-    muster(&["cp", "fit@1:own", &copy]).ok();
+    for (path, is_submitted) in
+        [("fit@1:own", false), ("fit:results/model", false), ("fit:fit.sh", true)]
+    {
+        let copied = muster(&["cp", path, &copy]).ok();
+        assert_eq!(copied.stderr.contains("what was submitted"), is_submitted, "{copied:#?}");
+    }
     muster(&["model", "add", "net", "job://fit@2/results/model"]).ok();
     for refused in [
         muster(&["cp", "fit@1:./results/model", &copy]),
@@ -95,6 +102,14 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
         muster(&["model", "add", "net", "job://outside@1/other"]),
     ] {
         assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
+    }
+
+    muster(&["data", "add", "net", &results.display().to_string()]).ok();
+    muster(&["model", "add", "fit", "fit:own"]).ok();
+    for (name, other) in [("net@1", "data"), ("fit@1", "job")] {
+        let refused = muster(&["cp", name, &copy]);
+        let advice = format!("write model://{name} or {other}://{name}");
+        assert!(refused.code == 3 && refused.stderr.contains(&advice), "{refused:#?}");
     }
 }
 

@@ -138,9 +138,13 @@ fn the_outputs_of_a_gang_are_joined_and_rank_0_keeps_its_paths() {
             let copied = run(&cluster, &format!("cp {name}/worker-{rank}:log ../own"));
             assert_eq!(cluster.read("../own"), format!("{rank}\n"));
             assert!(!copied.stderr.contains("warning"), "{copied:?}");
+
+            let folder = format!("../{name}-folder-{rank}");
+            let copied = run(&cluster, &format!("cp {name}/worker-{rank}:. {folder}"));
+            assert_eq!(cluster.read(&format!("{folder}/log")), format!("{rank}\n"));
+            assert_eq!(cluster.read(&format!("{folder}/config")), "same\n");
+            assert!(!copied.stderr.contains("may not be this replica's"), "{copied:?}");
         }
-        let folder = run(&cluster, &format!("cp {name}/worker-1:. ../{name}-folder"));
-        assert!(folder.stderr.contains("may not be this replica's"), "{folder:?}");
 
         let copy = format!("f=$(printf 'caf\\351-1'); muster cp {name}:$f ..; cat ../$f; rm ../$f");
         assert_eq!(cluster.shell(&copy).ok().stdout, "1\n");

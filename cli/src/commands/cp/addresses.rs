@@ -84,8 +84,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Gives `NAME@VERSION[/PATH]` the scheme of the first that exists: a model of that name, a data
-/// set, or the run. Any other text stays as it is.
+/// Gives `NAME@VERSION[/PATH]` the scheme of the model or data set of that name, or of the run, and
+/// refuses to choose among them. Any other text stays as it is.
 pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, Failure> {
     let source = Source::parse(text, false);
     let (name, version) =
@@ -97,18 +97,27 @@ pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, F
         };
     let client = connect(global)?;
     let namespace = &global.namespace;
-    for (catalog, scheme) in [(Catalog::Models, "model"), (Catalog::DataSets, "data")] {
+    let mut addresses = Vec::new();
+    for catalog in [Catalog::Models, Catalog::DataSets] {
         if find(&client, catalog, namespace, name).await?.is_some() {
-            return Ok(format!("{scheme}://{text}"));
+            addresses.push(format!("{}://{text}", catalog.command()));
         }
     }
     let run = format!("{name}@{version}");
     if version.parse::<u32>().is_ok() {
         match client.get(get_request("", namespace, &run)).await {
-            Ok(_) => return Ok(format!("job://{text}")),
+            Ok(_) => addresses.push(format!("job://{text}")),
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error.into()),
         }
+    }
+
+    if addresses.len() > 1 {
+        let message = format!("{text} is ambiguous; write {}", addresses.join(" or "));
+        return Err(Failure::refused(ErrorCode::AMBIGUOUS_NAME, message));
+    }
+    if let Some(address) = addresses.pop() {
+        return Ok(address);
     }
     let message = format!(
         "namespace {namespace} has no model, data set or run {run}; see `muster model list`, \

@@ -1,14 +1,16 @@
 //! Downloads the files of a job or a claim from all its nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::{
-    self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, with_path,
+    self, Area, Download, Downloaded, Gap, Kind, Listing, Rivals, TMP_FOLDER, with_path,
 };
 use muster_model::{ErrorCode, SourceKind};
+use muster_outputs::moved::aside_folder;
 use tempfile::TempDir;
 
 use super::Copied;
@@ -138,10 +140,18 @@ pub(super) async fn download_path(
 
     let listing = outputs.nodes.list_path(path).await;
     let mut listing = listing.map_err(|error| failure(job, error))?;
+    Box::pin(warn_of_submitted(job, &outputs, &listing)).await;
+    let mut aside = None;
     if !replica.is_empty() {
-        listing = Box::pin(version_of_replica(job, &outputs, listing)).await?;
+        aside = Box::pin(split_off_set_aside(job, &outputs, &mut listing)).await?;
     }
-    let downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
+
+    let mut downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
+    if let Some(aside) = aside {
+        let own = download_listing(job, aside, to, Rivals::Skip, None).await?;
+        downloaded.files += own.files;
+        downloaded.bytes += own.bytes;
+    }
     if let Some(first) = downloaded.contested.first() {
         let name = &job.name;
         print_message(format!(
@@ -158,20 +168,75 @@ pub(super) async fn download_path(
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
 }
 
-/// After a move, one node has the files of several replicas, and only one version keeps its path.
-/// Returns the requested replica's own version, or warns that `listing` may have another's.
-async fn version_of_replica(
-    job: &api::Ref,
-    outputs: &Outputs,
-    listing: Listing,
-) -> Result<Listing, Failure> {
-    let aside = outputs.nodes.list_set_aside(&listing, &outputs.replica_node).await;
-    if let Some(aside) = aside.map_err(|error| failure(job, error))? {
-        return Ok(aside);
+/// Warns of files that are still those of the snapshot, which may hold an earlier run's results.
+async fn warn_of_submitted(job: &api::Ref, outputs: &Outputs, listing: &Listing) {
+    let mut submitted = BTreeSet::new();
+    for file in listing.files() {
+        // Only files in a private workspace have a generation.
+        if matches!(file.kind, Kind::File { .. }) && file.generation.is_some() && file.modified == 0
+        {
+            submitted.insert(Path::new(".").join(listing.path_of(file)));
+        }
+    }
+    if submitted.is_empty() {
+        return;
     }
 
-    let others = listing.versions_of_others(&outputs.replica_node);
-    if let Some((first, node)) = others.first() {
+    // An output lacks its time too if the node no longer has the list of the snapshot.
+    let written = outputs.nodes.list().await;
+    for file in written.files() {
+        submitted.remove(&Path::new(".").join(written.path_of(file)));
+    }
+    if let Some(first) = submitted.first() {
+        print_message(format!(
+            "warning: {0} has not written {1}, so the copy has what was submitted; `muster cp \
+             job://{0} DIRECTORY` brings only what the job has written",
+            job.name,
+            some_paths(first, submitted.len())
+        ));
+    }
+}
+
+/// After a move, one node has the files of several replicas, and only one version keeps its path.
+/// Returns the requested replica's versions that were set aside, and removes their rivals from
+/// `listing`. Warns of those that it cannot find.
+async fn split_off_set_aside(
+    job: &api::Ref,
+    outputs: &Outputs,
+    listing: &mut Listing,
+) -> Result<Option<Listing>, Failure> {
+    let writer = &outputs.replica_node;
+    let mut others = BTreeMap::new();
+    for (path, node) in listing.versions_of_others(writer) {
+        others.insert(path, node.to_owned());
+    }
+    let Some(top) = listing.outputs.first() else { return Ok(None) };
+    if others.is_empty() {
+        return Ok(None);
+    }
+
+    let path = Path::new(&aside_folder(writer)).join(listing.path_of(top));
+    let mut aside = match outputs.nodes.list_path(&path).await {
+        Err(outputs::Error::NotFound(_)) => None,
+        listed => Some(listed.map_err(|error| failure(job, error))?),
+    };
+    if let Some(aside) = &mut aside {
+        // The folder may be from an earlier move, after which the job has written a file again.
+        let found: BTreeSet<_> =
+            aside.files().map(|file| (file.location.clone(), file.generation)).collect();
+        let mut own = BTreeSet::new();
+        for file in listing.files() {
+            if found.contains(&(file.location.clone(), file.generation))
+                && others.remove(&listing.path_of(file)).is_some()
+            {
+                own.insert(file.location.clone());
+            }
+        }
+        aside.outputs.retain(|output| own.contains(&output.location));
+        listing.outputs.retain(|output| !own.contains(&output.location));
+    }
+
+    if let Some((first, node)) = others.first_key_value() {
         print_message(format!(
             "warning: several nodes have written {}, and the copy has the version of node {node}, \
              which may not be this replica's; `muster cp job://{} DIRECTORY` brings all versions",
@@ -179,7 +244,7 @@ async fn version_of_replica(
             job.name
         ));
     }
-    Ok(listing)
+    Ok(aside)
 }
 
 /// Warns if more than one replica may have left `path` in its own `/tmp`.
