@@ -174,13 +174,16 @@ fn a_dry_run_names_the_packages_of_an_environment_that_the_nodes_do_not_see() {
     let script = "/usr/bin/python3 -m venv --without-pip ../own; . ../own/bin/activate
         package=$(echo ../own/lib/*/site-packages)/six-1.17.0.dist-info; mkdir $package
         printf 'Name: six\\nVersion: 1.17.0\\n' >$package/METADATA; touch $package/RECORD
-        muster run --dry-run -- python -c pass";
+        muster run --dry-run --workspace private -- python -c pass";
 
-    let printed = cluster.shell(script).ok();
+    let manifest = cluster.shell(script).ok().stdout;
 
-    assert!(printed.stderr.contains("`--workspace private`"), "{printed:?}");
-    let manifest = printed.stdout;
     assert!(manifest.contains("six==1.17.0") && !manifest.contains("/own"), "{manifest}");
+
+    let in_place = ". ../own/bin/activate; muster run --dry-run -- python -c pass";
+    let in_place = cluster.shell(in_place).ok();
+    assert!(in_place.stdout.contains("/own"), "{in_place:?}");
+    assert!(in_place.stderr.contains("`--workspace private`"), "{in_place:?}");
 
     cluster.write("../outside.py", "pass");
     let outside = cluster.muster(&["run", "--dry-run", "--", "python", "../outside.py"]).ok();

@@ -137,6 +137,11 @@ impl<'a> Placement<'a> {
         })
     }
 
+    /// Whether the work may name files of this machine, such as a virtual environment.
+    pub(crate) fn uses_local_files(&self) -> bool {
+        self.is_shared || self.workspace == Workspace::Shared
+    }
+
     /// Whether the work runs in the directory itself, although the user has not asked for that.
     pub(crate) fn is_in_place_by_default(&self) -> bool {
         self.workspace == Workspace::Shared && self.request.workspace.is_none()

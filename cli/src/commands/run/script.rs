@@ -42,14 +42,13 @@ pub(super) async fn prepare(
     };
 
     let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
+    let mut training = training(args, &nodes, &known, placement.uses_local_files())?;
     if placement.workspace == Workspace::Private {
-        let mut training = training(args, &nodes, &known, placement.is_shared)?;
         training.folder = send(client, global, args, &mut training, &placement).await?;
         training.workspace = placement.request.chosen();
         return Ok((training, None));
     }
 
-    let training = training(args, &nodes, &known, true)?;
     if args.resume.is_some() {
         // The run keeps the workspace that it had.
         return Ok((training, None));
@@ -154,27 +153,21 @@ pub(super) async fn print(
         None => (muster_launch::nodes::this_machine(), KnownNames::default()),
     };
 
-    let mut is_shared = true;
+    let request = args.workspace_request();
+    let mut placement = None;
     if let Some(client) = &client
-        && args.workspace_request().workspace != Some(Workspace::Shared)
         && let Ok(directory) =
             std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")))
     {
-        is_shared = folder::is_shared(client, &global.namespace, &directory).await?;
+        // The manifest may be meant for other nodes than those that are ready now, so they do not
+        // choose its workspace.
+        let mut fixed = request;
+        fixed.workspace = request.chosen().or(Some(Workspace::Shared));
+        placement = Some(Placement::find(client, global, &directory, fixed).await?);
     }
 
-    let training = match training(args, &cluster_nodes, &known, is_shared) {
-        // The manifest may be meant for other nodes than those that are ready now.
-        Err(failure) if !is_shared => {
-            is_shared = true;
-            let in_place = training(args, &cluster_nodes, &known, is_shared)?;
-            print_message(format!(
-                "warning: the manifest needs nodes that see this folder: {failure}"
-            ));
-            in_place
-        }
-        built => built?,
-    };
+    let uses_local_files = placement.as_ref().is_none_or(Placement::uses_local_files);
+    let training = training(args, &cluster_nodes, &known, uses_local_files)?;
     if !training.local_packages.is_empty() {
         print_message("warning: the manifest lacks the packages that are sent with the folder");
     }
@@ -193,13 +186,12 @@ pub(super) async fn print(
         check(&client, global, &manifest).await?;
     }
 
-    let request = args.workspace_request();
     if let Some(workspace) = request.chosen() {
         manifest["metadata"]["annotations"][WORKSPACE] = workspace.to_string().into();
-    } else if !is_shared {
+    } else if placement.is_some_and(|placement| !placement.is_shared) {
         print_message(
-            "the nodes do not see this folder; to send it, submit the manifest with `--workspace \
-             private`",
+            "warning: the manifest needs nodes that see this folder and its environment, while a \
+             real run would send them; for such a manifest, add `--workspace private`",
         );
     }
     if !request.share.is_empty() {
