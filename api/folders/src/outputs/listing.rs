@@ -1,6 +1,6 @@
 //! Builds the listing of a job's outputs from the answers of its nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -137,30 +137,45 @@ impl JobNodes {
         Err(Error::NotFound(path.display().to_string()))
     }
 
-    /// Lists the version that `writer` has written of the single file in `listing`, if a move has
-    /// set it aside in favour of another node's.
+    /// Lists the versions that `writer` has written of the files in `listing`, where a move has set
+    /// them aside in favour of another node's, and removes those files from `listing`.
     ///
     /// # Errors
     /// If the node that holds the files does not answer.
-    pub async fn list_set_aside(
+    pub async fn split_off_set_aside(
         &self,
-        listing: &Listing,
+        listing: &mut Listing,
         writer: &str,
     ) -> Result<Option<Listing>, Error> {
-        let Some(path) = &listing.path else { return Ok(None) };
-        if !listing.is_single_file() || listing.versions_of_others(writer).is_empty() {
+        let Some(top) = listing.outputs.first() else { return Ok(None) };
+        let of_others: BTreeSet<_> =
+            listing.versions_of_others(writer).into_iter().map(|(path, _)| path).collect();
+        if of_others.is_empty() {
             return Ok(None);
         }
 
-        let path = Path::new(&aside_folder(writer)).join(path);
-        let aside = match self.list_path(&path).await {
+        let path = Path::new(&aside_folder(writer)).join(listing.path_of(top));
+        let mut aside = match self.list_path(&path).await {
             Err(Error::NotFound(_)) => return Ok(None),
             listed => listed?,
         };
-        // The folder may be from an earlier move, after which the job has written the file again.
-        let generation = |of: &Listing| of.outputs.first().and_then(|file| file.generation);
-        let is_current = aside.is_single_file() && generation(&aside) == generation(listing);
-        Ok(is_current.then_some(aside))
+
+        // The folder may be from an earlier move, after which the job has written a file again.
+        let found: BTreeSet<_> =
+            aside.files().map(|file| (&file.location, file.generation)).collect();
+        let mut own = BTreeSet::new();
+        for file in listing.files() {
+            if found.contains(&(&file.location, file.generation))
+                && of_others.contains(&listing.path_of(file))
+            {
+                own.insert(file.location.clone());
+            }
+        }
+
+        aside.outputs.retain(|output| own.contains(&output.location));
+        listing.outputs.retain(|output| !own.contains(&output.location));
+        listing.writers.retain(|(location, _)| !own.contains(location));
+        Ok(Some(aside))
     }
 
     async fn ask_all(&self, nodes: &[Node], path: Option<&Path>) -> Answers {

@@ -1,6 +1,6 @@
 //! Downloads the files of a job or a claim from all its nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use muster_folders::outputs::{
     self, Area, Download, Downloaded, Gap, Kind, Listing, Rivals, TMP_FOLDER, with_path,
 };
 use muster_model::{ErrorCode, SourceKind};
-use muster_outputs::moved::aside_folder;
 use tempfile::TempDir;
 
 use super::Copied;
@@ -143,7 +142,7 @@ pub(super) async fn download_path(
     Box::pin(warn_of_submitted(job, &outputs, &listing)).await;
     let mut aside = None;
     if !replica.is_empty() {
-        aside = Box::pin(split_off_set_aside(job, &outputs, &mut listing)).await?;
+        aside = Box::pin(versions_of_replica(job, &outputs, &mut listing)).await?;
     }
 
     let mut downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
@@ -200,43 +199,17 @@ async fn warn_of_submitted(job: &api::Ref, outputs: &Outputs, listing: &Listing)
 /// After a move, one node has the files of several replicas, and only one version keeps its path.
 /// Returns the requested replica's versions that were set aside, and removes their rivals from
 /// `listing`. Warns of those that it cannot find.
-async fn split_off_set_aside(
+async fn versions_of_replica(
     job: &api::Ref,
     outputs: &Outputs,
     listing: &mut Listing,
 ) -> Result<Option<Listing>, Failure> {
     let writer = &outputs.replica_node;
-    let mut others = BTreeMap::new();
-    for (path, node) in listing.versions_of_others(writer) {
-        others.insert(path, node.to_owned());
-    }
-    let Some(top) = listing.outputs.first() else { return Ok(None) };
-    if others.is_empty() {
-        return Ok(None);
-    }
+    let aside = outputs.nodes.split_off_set_aside(listing, writer).await;
+    let aside = aside.map_err(|error| failure(job, error))?;
 
-    let path = Path::new(&aside_folder(writer)).join(listing.path_of(top));
-    let mut aside = match outputs.nodes.list_path(&path).await {
-        Err(outputs::Error::NotFound(_)) => None,
-        listed => Some(listed.map_err(|error| failure(job, error))?),
-    };
-    if let Some(aside) = &mut aside {
-        // The folder may be from an earlier move, after which the job has written a file again.
-        let found: BTreeSet<_> =
-            aside.files().map(|file| (file.location.clone(), file.generation)).collect();
-        let mut own = BTreeSet::new();
-        for file in listing.files() {
-            if found.contains(&(file.location.clone(), file.generation))
-                && others.remove(&listing.path_of(file)).is_some()
-            {
-                own.insert(file.location.clone());
-            }
-        }
-        aside.outputs.retain(|output| own.contains(&output.location));
-        listing.outputs.retain(|output| !own.contains(&output.location));
-    }
-
-    if let Some((first, node)) = others.first_key_value() {
+    let others = listing.versions_of_others(writer);
+    if let Some((first, node)) = others.first() {
         print_message(format!(
             "warning: several nodes have written {}, and the copy has the version of node {node}, \
              which may not be this replica's; `muster cp job://{} DIRECTORY` brings all versions",
