@@ -37,7 +37,8 @@ fn behind_a_firewall_a_drained_job_waits_for_the_node_with_its_checkpoint() {
     cluster.shell("muster run -d --max-restarts 0 --image python -- python train.py").ok();
     let (node, _) = first_node(&cluster);
 
-    cluster.admin(&["nodes", "drain", node, "--force"]).ok();
+    // The script ignores the request to save, so it runs for half of the grace period.
+    cluster.admin(&["nodes", "drain", node, "--force", "--grace-period", "4"]).ok();
     until("the job waits for its node", || {
         let events = cluster.muster(&["describe", "train"]).ok().stdout;
         assert!(!events.contains("JobFailed"), "{events}");

@@ -48,7 +48,8 @@ fn a_job_with_the_module_leaves_a_drained_node_with_all_its_files() {
             cluster.admin(&["nodes", "uncordon", &node]).ok();
             run(&cluster, "resume train");
         } else {
-            cluster.admin(&["nodes", "drain", &node]).ok();
+            // The script ignores the request to save, so it runs for half of the grace period.
+            cluster.admin(&["nodes", "drain", &node, "--grace-period", "4"]).ok();
         }
         if nodes == 2 {
             cluster.admin(&["nodes", "uncordon", &node]).ok();
