@@ -1,13 +1,13 @@
 //! Following logs while they are written, as `muster run` does.
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use muster_tests::{Instance, Job, Role, until, until_message};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-/// A running `muster run` command.
+/// A running `muster run` or `muster logs -f` command.
 struct Follower {
     child: Child,
     output: BufReader<ChildStdout>,
@@ -16,7 +16,10 @@ struct Follower {
 impl Follower {
     fn start(instance: &Instance, job: Job) -> Self {
         let file = job.write(instance.data());
-        let mut command = instance.command(&["run", &file.to_string_lossy()]);
+        Self::spawn(&mut instance.command(&["run", &file.to_string_lossy()]))
+    }
+
+    fn spawn(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary is built");
         let output = BufReader::new(child.stdout.take().expect("it is a pipe"));
         Self { child, output }
@@ -68,6 +71,9 @@ fn waiting_commands_survive_a_broken_watch_and_notice_a_deletion_that_they_misse
     let job = Job::shell("slow", 0, &format!("trap '' TERM; {}", gated(&gate)));
     instance.submit(job).ok();
     instance.wait_for_logs("slow", "before", 1);
+    let mut logs =
+        Follower::spawn(instance.command(&["logs", "-f", "slow"]).stderr(Stdio::piped()));
+    assert_eq!(logs.line(), "[master-0] before");
 
     let mut commands = Vec::new();
     for arguments in [&["wait", "slow", "--for", "delete"][..], &["delete", "slow"]] {
@@ -79,6 +85,11 @@ fn waiting_commands_survive_a_broken_watch_and_notice_a_deletion_that_they_misse
     }
 
     instance.kill(Role::Coordinator);
+    until_message(&mut logs.child, "retrying");
+    kill_process(Pid::from_child(&logs.child), Signal::INT).expect("it is retrying");
+    until("Ctrl-C ends the retries", || logs.child.try_wait().expect("the child can be awaited"));
+    assert_eq!(logs.finish(), "");
+
     instance.start(Role::Coordinator);
     instance.wait_until_ready();
     std::fs::write(&gate, "").expect("the file system is writable");

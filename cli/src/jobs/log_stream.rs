@@ -22,6 +22,18 @@ pub(crate) enum Printed {
 /// Prints the logs of a job. When it follows them, it reconnects until the job ends.
 pub(crate) async fn print(
     client: &Client,
+    request: api::LogsRequest,
+    formatter: LogFormatter,
+) -> Result<Printed, Failure> {
+    // The handler stays installed, so Ctrl-C is lost whenever nothing waits for it.
+    tokio::select! {
+        printed = Box::pin(print_to_end(client, request, formatter)) => printed,
+        _ = tokio::signal::ctrl_c() => Ok(Printed::Interrupted),
+    }
+}
+
+async fn print_to_end(
+    client: &Client,
     mut request: api::LogsRequest,
     formatter: LogFormatter,
 ) -> Result<Printed, Failure> {
@@ -67,7 +79,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 enum End {
     /// The stream has ended.
     Logs,
-    /// The user interrupted the command, or standard output was closed.
+    /// Standard output was closed.
     Reader,
 }
 
@@ -97,15 +109,11 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Prints until the logs end, or until it is interrupted.
+    /// Prints until the logs end, or until standard output is closed.
     async fn read(&mut self, client: &Client, request: &api::LogsRequest) -> Result<End, Error> {
         let mut stream = client.logs(request.clone()).await?;
         loop {
-            let chunk = tokio::select! {
-                chunk = stream.next() => chunk?,
-                _ = tokio::signal::ctrl_c() => return Ok(End::Reader),
-            };
-            let Some(mut chunk) = chunk else { return Ok(End::Logs) };
+            let Some(mut chunk) = stream.next().await? else { return Ok(End::Logs) };
             // The indexes of an array start independently of each other.
             if chunk.index.is_none() && self.generation.is_some_and(|it| it < chunk.generation) {
                 print_message(format!("job \"{}\" has restarted", request.name));
