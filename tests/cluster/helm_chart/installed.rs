@@ -300,6 +300,13 @@ fn an_upgrade_adds_unprivileged_agents(release: &mut Release) {
 
     // The second pod finds the keys as the first has left them.
     release.replace(&["muster-plain-0"]);
+    let wait = ["wait", "pod/muster-plain-0", "--for=condition=Ready", "--timeout=5m"];
+    release.cluster.kubectl(&wait).ok();
+    until("its node is ready", || {
+        let node = release.muster("get node muster-plain-0 -o json").ok().json();
+        (node["status"]["conditions"][0]["status"] == "True").then_some(())
+    });
+
     release.write("who.sh", "id -u");
     let selector = "kubernetes.io/hostname=muster-plain-0";
     let ran =
