@@ -85,6 +85,8 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
     local_client(global, &endpoint)
 }
 
+/// The pause before a broken stream is opened again.
+pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait for a stopped daemon to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 

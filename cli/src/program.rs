@@ -24,10 +24,9 @@ use tokio::sync::mpsc;
 
 use self::session::{Session, message};
 use self::transport::{Connection, Error};
+use crate::connect::RECONNECT_PAUSE;
 use crate::exit::Failure;
 
-/// The pause before reconnecting.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait at the end for the other side to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 

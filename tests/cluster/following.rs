@@ -75,6 +75,13 @@ fn waiting_commands_survive_a_broken_watch_and_notice_a_deletion_that_they_misse
         Follower::spawn(instance.command(&["logs", "-f", "slow"]).stderr(Stdio::piped()));
     assert_eq!(logs.line(), "[master-0] before");
 
+    let table = instance.data().join("table");
+    let file = std::fs::File::create(&table).expect("the file system is writable");
+    let mut get = instance.command(&["get", "--watch"]).stdout(file).spawn().expect("muster runs");
+    let shows = |text: &str| std::fs::read_to_string(&table).expect("it exists").contains(text);
+    until("the table has the job", || shows("slow").then_some(()));
+    kill_process(Pid::from_child(&get), Signal::STOP).expect("it is watching");
+
     let mut commands = Vec::new();
     for arguments in [&["wait", "slow", "--for", "delete"][..], &["delete", "slow"]] {
         let mut command = instance.command(arguments);
@@ -94,6 +101,11 @@ fn waiting_commands_survive_a_broken_watch_and_notice_a_deletion_that_they_misse
     instance.wait_until_ready();
     std::fs::write(&gate, "").expect("the file system is writable");
     instance.muster(&["wait", "pytorchjob/slow", "--for", "delete"]).ok();
+
+    kill_process(Pid::from_child(&get), Signal::CONT).expect("it is stopped");
+    until("the table has the deletion", || shows("(deleted)").then_some(()));
+    get.kill().expect("it is watching");
+    get.wait().expect("the child can be awaited");
 
     for child in &commands {
         kill_process(Pid::from_child(child), Signal::CONT).expect("it is stopped");

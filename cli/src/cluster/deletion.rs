@@ -1,8 +1,9 @@
 //! Deletes objects, and waits until they are gone.
 
+use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 
-use super::watch::{Update, Watch};
+use super::watch::Watch;
 use crate::exit::Failure;
 use crate::output::Spinner;
 use crate::target::Target;
@@ -47,27 +48,13 @@ pub(crate) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Resul
         ..api::WatchRequest::default()
     };
     let mut watch = Watch::open(client, request).await?;
-    let mut spinner = None;
-    let mut seen = false;
-    loop {
-        let Update::Event(event) = watch.next().await? else {
-            seen = false;
-            continue;
-        };
+    while watch.next().await?.r#type() != Type::Synced {}
 
-        let is_target =
-            event.object.and_then(|changed| changed.r#ref).is_some_and(|r| r.uid == object.uid);
-        match (event.r#type, is_target) {
-            (kind, true) if kind == i32::from(api::watch_event::Type::Deleted) => return Ok(()),
-            (_, true) => seen = true,
-            (kind, false) if kind == i32::from(api::watch_event::Type::Synced) => {
-                if !seen {
-                    return Ok(());
-                }
-                let message = format!("waiting for {} to be deleted", object.name);
-                spinner.get_or_insert_with(|| Spinner::start(&message));
-            }
-            _ => {}
-        }
+    let message = format!("waiting for {} to be deleted", object.name);
+    let mut spinner = None;
+    while watch.contains(&object.uid) {
+        spinner.get_or_insert_with(|| Spinner::start(&message));
+        watch.next().await?;
     }
+    Ok(())
 }

@@ -12,7 +12,7 @@ use muster_model::JobName;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
-use crate::cluster::watch::{Update, Watch};
+use crate::cluster::watch::Watch;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::guesses::{VOLUME_WORDS, VOLUMES_TIP};
@@ -245,22 +245,18 @@ async fn watch(
     let mut watch = Watch::open(client, request).await?;
     let mut printer = WatchPrinter::new(args);
     loop {
-        let update = tokio::select! {
-            update = watch.next() => update?,
+        let event = tokio::select! {
+            event = watch.next() => event?,
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         };
-        let Update::Event(event) = update else { continue };
 
         match (event.r#type(), event.object) {
             (Type::Synced, _) => printer.synced()?,
-            // The event for a deleted job carries only its name, so the filters cannot be applied.
-            (Type::Deleted, Some(object)) if printer.rows.contains_key(&key(&object)) => {
-                printer.event(Type::Deleted, with_json(object))?;
-            }
-            (kind, Some(object)) if kind != Type::Deleted => {
+            (Type::Deleted, Some(object)) => printer.deleted(object)?,
+            (_, Some(object)) => {
                 let parsed = decode(&object.json)?;
                 if selector.matches(&parsed) && belongs_to_job(&parsed, &args.job) {
-                    printer.event(kind, object)?;
+                    printer.changed(object)?;
                 }
             }
             _ => {}
@@ -321,7 +317,21 @@ impl WatchPrinter {
         self.print(&initial, false)
     }
 
-    fn event(&mut self, kind: Type, object: api::Object) -> Result<(), Failure> {
+    fn deleted(&mut self, object: api::Object) -> Result<(), Failure> {
+        if let Some(initial) = &mut self.initial {
+            initial.retain(|buffered| buffered.r#ref != object.r#ref);
+        }
+
+        // The event may carry only a reference, so the filters cannot be applied.
+        let key = key(&object);
+        if self.rows.contains_key(&key) {
+            self.print(&[with_json(object)], true)?;
+            self.rows.remove(&key);
+        }
+        Ok(())
+    }
+
+    fn changed(&mut self, object: api::Object) -> Result<(), Failure> {
         match &mut self.initial {
             Some(initial) => {
                 self.initial_bytes += object.json.len();
@@ -333,7 +343,7 @@ impl WatchPrinter {
                 self.initial_bytes = 0;
                 self.print(&objects, false)
             }
-            None => self.print(&[object], kind == Type::Deleted),
+            None => self.print(&[object], false),
         }
     }
 

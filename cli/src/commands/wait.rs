@@ -16,7 +16,7 @@ use super::serve;
 use crate::args::Global;
 use crate::args::duration::seconds;
 use crate::cluster::objects::parse;
-use crate::cluster::watch::{Update, Watch};
+use crate::cluster::watch::Watch;
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::inference;
@@ -196,22 +196,17 @@ async fn wait(
     };
 
     let mut watch = Watch::open(client, request).await?;
-    let mut seen = false;
     let mut spinner = None;
     loop {
-        let Update::Event(event) = watch.next().await? else {
-            seen = false;
-            continue;
-        };
-
+        let event = watch.next().await?;
         let verdict = match (event.r#type(), &event.object) {
             (Type::Deleted, _) if *goal == Goal::Gone => Verdict::Reached,
             (Type::Deleted, _) => {
                 let message = format!("{} was deleted", target.name);
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }
-            (Type::Synced, _) if !seen && *goal == Goal::Gone => Verdict::Reached,
-            (Type::Synced, _) if !seen => {
+            (Type::Synced, _) if watch.is_empty() && *goal == Goal::Gone => Verdict::Reached,
+            (Type::Synced, _) if watch.is_empty() => {
                 let kind = if target.kind.is_empty() { "job" } else { &target.kind };
                 let message = format!("{kind} {:?} not found", target.name);
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
@@ -221,10 +216,7 @@ async fn wait(
                 spinner.get_or_insert_with(|| Spinner::start(&message));
                 continue;
             }
-            (_, Some(object)) => {
-                seen = true;
-                goal.evaluate(object)?
-            }
+            (_, Some(object)) => goal.evaluate(object)?,
             (_, None) => Verdict::NotYet,
         };
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::printed::PrintedLines;
 use super::suspension;
-use crate::connect::Reconnect;
+use crate::connect::{RECONNECT_PAUSE, Reconnect};
 use crate::exit::Failure;
 use crate::interrupts::Interrupts;
 use crate::json::decode;
@@ -27,8 +27,6 @@ const MINOR_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a minor change is delayed, so that ranks that start together appear in one update.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
 
-/// The pause before reconnecting.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait for the last output of a job that has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the last warnings of a job that has ended.

@@ -1,10 +1,9 @@
 //! Prints the logs of a job, and reconnects if the stream breaks.
 
-use std::time::Duration;
-
 use muster_client::{Client, Error, GangStage, JobPhases, api};
 
 use super::printed::PrintedLines;
+use crate::connect::RECONNECT_PAUSE;
 use crate::exit::Failure;
 use crate::output::{LogFormatter, print_message, write_stdout};
 use crate::target::{Target, get_request};
@@ -71,9 +70,6 @@ async fn print_to_end(
 
     Ok(if reader.has_output { Printed::All } else { Printed::Nothing })
 }
-
-/// The pause before reconnecting.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why reading ended.
 enum End {

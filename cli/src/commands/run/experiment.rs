@@ -23,7 +23,7 @@ use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
-use crate::cluster::watch::{Update, Watch};
+use crate::cluster::watch::Watch;
 use crate::commands::cp;
 use crate::commands::experiment::results::Results;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
@@ -314,20 +314,14 @@ async fn follow(
     let mut was_waiting = false;
 
     let mut watch = Watch::open(client, request).await?;
-    let mut seen = false;
     loop {
-        let Update::Event(event) = watch.next().await? else {
-            seen = false;
-            continue;
-        };
-
-        if event.r#type() == Type::Deleted || (event.r#type() == Type::Synced && !seen) {
+        let event = watch.next().await?;
+        if event.r#type() == Type::Deleted || (event.r#type() == Type::Synced && watch.is_empty()) {
             let message = format!("{} was deleted", experiment.name);
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
 
         let Some(object) = event.object else { continue };
-        seen = true;
         let object: Value = decode(&object.json)?;
         let status = ExperimentStatus::of(&object)?;
         for warning in &status.warnings {
