@@ -290,9 +290,18 @@ fn cp_names_ranks_kept_runs_and_versions() {
         cluster.write("files/all", command);
         cluster.write("files/other", "");
         run(&cluster, &format!("{command} add train ./files"));
-        assert_eq!(copy("train@1", "copy/all"), command);
+        let address = format!("{command}://train@1");
+        let ambiguous = cluster.muster(&["cp", "train@1"]);
+        assert_eq!(ambiguous.code, 3, "{}", ambiguous.stderr);
+        assert_has(&ambiguous.stderr, &address);
+        assert_has(&ambiguous.stderr, "job://train@1");
+        assert_eq!(copy(&address, "copy/all"), command);
     }
     assert_eq!(copy("job://train@1", "copy/all"), "first\n");
+
+    cluster.write("files/all", "corpus");
+    run(&cluster, "data add corpus ./files");
+    assert_eq!(copy("corpus@1", "copy/all"), "corpus");
 }
 
 #[test]
