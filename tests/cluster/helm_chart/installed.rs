@@ -300,11 +300,9 @@ fn an_upgrade_adds_unprivileged_agents(release: &mut Release) {
 
     // The second pod finds the keys as the first has left them.
     release.replace(&["muster-plain-0"]);
-    let wait = ["wait", "pod/muster-plain-0", "--for=condition=Ready", "--timeout=5m"];
-    release.cluster.kubectl(&wait).ok();
-    until("its node is ready", || {
-        let node = release.muster("get node muster-plain-0 -o json").ok().json();
-        (node["status"]["conditions"][0]["status"] == "True").then_some(())
+    until("its agent has connected", || {
+        let log = release.cluster.kubectl(&["logs", "muster-plain-0"]).stdout;
+        log.contains("session with the coordinator opened").then_some(())
     });
 
     release.write("who.sh", "id -u");
