@@ -208,7 +208,8 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
 #[test]
 #[ignore = "long: a training without any coordinator"]
 fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_off() {
-    let lease = ["--lease", "2"];
+    // The agents must notice the outage long before this lease ends.
+    let lease = ["--lease", "60"];
     let cut_off = ["--cut-off-after", "10s"];
     let Some(mut machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
     let counting = CountingJob::submit(&machines, 3);
@@ -221,6 +222,8 @@ fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_
         machines.launch(member);
     }
     machines.wait_for_ready_nodes();
+    // They must also find the new leader within the cut-off time.
+    counting.wait_for_ticks(10 * 4 * 10);
     counting.finish_without_restart(&machines);
 }
 

@@ -18,6 +18,7 @@ mod data_sets;
 mod enrol;
 mod environments;
 mod exec;
+mod fencing_times;
 mod files;
 mod folder_upkeep;
 mod gpus;

@@ -34,6 +34,7 @@ use super::config::Error as ConfigError;
 use super::convert;
 use super::enrol;
 use super::environments::{Error as ImagesError, MappedImages, gpu_target};
+use super::fencing_times::{self, shim_deadlines};
 use super::gpus::GpuWatch;
 use super::health::InvalidHealthCheck;
 use super::identity::Identity;
@@ -246,7 +247,8 @@ impl Agent {
                     ..hello.lock().clone()
                 }
             };
-            link.run(hello, events).await.map(|never| match never {})
+            let max_delay = fencing_times::max_reconnect_delay(promise);
+link.run(hello, events, max_delay).await.map(|never| match never {})
         });
     }
 
@@ -445,7 +447,8 @@ impl Agent {
     }
 
     async fn handle_welcome(&mut self, welcome: wire::Welcome) {
-        self.lease = Duration::from_millis(welcome.lease_ms.max(100));
+        let offered = Duration::from_millis(welcome.lease_ms.max(100));
+        self.lease = fencing_times::lease(offered, self.promise);
         self.is_welcomed = true;
         self.accepts_outputs = welcome.accepts_outputs;
         // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
@@ -558,23 +561,5 @@ impl Agent {
         if session.send(wire::AgentMessage { body: Some(body) }).await.is_err() {
             self.session = None;
         }
-    }
-}
-
-/// The time reserved for killing replicas before the self-fencing deadline.
-const KILL_MARGIN: Millis = Millis(2000);
-
-/// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
-/// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
-fn shim_deadlines(at: Millis, lease_tracker: &LeaseTracker, grace: Millis) -> LeaseDeadline {
-    let fencing_timeout = match lease_tracker.promise() {
-        FencingPromise::StopAfter(after) => after.0,
-        FencingPromise::Nothing | FencingPromise::Unknown => 0,
-    };
-    let kill = at.0.saturating_sub(KILL_MARGIN.0.min(fencing_timeout / 4));
-    LeaseDeadline {
-        stop: Millis(kill.saturating_sub(grace.0.min(fencing_timeout / 2))),
-        kill: Millis(kill),
-        leader_contact: lease_tracker.leader_contact(),
     }
 }

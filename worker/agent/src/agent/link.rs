@@ -23,7 +23,7 @@ use tracing::{info, warn};
 /// Capacity of the queue of messages for the coordinator.
 const OUTBOUND_CAPACITY: usize = 256;
 /// The initial delay is short, because a dead leader is replaced within milliseconds.
-const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(4));
+const INITIAL_RECONNECT_DELAY: Duration = Duration::from_millis(25);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 keep-alive settings. They are short because a hung leader is replaced within two seconds,
 /// and jobs start again only once agents have found the new leader.
@@ -194,8 +194,10 @@ impl Link {
         self,
         hello: impl Fn() -> wire::Hello + Send,
         events: mpsc::Sender<LinkEvent>,
+        max_delay: Duration,
     ) -> Result<Infallible, Closed> {
-        let mut backoff = RECONNECT_BACKOFF;
+        let initial_backoff = Backoff::new(INITIAL_RECONNECT_DELAY, max_delay);
+        let mut backoff = initial_backoff.clone();
         // The failures logged since the last session. Each reason is logged only once, even if the
         // members of an unavailable coordinator alternate between reasons.
         let mut logged_failures = BTreeSet::new();
@@ -221,7 +223,7 @@ impl Link {
                     let is_redirect = leader.is_some() && !welcomed && !was_redirected;
                     was_redirected = is_redirect;
                     if is_redirect {
-                        RECONNECT_BACKOFF.clone().wait().await;
+                        initial_backoff.clone().wait().await;
                         continue;
                     }
 
