@@ -248,7 +248,7 @@ impl Agent {
                 }
             };
             let max_delay = fencing_times::max_reconnect_delay(promise);
-link.run(hello, events, max_delay).await.map(|never| match never {})
+            link.run(hello, events, max_delay).await.map(|never| match never {})
         });
     }
 

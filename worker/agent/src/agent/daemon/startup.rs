@@ -404,7 +404,9 @@ fn restore_lease_tracker(
     promise: FencingPromise,
 ) -> Result<SharedLeaseTracker, Error> {
     let (agreed, members) = identity.agreed();
-    let lease = fencing_times::lease(INITIAL_LEASE, promise);
+    // The stricter of both promises holds until a session is opened.
+    let agreed_lease = fencing_times::lease(INITIAL_LEASE, agreed);
+    let lease = fencing_times::lease(agreed_lease, promise);
     let mut lease_tracker = LeaseTracker::new(lease.into(), agreed, members);
     lease_tracker.announce_promise(promise, since_boot());
     identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
