@@ -74,7 +74,7 @@ const SEEDS_PER_MUTATION: u64 = 300;
 
 /// Runs the seeds that the arguments select.
 pub(crate) fn sim(root: &Path, arguments: &[String]) -> Findings {
-    let mut command = simulate(root);
+    let mut command = simulate(root, &[SEEDS_TEST]);
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().map(String::as_str).unwrap_or_default();
@@ -109,7 +109,12 @@ pub(crate) fn mutations(root: &Path, arguments: &[String]) -> Findings {
     }
     for (name, description) in MUTATIONS.iter().filter(|(name, _)| is_chosen(name)) {
         let started = Instant::now();
-        match run_with_bug(root, name) {
+        // The seeds take minutes to miss a bug that a scenario catches at once.
+        let outcome = match run_with_bug(root, name, &RARE_SCENARIOS) {
+            Ok(None) => run_with_bug(root, name, &[SEEDS_TEST]),
+            outcome => outcome,
+        };
+        match outcome {
             Ok(Some(failure)) => {
                 let failure: String = failure.chars().take(160).collect();
                 println!(
@@ -139,9 +144,8 @@ fn build(root: &Path) -> Findings {
 
 /// Runs the simulator with a bug enabled, and returns the line that reports the failure, if there
 /// is one.
-fn run_with_bug(root: &Path, bug: &str) -> Result<Option<String>, String> {
-    let mut child = simulate(root)
-        .args(RARE_SCENARIOS)
+fn run_with_bug(root: &Path, bug: &str, tests: &[&str]) -> Result<Option<String>, String> {
+    let mut child = simulate(root, tests)
         .env("MUSTER_SIM_SEEDS", format!("0..{SEEDS_PER_MUTATION}"))
         .env("MUSTER_SIM_BUG", bug)
         .stdout(Stdio::null())
@@ -165,11 +169,12 @@ fn run_with_bug(root: &Path, bug: &str) -> Result<Option<String>, String> {
     }
 }
 
-fn simulate(root: &Path) -> Command {
+fn simulate(root: &Path, tests: &[&str]) -> Command {
     let mut command = super::command("cargo");
     command.args(["test", "--quiet"]).args(SIMULATOR_ARGS);
     command
-        .args(["--", "--exact", SEEDS_TEST, "--include-ignored", "--nocapture"])
+        .args(["--", "--exact", "--include-ignored", "--nocapture"])
+        .args(tests)
         .current_dir(root);
     command
 }
