@@ -206,7 +206,7 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
 }
 
 #[test]
-#[ignore = "long: a training without any coordinator"]
+#[ignore = "long: runs alone, because the members must restart within the shortest cut-off time"]
 fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_off() {
     // The agents must notice the outage long before this lease ends.
     let lease = ["--lease", "60"];
