@@ -10,12 +10,14 @@ use std::path::{Component, Path, PathBuf};
 use muster_disk::human_size;
 
 use super::{
-    Additions, IGNORE_FILE, Limits, VENV_MARKER, may_hold_credentials, walk_tracked, walker,
+    Additions, IGNORE_FILE, Limits, VENV_MARKER, filter, may_hold_credentials, walk_tracked, walker,
 };
 use crate::error::Error;
 
 /// The most ignored data that is copied.
 const IGNORED_LIMITS: Limits = Limits { bytes: 1_000_000_000, entries: 50_000 };
+/// The copies that nodes make before a restart. They are ignored, but are not the project's data.
+const RESTART_COPIES: &str = ".muster-saved";
 /// How many paths a message names.
 const MAX_NAMES_SHOWN: usize = 5;
 
@@ -99,6 +101,8 @@ impl Ignored {
     ) -> Result<Self, Error> {
         let mut builder = walker(root, additions);
         builder.git_ignore(false).git_global(false).git_exclude(false);
+        let is_allowed = filter(root, additions);
+        builder.filter_entry(move |entry| entry.file_name() != RESTART_COPIES && is_allowed(entry));
 
         let mut ignored = Self::default();
         for entry in builder.build().flatten().filter(|entry| !sent.contains(entry.path())) {
@@ -177,6 +181,8 @@ mod tests {
             (".musterignore", "notes\n"),
             (".env", "TOKEN=1"),
             (".venv/pyvenv.cfg", ""),
+            (".muster-saved/.gitignore", "*"),
+            (".muster-saved/train-1/before-2/model", "1"),
             ("notes", ""),
             ("data/small/rows", "1"),
         ] {
@@ -203,7 +209,10 @@ mod tests {
         let kind = |path: &str| list.get(Path::new(path));
         assert!(matches!(kind("data/small/rows"), Some(EntryKind::File { .. })));
         assert!(matches!(kind(".venv"), Some(EntryKind::Link(_))));
-        assert_eq!([kind(".env"), kind("notes")], [None, None]);
+        assert_eq!(
+            [kind(".env"), kind("notes"), kind(".muster-saved/train-1")],
+            [None, None, None]
+        );
     }
 
     #[test]
