@@ -15,9 +15,6 @@ use crate::slots::{
     allow_preemption, holder, kill_holder, offer_slots, release, submit, urgent, with_slots,
 };
 
-/// Fields that may differ: a version only signals change, and messages are for people.
-const IGNORED_FIELDS: [&str; 2] = ["resourceVersion", "message"];
-
 /// Returns the path of a file that `version` left behind; see `tests/released/README.md`.
 fn released_file(version: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(version).join(name)
@@ -28,12 +25,22 @@ fn read_json(path: &Path) -> Value {
     serde_json::from_str(&text).expect("the file holds JSON")
 }
 
+/// Whether a field may differ between two versions of the object that has it.
+fn is_ignored(field: &str, old: &Value, new: &Value) -> bool {
+    match field {
+        // A version only signals change, and messages are for people.
+        "resourceVersion" | "message" => true,
+        // It dates the message. An experiment reports why it waits some time after the start.
+        "lastUpdateTime" => old["message"] != new["message"],
+        _ => false,
+    }
+}
+
 /// Collects the fields of `old` that are missing or different in `new`. Added fields are allowed.
 fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     match (old, new) {
-        (Value::Object(old), Value::Object(_)) => {
-            for (name, value) in old.iter().filter(|(name, _)| !IGNORED_FIELDS.contains(&&***name))
-            {
+        (Value::Object(fields), Value::Object(_)) => {
+            for (name, value) in fields.iter().filter(|(name, _)| !is_ignored(name, old, new)) {
                 differences(&format!("{at}.{name}"), value, &new[name], found);
             }
         }
