@@ -15,6 +15,7 @@ use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
 use muster_blobs::Digest;
+use muster_outputs::RESTART_COPIES;
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
@@ -449,7 +450,8 @@ fn is_always_excluded(entry: &DirEntry, is_home: bool) -> bool {
     entry.depth() > 0 && (is_named || is_directory && entry.path().join(VENV_MARKER).is_file())
 }
 
-/// Lists the excluded paths other than [`ALWAYS_EXCLUDED`], shallowest first.
+/// Lists the excluded paths other than [`ALWAYS_EXCLUDED`] and [`RESTART_COPIES`], shallowest
+/// first.
 fn left_out(root: &Path, walked: &Walked) -> Vec<String> {
     let files = walked.files.iter().map(|file| &*file.path);
     let sent: HashSet<&Path> =
@@ -463,6 +465,7 @@ fn left_out(root: &Path, walked: &Walked) -> Vec<String> {
         let names = names.filter(|name| !ALWAYS_EXCLUDED.iter().any(|excluded| excluded == name));
         paths.extend(names.map(|name| directory.join(name)).filter(|path| !sent.contains(&**path)));
     }
+    paths.retain(|path| path.iter().all(|name| name != RESTART_COPIES));
     paths.sort_by_key(|path| (path.components().count(), path.clone()));
     paths.iter().map(|path| path.display().to_string()).collect()
 }

@@ -7,6 +7,8 @@ use muster_model::CheckpointId;
 
 /// Entries that mark a directory as an environment or a cache.
 pub const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+/// The directory of a workspace to which a node copies a job's files before a restart.
+pub const RESTART_COPIES: &str = ".muster-saved";
 /// Starts the name of an unfinished checkpoint, and of the link that it leaves once it is complete.
 const STAGING_PREFIX: &str = ".staging-step-";
 /// Muster's own directories, and the module's unfinished checkpoints.
@@ -67,7 +69,7 @@ pub fn is_bookkeeping(path: &Path) -> bool {
         |pair: &[&str]| pair[1] == ".muster" && CheckpointId::of_folder(pair[0]).is_some();
     matches!(
         names[..],
-        [.., ".muster-saved", ".gitignore"] | [.., ".muster-saved", _, "lock" | "snapshots.json"]
+        [.., RESTART_COPIES, ".gitignore"] | [.., RESTART_COPIES, _, "lock" | "snapshots.json"]
     ) || names.last().is_some_and(|name| name.starts_with(STAGING_PREFIX))
         || names.windows(2).any(is_in_checkpoint)
 }

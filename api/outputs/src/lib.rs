@@ -13,7 +13,7 @@ mod placement;
 mod user_file;
 pub mod versions;
 
-pub use class::{CACHE_MARKERS, Class, is_bookkeeping};
+pub use class::{CACHE_MARKERS, Class, RESTART_COPIES, is_bookkeeping};
 pub use listing::{
     Area, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine, is_missed,
 };

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use muster_disk::human_size;
+use muster_outputs::RESTART_COPIES;
 
 use super::{
     Additions, IGNORE_FILE, Limits, VENV_MARKER, filter, may_hold_credentials, walk_tracked, walker,
@@ -16,8 +17,6 @@ use crate::error::Error;
 
 /// The most ignored data that is copied.
 const IGNORED_LIMITS: Limits = Limits { bytes: 1_000_000_000, entries: 50_000 };
-/// The copies that nodes make before a restart. They are ignored, but are not the project's data.
-const RESTART_COPIES: &str = ".muster-saved";
 /// How many paths a message names.
 const MAX_NAMES_SHOWN: usize = 5;
 
@@ -102,6 +101,7 @@ impl Ignored {
         let mut builder = walker(root, additions);
         builder.git_ignore(false).git_global(false).git_exclude(false);
         let is_allowed = filter(root, additions);
+        // The copies are ignored too, but are not the project's data.
         builder.filter_entry(move |entry| entry.file_name() != RESTART_COPIES && is_allowed(entry));
 
         let mut ignored = Self::default();
@@ -213,6 +213,13 @@ mod tests {
             [kind(".env"), kind("notes"), kind(".muster-saved/train-1")],
             [None, None, None]
         );
+    }
+
+    #[test]
+    fn the_copies_from_before_a_restart_are_not_reported_as_left_out() {
+        let paths = crate::scan::Scan::doubtful_paths(project().path()).unwrap();
+        assert!(paths.iter().any(|path| path == ".env"), "{paths:?}");
+        assert!(!paths.iter().any(|path| path.contains(RESTART_COPIES)), "{paths:?}");
     }
 
     #[test]

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use muster_model::Generation;
+use muster_outputs::RESTART_COPIES;
 use muster_shim::record;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,6 @@ use super::written::{WrittenFile, if_accessible};
 use super::{Error, Task, lease};
 use crate::runtime::process::sweep::remove_directory;
 
-pub(super) const ROOT: &str = ".muster-saved";
 pub(super) const LOCK_FILE: &str = "lock";
 const LIST_FILE: &str = "snapshots.json";
 pub(super) const STAGING_DIR: &str = "incomplete";
@@ -66,10 +66,10 @@ pub(super) struct Snapshots<'a> {
 impl<'a> Snapshots<'a> {
     /// Waits until no other replica that sees the folder works on the job's snapshots.
     pub(super) fn lock(folder: &'a Path, job: &str) -> Result<Self, Error> {
-        let relative = Path::new(ROOT).join(job);
+        let relative = Path::new(RESTART_COPIES).join(job);
         let directory = folder.join(&relative);
         let lock = create_locked(folder, &directory).map_err(Error::at(&directory))?;
-        remove_expired(&folder.join(ROOT));
+        remove_expired(&folder.join(RESTART_COPIES));
 
         let list = record::read(&directory, LIST_FILE).map_err(Error::at(&directory))?;
         let mut list: Vec<Snapshot> = list.unwrap_or_default();
@@ -250,7 +250,7 @@ fn name(before: Generation) -> String {
 
 /// Creates a job's directory, and returns its locked file.
 fn create_locked(folder: &Path, directory: &Path) -> io::Result<File> {
-    let root = folder.join(ROOT);
+    let root = folder.join(RESTART_COPIES);
     if create_directory(&root)? {
         // Everybody who can write to the folder may run jobs in it.
         fs::set_permissions(&root, fs::metadata(folder)?.permissions())?;

@@ -3,13 +3,14 @@ use std::os::unix::fs::{
     MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, symlink,
 };
 
+use muster_outputs::RESTART_COPIES;
 use muster_tests::{skip, until};
 use rustix::fs::OFlags;
 use rustix::process::{Uid, geteuid};
 use rustix::thread::set_thread_res_uid;
 use tempfile::TempDir;
 
-use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, ROOT, STAGING_DIR};
+use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, STAGING_DIR};
 use super::written::DATA_SET_ENTRIES;
 use super::*;
 
@@ -89,7 +90,7 @@ fn a_large_file_cannot_be_overwritten_until_its_deferred_copy_is_finished() {
     let task = folder.task("train", 2);
     // A process that another test is spawning may briefly keep a file open for writing.
     let (outcome, unfinished) = until("the file is leased", || {
-        let _ = fs::remove_dir_all(folder.path(ROOT));
+        let _ = fs::remove_dir_all(folder.path(RESTART_COPIES));
         let (outcome, unfinished) = task.begin().unwrap();
         let mut options = File::options();
         options.write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed());
@@ -127,7 +128,7 @@ fn a_folder_without_written_files_is_not_changed() {
     symlink(folder.path(".git"), folder.path("link")).unwrap();
 
     assert_eq!(folder.restart("train", 2).unwrap().snapshot, None);
-    assert!(!folder.path(ROOT).exists());
+    assert!(!folder.path(RESTART_COPIES).exists());
 }
 
 #[test]
@@ -167,12 +168,12 @@ fn the_snapshots_of_other_jobs_are_deleted_only_when_they_are_old() {
         folder.restart(job, 2).unwrap();
     }
     let long_ago = SystemTime::now() - HOUR * 24 * (KEPT_DAYS as u32 + 1);
-    folder.set_modified(Path::new(ROOT).join("old").join(LOCK_FILE), long_ago);
+    folder.set_modified(Path::new(RESTART_COPIES).join("old").join(LOCK_FILE), long_ago);
 
     folder.snapshot(2);
 
-    assert!(!folder.path(ROOT).join("old").exists());
-    assert!(folder.path(ROOT).join("recent/before-2/ckpt.pt").exists());
+    assert!(!folder.path(RESTART_COPIES).join("old").exists());
+    assert!(folder.path(RESTART_COPIES).join("recent/before-2/ckpt.pt").exists());
 }
 
 #[test]
@@ -192,14 +193,14 @@ fn a_failed_deferred_copy_does_not_cost_the_other_copies() {
     folder.write("large.pt", &"w".repeat(MIN_DEFERRED_BYTES as usize));
     let task = folder.task("train", 2);
     let (outcome, unfinished) = until("the file is leased", || {
-        let _ = fs::remove_dir_all(folder.path(ROOT));
+        let _ = fs::remove_dir_all(folder.path(RESTART_COPIES));
         let (outcome, unfinished) = task.begin().unwrap();
         Some((outcome, unfinished?))
     });
 
     folder.write("small.pt", "50");
     // A copy fails if its target exists.
-    folder.write(&format!("{ROOT}/train/{STAGING_DIR}/large.pt"), "a part");
+    folder.write(&format!("{RESTART_COPIES}/train/{STAGING_DIR}/large.pt"), "a part");
     assert!(matches!(unfinished.finish(), Err(Error::Io { .. })));
 
     let snapshot = folder.path(outcome.snapshot.unwrap());
@@ -209,8 +210,10 @@ fn a_failed_deferred_copy_does_not_cost_the_other_copies() {
 
 #[test]
 fn nothing_is_written_or_deleted_through_a_link() {
-    let job = Path::new(ROOT).join("train");
-    for (link, target) in [(ROOT.into(), ""), (job.clone(), ""), (job.join(LOCK_FILE), "new")] {
+    let job = Path::new(RESTART_COPIES).join("train");
+    for (link, target) in
+        [(RESTART_COPIES.into(), ""), (job.clone(), ""), (job.join(LOCK_FILE), "new")]
+    {
         let elsewhere = Folder::new();
         elsewhere.write("database/lock", "");
         elsewhere.set_modified("database/lock", UNIX_EPOCH);
