@@ -88,7 +88,8 @@ struct Round {
 /// The lease and fencing state of one agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseTracker {
-    lease: Millis,
+    /// The length of the lease on the coordinator.
+    offered_lease: Millis,
     promise: FencingPromise,
     members: Vec<String>,
     /// The send time of each unacknowledged heartbeat, by number.
@@ -109,6 +110,8 @@ pub struct LeaseTracker {
 
 /// How many unacknowledged heartbeats are tracked. Replies to older ones are ignored.
 const MAX_PENDING_HEARTBEATS: usize = 64;
+/// The ratio of the default fencing timeout to the default lease.
+const LEASES_PER_TIMEOUT: u64 = 6;
 
 // Inputs.
 
@@ -117,7 +120,7 @@ impl LeaseTracker {
     /// values from its previous run.
     pub fn new(lease: Millis, promise: FencingPromise, members: Vec<String>) -> Self {
         Self {
-            lease,
+            offered_lease: lease,
             promise,
             members,
             sent: BTreeMap::new(),
@@ -169,7 +172,8 @@ impl LeaseTracker {
         now: Millis,
     ) {
         self.check_lease(now);
-        (self.lease, self.promise) = (lease, promise);
+        self.offered_lease = lease;
+        self.promise = promise;
         self.sent.clear();
         self.renew(sent);
     }
@@ -242,10 +246,23 @@ impl LeaseTracker {
         self.alive_at
     }
 
+    /// Returns the time without a reply after which the agent asks whether there is a leader.
+    ///
+    /// Replicas survive an outage only if the agent notices it well before their deadline. The
+    /// result may be shorter than the coordinator's lease, because heartbeats report each expiry.
+    pub fn lease(&self) -> Millis {
+        match self.promise {
+            FencingPromise::StopAfter(timeout) => {
+                self.offered_lease.min(Millis(timeout.0 / LEASES_PER_TIMEOUT))
+            }
+            FencingPromise::Nothing | FencingPromise::Unknown => self.offered_lease,
+        }
+    }
+
     /// Returns when the lease expires. Until then, this agent reports to other agents that there is
     /// a leader.
     pub fn lease_expiry(&self) -> Option<Millis> {
-        self.alive_at.map(|at| Millis(at.0 + self.lease.0))
+        self.alive_at.map(|at| Millis(at.0 + self.lease().0))
     }
 
     /// Returns this agent's answer as a witness. An agent that does not fence cannot rule out a
@@ -270,7 +287,7 @@ impl LeaseTracker {
         self.evaluate_round(&jobs);
         let should_query = matches!(self.promise, FencingPromise::StopAfter(_)) && self.lapsed;
         let is_due =
-            self.round.as_ref().is_none_or(|round| now.0 >= round.began.0 + self.lease.0 / 3);
+            self.round.as_ref().is_none_or(|round| now.0 >= round.began.0 + self.lease().0 / 3);
         if !should_query || !is_due || jobs.is_empty() {
             return None;
         }

@@ -118,7 +118,6 @@ pub struct Agent {
     tunnels: Tunnels,
     /// The open session, and the time at which its first message was sent.
     session: Option<(mpsc::Sender<wire::AgentMessage>, Millis)>,
-    lease: Duration,
     /// Whether the coordinator of this session has sent its `Welcome`.
     is_welcomed: bool,
     /// Notified each time a coordinator has accepted a session.
@@ -179,10 +178,9 @@ impl Agent {
                 }
                 event = link_events.recv() => match event {
                     Some(event) => {
-                        let lease = self.lease;
                         self.handle_link_event(event).await;
-                        if self.lease != lease {
-                            let interval = self.heartbeat_interval();
+                        let interval = self.heartbeat_interval();
+                        if heartbeat.period() != interval {
                             heartbeat = tokio::time::interval_at(Instant::now(), interval);
                             heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
                         }
@@ -345,7 +343,8 @@ impl Agent {
     /// A long lease does not slow down heartbeats, because their answers keep watched replicas
     /// alive.
     fn heartbeat_interval(&self) -> Duration {
-        self.lease.min(INITIAL_LEASE) / HEARTBEATS_PER_LEASE
+        let lease = Duration::from_millis(self.lease_tracker().lease().0);
+        lease.min(INITIAL_LEASE) / HEARTBEATS_PER_LEASE
     }
 
     /// Serves the watched replicas, and returns those that are silent.
@@ -447,14 +446,13 @@ impl Agent {
     }
 
     async fn handle_welcome(&mut self, welcome: wire::Welcome) {
-        let offered = Duration::from_millis(welcome.lease_ms.max(100));
-        self.lease = fencing_times::lease(offered, self.promise);
+        let lease = Duration::from_millis(welcome.lease_ms.max(100));
         self.is_welcomed = true;
         self.accepts_outputs = welcome.accepts_outputs;
         // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
         let promise = if welcome.answers { self.promise } else { FencingPromise::Nothing };
         if let Some((_, sent)) = self.session {
-            self.lease_tracker().open_session(self.lease.into(), promise, sent, since_boot());
+            self.lease_tracker().open_session(lease.into(), promise, sent, since_boot());
             if let Err(error) = self.identity.set_promise(promise) {
                 warn!(%error, "the self-fencing timeout could not be stored");
             }

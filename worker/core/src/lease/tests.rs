@@ -145,3 +145,15 @@ fn an_agent_without_replicas_asks_nobody() {
     let mut tracker = tracker();
     assert_eq!(tracker.poll(Millis(12_000), []), None);
 }
+
+#[test]
+fn the_lease_follows_the_promise_that_holds() {
+    let mut tracker = tracker();
+    tracker.announce_promise(FencingPromise::StopAfter(Millis(12_000)), Millis(2000));
+    tracker.announce_promise(FENCING_PROMISE, Millis(2000));
+    assert!(poll_at(&mut tracker, 2, &[]).is_none());
+    assert!(poll_at(&mut tracker, 3, &[]).is_some());
+
+    tracker.open_session(Millis(3_600_000), FENCING_PROMISE, Millis(4000), Millis(4000));
+    assert_eq!(tracker.lease_expiry(), Some(Millis(14_000)));
+}

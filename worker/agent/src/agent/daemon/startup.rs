@@ -31,7 +31,6 @@ use crate::agent::data::{Layout, NodeData};
 use crate::agent::enrol;
 use crate::agent::environments::{MappedImages, gpu_target};
 use crate::agent::exec;
-use crate::agent::fencing_times;
 use crate::agent::gpus::{GpuSettings, GpuWatch};
 use crate::agent::health::{BlockingCall, HealthScript, Source, watch_disk};
 use crate::agent::identity::Identity;
@@ -155,7 +154,6 @@ impl Agent {
             link,
             tasks,
             session: None,
-            lease: fencing_times::lease(INITIAL_LEASE, promise),
             is_welcomed: false,
             connected: Arc::default(),
             shutdown: super::shutdown::Shutdown::default(),
@@ -404,10 +402,7 @@ fn restore_lease_tracker(
     promise: FencingPromise,
 ) -> Result<SharedLeaseTracker, Error> {
     let (agreed, members) = identity.agreed();
-    // The stricter of both promises holds until a session is opened.
-    let agreed_lease = fencing_times::lease(INITIAL_LEASE, agreed);
-    let lease = fencing_times::lease(agreed_lease, promise);
-    let mut lease_tracker = LeaseTracker::new(lease.into(), agreed, members);
+    let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
     lease_tracker.announce_promise(promise, since_boot());
     identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
     Ok(Arc::new(Mutex::new(lease_tracker)))
