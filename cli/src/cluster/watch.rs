@@ -63,7 +63,7 @@ impl<'c> Watch<'c> {
     }
 
     async fn enqueue(&mut self, event: api::WatchEvent) -> Result<(), Error> {
-        // The coordinator sends all nodes, even to a watch that names one.
+        // A coordinator before 0.5 sends all nodes, even to a watch that names one.
         if self.known.is_named
             && let Some(api::Object { r#ref: Some(reference), .. }) = &event.object
             && reference.kind == "Node"

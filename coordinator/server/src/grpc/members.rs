@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_apiserver::{audit, status_of, with_code};
-use muster_consensus::{MemberId as RaftId, Role, Status as LeaseTracker};
+use muster_consensus::{MemberId as RaftId, Role, Status as RaftStatus};
 use muster_driver::Driver;
 use muster_model::{ErrorCode, MemberId, RequestId};
 use muster_proto::v1 as wire;
@@ -236,7 +236,7 @@ impl wire::members_server::Members for MembersApi {
 /// Returns an error message if removing `id` would leave no responsive majority of voters. Only the
 /// leader can tell. A member that is already leaving passes, because the request may be a retry.
 fn loses_majority(
-    raft_status: &LeaseTracker,
+    raft_status: &RaftStatus,
     id: RaftId,
     leaving: &BTreeSet<RaftId>,
 ) -> Option<String> {
@@ -269,7 +269,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BACKUP_CHANNEL_CAPACITY: usize = 4;
 
 fn member_info(
-    raft_status: &LeaseTracker,
+    raft_status: &RaftStatus,
     disk_status: &DiskStatus,
     id: MemberId,
     member: &Member,

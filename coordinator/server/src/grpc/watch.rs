@@ -143,8 +143,12 @@ impl Watch {
                     nodes.into_iter().filter_map(|id| context.node(state, id)).collect::<Vec<_>>()
                 })
                 .await?;
+            let name = &self.request.name;
+            let is_wanted = |node: &wire::Ref| name.is_empty() || node.name == *name;
             for object in objects {
-                self.send(Type::Modified, Some(object)).await?;
+                if object.r#ref.as_ref().is_some_and(is_wanted) {
+                    self.send(Type::Modified, Some(object)).await?;
+                }
             }
             return Ok(());
         }
