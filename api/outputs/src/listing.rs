@@ -78,6 +78,8 @@ pub struct Output {
     pub generation: Option<Generation>,
     /// The modification time in nanoseconds of a file that the job is known to have written, or 0.
     pub modified: i64,
+    /// Whether it is an entry of a private workspace that is still as it was submitted.
+    pub is_sent: bool,
     /// The positions of the nodes that hold it.
     pub nodes: Vec<usize>,
 }
@@ -126,6 +128,8 @@ pub fn combine(nodes: &[NodeListing]) -> Vec<Output> {
                 mode: held.mode,
                 generation: held.version.fence.map(|fence| fence.generation),
                 modified: held.version.modified,
+                // Outside a private workspace, nodes also mark the path that was asked for.
+                is_sent: held.is_sent && held.version.fence.is_some(),
                 nodes,
             });
         }

@@ -87,7 +87,15 @@ mod tests {
 
     fn output(node: usize, path: &str, kind: Kind) -> Output {
         let location = Location { area: Area::Folder, path: path.into() };
-        Output { location, kind, mode: 0o644, generation: None, modified: 0, nodes: vec![node] }
+        Output {
+            location,
+            kind,
+            mode: 0o644,
+            generation: None,
+            modified: 0,
+            is_sent: false,
+            nodes: vec![node],
+        }
     }
 
     #[test]

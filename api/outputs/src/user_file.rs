@@ -76,6 +76,7 @@ mod tests {
             mode: 0o644,
             generation: None,
             modified: 120 * MINUTE,
+            is_sent: false,
             nodes: vec![0],
         }];
         for offset in [-60, -3, 0, 3, 60] {

@@ -95,7 +95,12 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
         let copied = muster(&["cp", path, &copy]).ok();
         assert_eq!(copied.stderr.contains("what was submitted"), is_submitted, "{copied:#?}");
     }
-    muster(&["model", "add", "net", "job://fit@2/results/model"]).ok();
+    for (address, is_submitted) in
+        [("job://fit@2/results/model", false), ("job://fit@2/fit.sh", true)]
+    {
+        let added = muster(&["model", "add", "net", address]).ok();
+        assert_eq!(added.stderr.contains("what was submitted"), is_submitted, "{added:#?}");
+    }
     for refused in [
         muster(&["cp", "fit@1:./results/model", &copy]),
         muster(&["model", "add", "net", "job://fit@1/results/model"]),

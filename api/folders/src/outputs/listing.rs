@@ -443,7 +443,21 @@ impl Listing {
                  that only those had are lost"
             ));
         }
+        warnings.extend(self.submitted_warning());
         warnings
+    }
+
+    /// Names the files that are still those of the snapshot, which may hold an earlier run's
+    /// results.
+    fn submitted_warning(&self) -> Option<String> {
+        let is_submitted = |file: &&Output| file.is_sent && matches!(file.kind, Kind::File { .. });
+        let mut submitted = self.files().filter(is_submitted);
+        let first = self.path_of(submitted.next()?);
+        let paths = match submitted.count() {
+            0 => format!("{first:?}"),
+            more => format!("{first:?} and {more} more"),
+        };
+        Some(format!("the job has not written {paths}, so you get what was submitted"))
     }
 
     /// # Errors

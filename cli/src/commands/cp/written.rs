@@ -1,13 +1,12 @@
 //! Downloads the files of a job or a claim from all its nodes.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::{
-    self, Area, Download, Downloaded, Gap, Kind, Listing, Rivals, TMP_FOLDER, with_path,
+    self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, with_path,
 };
 use muster_model::{ErrorCode, SourceKind};
 use tempfile::TempDir;
@@ -139,7 +138,6 @@ pub(super) async fn download_path(
 
     let listing = outputs.nodes.list_path(path).await;
     let mut listing = listing.map_err(|error| failure(job, error))?;
-    Box::pin(warn_of_submitted(job, &outputs, &listing)).await;
     let mut aside = None;
     if !replica.is_empty() {
         aside = Box::pin(versions_of_replica(job, &outputs, &mut listing)).await?;
@@ -165,35 +163,6 @@ pub(super) async fn download_path(
         warn_of_other_tmps(job, &outputs, inside).await;
     }
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
-}
-
-/// Warns of files that are still those of the snapshot, which may hold an earlier run's results.
-async fn warn_of_submitted(job: &api::Ref, outputs: &Outputs, listing: &Listing) {
-    let mut submitted = BTreeSet::new();
-    for file in listing.files() {
-        // Only files in a private workspace have a generation.
-        if matches!(file.kind, Kind::File { .. }) && file.generation.is_some() && file.modified == 0
-        {
-            submitted.insert(Path::new(".").join(listing.path_of(file)));
-        }
-    }
-    if submitted.is_empty() {
-        return;
-    }
-
-    // An output lacks its time too if the node no longer has the list of the snapshot.
-    let written = outputs.nodes.list().await;
-    for file in written.files() {
-        submitted.remove(&Path::new(".").join(written.path_of(file)));
-    }
-    if let Some(first) = submitted.first() {
-        print_message(format!(
-            "warning: {0} has not written {1}, so the copy has what was submitted; `muster cp \
-             job://{0} DIRECTORY` brings only what the job has written",
-            job.name,
-            some_paths(first, submitted.len())
-        ));
-    }
 }
 
 /// After a move, one node has the files of several replicas, and only one version keeps its path.
