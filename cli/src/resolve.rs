@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::choice::{Candidate, Choice, choose, list};
-pub(crate) use self::replica::{Replica, notebook_pod, replica, replica_of};
+pub(crate) use self::replica::{Replica, best_trial, notebook_pod, replica, replica_of};
 pub(crate) use self::suggestion::suggesting_job;
 use crate::args::Global;
 use crate::exit::Failure;

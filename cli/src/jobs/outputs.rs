@@ -1,6 +1,7 @@
 //! The outputs of a job: what it has written on its nodes, and only they have.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,6 +135,22 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
         Ok(Some(known)) => known,
         _ if has_private_workspace(client, job).await => Known::Unknown,
         _ => Known::Nothing,
+    }
+}
+
+/// Warns if `path` has files that the job has not written. Whatever reads them reports any error.
+pub(crate) async fn warn_of_submitted(client: &Client, job: &api::Ref, path: &Path) {
+    let warning = async {
+        let outputs = Outputs::find(client, job, "").await.ok()??;
+        if !outputs.nodes.has_copies {
+            return None;
+        }
+        outputs.nodes.list_path(path).await.ok()?.submitted_warning()
+    };
+    let warning = tokio::time::timeout(MENTION_TIMEOUT, Box::pin(warning));
+    let message = format!("listing the files of {}", job.name);
+    if let Ok(Some(warning)) = Spinner::show_during(&message, warning).await {
+        print_message(format!("warning: {warning}"));
     }
 }
 

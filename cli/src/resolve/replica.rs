@@ -48,7 +48,7 @@ pub(crate) async fn replica(
 }
 
 /// Returns the job of the best trial, if the target is an experiment.
-async fn best_trial(
+pub(crate) async fn best_trial(
     client: &Client,
     global: &Global,
     target: &Target,

@@ -93,13 +93,16 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
         [("fit@1:own", false), ("fit:results/model", false), ("fit:fit.sh", true)]
     {
         let copied = muster(&["cp", path, &copy]).ok();
-        assert_eq!(copied.stderr.contains("what was submitted"), is_submitted, "{copied:#?}");
+        assert_eq!(copied.stderr.contains("submitted folder"), is_submitted, "{copied:#?}");
     }
     for (address, is_submitted) in
         [("job://fit@2/results/model", false), ("job://fit@2/fit.sh", true)]
     {
         let added = muster(&["model", "add", "net", address]).ok();
-        assert_eq!(added.stderr.contains("what was submitted"), is_submitted, "{added:#?}");
+        assert_eq!(added.stderr.contains("submitted folder"), is_submitted, "{added:#?}");
+        // No node has such GPUs, so no environment is built.
+        let served = muster(&["serve", address, "--name", "api", "--gpus", "64", "-d"]).ok();
+        assert_eq!(served.stderr.contains("submitted folder"), is_submitted, "{served:#?}");
     }
     for refused in [
         muster(&["cp", "fit@1:./results/model", &copy]),

@@ -113,6 +113,12 @@ fn later_jobs_and_versions_get_the_outputs_of_all_nodes() {
     assert!(typo.code != 0 && typo.stderr.contains("otu does not exist"), "{typo:?}");
     run(&cluster, "run --name typo --volume job://prep/out:/in --image python -- ls /in/part-1");
 
+    let mounts = "--volume job://prep:/all --volume job://prep/read.sh:/in";
+    run(&cluster, &format!("run --name stale {mounts} --image python -- true"));
+    let events = run(&cluster, "describe stale").stdout;
+    assert!(events.contains("\"read.sh\" came from the submitted folder"), "{events}");
+    assert!(!events.contains("more came from"), "{events}");
+
     run(&cluster, "model add parts prep:out");
     run(&cluster, "cp parts@1 ../version");
     run(&cluster, "cp model://parts@1/part-1 ..");

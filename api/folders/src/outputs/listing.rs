@@ -443,13 +443,12 @@ impl Listing {
                  that only those had are lost"
             ));
         }
-        warnings.extend(self.submitted_warning());
         warnings
     }
 
     /// Names the files that are still those of the snapshot, which may hold an earlier run's
     /// results.
-    fn submitted_warning(&self) -> Option<String> {
+    pub fn submitted_warning(&self) -> Option<String> {
         let is_submitted = |file: &&Output| file.is_sent && matches!(file.kind, Kind::File { .. });
         let mut submitted = self.files().filter(is_submitted);
         let first = self.path_of(submitted.next()?);
@@ -457,7 +456,9 @@ impl Listing {
             0 => format!("{first:?}"),
             more => format!("{first:?} and {more} more"),
         };
-        Some(format!("the job has not written {paths}, so you get what was submitted"))
+        Some(format!(
+            "{paths} came from the submitted folder, not from the run; check where the program writes"
+        ))
     }
 
     /// # Errors

@@ -138,6 +138,13 @@ pub(super) async fn download_path(
 
     let listing = outputs.nodes.list_path(path).await;
     let mut listing = listing.map_err(|error| failure(job, error))?;
+    if let Some(warning) = listing.submitted_warning() {
+        print_message(format!(
+            "warning: {warning}. `muster cp job://{} DIRECTORY` brings only what it has written",
+            job.name
+        ));
+    }
+
     let mut aside = None;
     if !replica.is_empty() {
         aside = Box::pin(versions_of_replica(job, &outputs, &mut listing)).await?;

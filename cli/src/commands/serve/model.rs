@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::Catalog;
 use muster_kinds::models::ModelVersion;
@@ -15,7 +15,9 @@ use crate::args::Global;
 use crate::cluster::folder;
 use crate::commands::model::show;
 use crate::exit::Failure;
-use crate::target::get_request;
+use crate::jobs::outputs;
+use crate::resolve::best_trial;
+use crate::target::{Target, get_request};
 
 /// A larger model is not sent if the nodes see it.
 const MAX_COPIED_BYTES: u64 = 200_000_000;
@@ -123,7 +125,8 @@ impl Model {
         Location::at(uri)
     }
 
-    /// Fails if the job or the version that the address names does not exist.
+    /// Fails if the job or the version that the address names does not exist, and warns of files
+    /// that the job has not written.
     pub(super) async fn check(&self, client: &Client, global: &Global) -> Result<(), Failure> {
         if let Self::Address(uri) = self
             && let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
@@ -149,6 +152,14 @@ impl Model {
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
             }
             return Err(error.into());
+        }
+
+        if let Self::Address(uri) = self
+            && let Ok(StorageUri::JobFile { job, path }) = StorageUri::parse(uri)
+            && let Some(job) = Box::pin(find_job(client, global, job)).await
+        {
+            let path = if path.is_empty() { "." } else { path };
+            outputs::warn_of_submitted(client, &job, Path::new(path)).await;
         }
         self.version(client, global).await.map(drop)
     }
@@ -195,6 +206,15 @@ impl Model {
         let name = Path::new(path.file_name().unwrap_or_default());
         Ok(Location { folder: Some(folder), ..Location::sent(name) })
     }
+}
+
+/// Returns the job of a name, or else that of the best trial of the experiment with that name.
+async fn find_job(client: &Client, global: &Global, name: &str) -> Option<api::Ref> {
+    if let Ok(job) = client.get(get_request("", &global.namespace, name)).await {
+        return job.r#ref;
+    }
+    let Target { kind, name } = best_trial(client, global, &Target::parse(name)).await.ok()??;
+    Some(api::Ref { kind, namespace: global.namespace.clone(), name, ..api::Ref::default() })
 }
 
 /// Whether the versions still have the numbers that the status of a service has recorded.

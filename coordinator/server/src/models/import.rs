@@ -204,6 +204,7 @@ impl<'a> Importer<'a> {
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
         listing.require_complete().map_err(io::Error::other)?;
         warnings.extend(listing.warnings());
+        warnings.extend(listing.submitted_warning());
         let archive = listing.into_archive("model".into(), Rivals::Skip);
         self.receiver.archive(file_name(&path), archive).await
     }
