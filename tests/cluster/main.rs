@@ -89,5 +89,6 @@ mod upstream;
 mod usage;
 mod volumes;
 mod warm;
+mod watches;
 mod web;
 mod workspace_choice;
