@@ -140,7 +140,7 @@ pub(super) async fn download_path(
     let mut listing = listing.map_err(|error| failure(job, error))?;
     if let Some(warning) = listing.submitted_warning() {
         print_message(format!(
-            "warning: {warning}. `muster cp job://{} DIRECTORY` brings only what it has written",
+            "warning: {warning}. `muster cp job://{} DIRECTORY` brings only the job's outputs",
             job.name
         ));
     }
