@@ -157,7 +157,7 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
         let batch =
             Batch { reset: None, entries: &new, hard_state: Some(hard_state), sync: !skips_sync };
         let begins = Event::Appending { first, last: first + count - 1, term, state: hard_state };
-        if !report(begins) || !report_result(store.append(&batch), report) {
+        if !report(begins) || !report_result(store.append(&batch), &mut store, report) {
             return;
         }
 
@@ -167,13 +167,18 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
             if !report(Event::WritingUnsynced(hard_state)) {
                 return;
             }
-            store.append(&batch).expect("enough disk space");
+            // This write syncs too if it starts a segment.
+            if let Err(error) = store.append(&batch) {
+                report_result(Err(error), &mut store, report);
+                return;
+            }
         }
 
         if !skips_sync && store.last().index.0 > store.base().index.0 + 300 {
             committed = store.last().index.0;
             let to = committed - rng.below(100);
-            if !report(Event::Compacting { to }) || !report_result(compact(&mut store, to), report)
+            if !report(Event::Compacting { to })
+                || !report_result(compact(&mut store, to), &mut store, report)
             {
                 return;
             }
@@ -188,11 +193,25 @@ fn compact(store: &mut LogStore, to: u64) -> Result<(), Error> {
     store.compact(Index(to))
 }
 
+/// The error number of a sync that the test makes fail.
+const EIO: i32 = 5;
+
 /// Reports the result of an operation and returns whether to continue.
-fn report_result(result: Result<(), Error>, report: &mut impl FnMut(Event) -> bool) -> bool {
+fn report_result(
+    result: Result<(), Error>,
+    store: &mut LogStore,
+    report: &mut impl FnMut(Event) -> bool,
+) -> bool {
     match result {
         Ok(()) => report(Event::Acknowledged),
         Err(Error::SyncFailed { .. }) => {
+            report(Event::Stopped);
+            false
+        }
+        // The thread that prepares segments may be the first whose sync fails.
+        Err(Error::Io { source, .. }) if source.raw_os_error() == Some(EIO) => {
+            let next = store.append(&Batch::default());
+            assert!(matches!(next, Err(Error::Stopped)), "the log has not stopped: {next:?}");
             report(Event::Stopped);
             false
         }
