@@ -137,18 +137,20 @@ impl Watch {
     ) -> Result<(), Status> {
         if let Subject::Nodes = self.subject {
             let context = self.context.clone();
-            let objects = self
-                .context
-                .render(move |state| {
-                    nodes.into_iter().filter_map(|id| context.node(state, id)).collect::<Vec<_>>()
-                })
-                .await?;
-            let name = &self.request.name;
-            let is_wanted = |node: &wire::Ref| name.is_empty() || node.name == *name;
-            for object in objects {
-                if object.r#ref.as_ref().is_some_and(is_wanted) {
-                    self.send(Type::Modified, Some(object)).await?;
+            let name = self.request.name.clone();
+            let render = move |state: &State| {
+                let mut objects = Vec::new();
+                for id in nodes {
+                    if name.is_empty()
+                        || state.node(id).is_some_and(|node| node.name.as_str() == name)
+                    {
+                        objects.extend(context.node(state, id));
+                    }
                 }
+                objects
+            };
+            for object in self.context.render(render).await? {
+                self.send(Type::Modified, Some(object)).await?;
             }
             return Ok(());
         }
