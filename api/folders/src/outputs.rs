@@ -22,7 +22,7 @@ use std::path::Path;
 pub use ask::{Answer, DIGEST_TIMEOUT, Holder, Node, SEARCH_TIMEOUT};
 pub use destination::{StagingDirectory, is_downloaded, mark_downloaded_link};
 pub use download::{Download, Downloaded};
-pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row};
+pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row, some_paths};
 pub use muster_outputs::versions::Kind;
 pub use muster_outputs::{Area, Output, Rivals, TMP_FOLDER, UserFile, UserFileKind};
 pub use scan::{CopyRecords, Found, Scan, modification_time};

@@ -452,10 +452,7 @@ impl Listing {
         let is_submitted = |file: &&Output| file.is_sent && matches!(file.kind, Kind::File { .. });
         let mut submitted = self.files().filter(is_submitted);
         let first = self.path_of(submitted.next()?);
-        let paths = match submitted.count() {
-            0 => format!("{first:?}"),
-            more => format!("{first:?} and {more} more"),
-        };
+        let paths = some_paths(&first, 1 + submitted.count());
         Some(format!(
             "{paths} came from the submitted folder, not from the run; check where the program writes"
         ))
@@ -557,5 +554,13 @@ impl Listing {
 
     pub(super) fn locations(&self, positions: &[usize]) -> Vec<Location> {
         positions.iter().map(|position| self.outputs[*position].location.clone()).collect()
+    }
+}
+
+/// Names the first of `count` paths for a message, and counts the others.
+pub fn some_paths(first: &Path, count: usize) -> String {
+    match count {
+        1 => format!("{first:?}"),
+        _ => format!("{first:?} and {} more", count - 1),
     }
 }

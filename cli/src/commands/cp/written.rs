@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::{
-    self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, with_path,
+    self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, some_paths, with_path,
 };
 use muster_model::{ErrorCode, SourceKind};
 use tempfile::TempDir;
@@ -306,11 +306,4 @@ pub(crate) async fn download_listing(
         outputs::Error::Incomplete(downloaded.gaps)
     );
     Err(Failure::refused(ErrorCode::NOT_FOUND, message))
-}
-
-fn some_paths(first: &Path, count: usize) -> String {
-    match count {
-        1 => format!("{first:?}"),
-        _ => format!("{first:?} and {} more", count - 1),
-    }
 }

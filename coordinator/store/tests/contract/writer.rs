@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use muster_store::{Batch, Error, HardState, Index, LogStore, Options};
+use rustix::io::Errno;
 
 use crate::history::History;
 use crate::scratch::{SEGMENT_BYTES, Scratch, bootstrap, entries, meta, options, state};
@@ -193,9 +194,6 @@ fn compact(store: &mut LogStore, to: u64) -> Result<(), Error> {
     store.compact(Index(to))
 }
 
-/// The error number of a sync that the test makes fail.
-const EIO: i32 = 5;
-
 /// Reports the result of an operation and returns whether to continue.
 fn report_result(
     result: Result<(), Error>,
@@ -209,7 +207,7 @@ fn report_result(
             false
         }
         // The thread that prepares segments may be the first whose sync fails.
-        Err(Error::Io { source, .. }) if source.raw_os_error() == Some(EIO) => {
+        Err(Error::Io { source, .. }) if Errno::from_io_error(&source) == Some(Errno::IO) => {
             let next = store.append(&Batch::default());
             assert!(matches!(next, Err(Error::Stopped)), "the log has not stopped: {next:?}");
             report(Event::Stopped);
