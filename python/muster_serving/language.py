@@ -12,14 +12,14 @@ import warnings
 from pathlib import Path
 from typing import Any
 
-from . import vllm_command
+from . import penalties, vllm_command
 from .arguments import Argument, split, values_of, warn_of_ignored
 from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, VllmAdapter
 from .listener import socket_path
 from .model import summary
 from .revision import is_of_0_3
 from .transformers_folder import Folder, read_json
-from .transformers_serve import MEDIA, NO_REASONING, SAMPLING
+from .transformers_serve import MEDIA, NO_REASONING, OTHER_EFFORT, SAMPLING
 
 DTYPES = {"half": "float16", "float": "float32"}
 """The names that KServe and vLLM have besides those of torch."""
@@ -124,6 +124,9 @@ def _prepare_transformers(
     names = [options.model_name, *values_of(given, "served-model-name")]
     chosen = {"library": f"transformers {transformers.__version__}", "task": "text_generation"}
     refused = _refused_fields(folder, tokenizer, "--continuous-batching" in words)
+    if not _install_penalties():
+        reason = f"the server of transformers {transformers.__version__} has no place for it"
+        refused.update(dict.fromkeys(penalties.FIELDS, reason))
     _publish(options, folder, list(dict.fromkeys(names)), chosen, loaded, refused)
 
     configure = uvicorn.Config.__init__
@@ -139,6 +142,22 @@ def _prepare_transformers(
     return main
 
 
+def _install_penalties() -> bool:
+    """A request cannot carry a logits processor, so this wraps a private method, if it exists."""
+    try:
+        from transformers.cli.serving.utils import BaseHandler
+
+        build = BaseHandler._build_generation_kwargs
+    except (ImportError, AttributeError):
+        return False
+
+    def build_with_penalties(*arguments: Any, **named: Any) -> dict[str, Any]:
+        return penalties.with_processor(build(*arguments, **named))
+
+    BaseHandler._build_generation_kwargs = build_with_penalties
+    return True
+
+
 def _refused_fields(folder: Folder, tokenizer: Any, is_batching: bool) -> dict[str, str]:
     """Returns the fields that `transformers serve` would silently drop for this model."""
     refused = {}
@@ -147,10 +166,12 @@ def _refused_fields(folder: Folder, tokenizer: Any, is_batching: bool) -> dict[s
         refused["tools"] = "the model's chat template has no place for tools"
     if any(word in str(template).lower() for word in ("think", "reasoning")):
         refused[NO_REASONING] = "the model's chat template decides whether it reasons"
+    if "effort" in str(template).lower():
+        refused[OTHER_EFFORT] = "only vLLM passes it to the model's chat template"
     if not any(map(folder.has, ("preprocessor_config.json", "processor_config.json"))):
         refused[MEDIA] = "the model has no processor for it"
     if is_batching:
-        dropped = ["logit_bias", "min_p", "repetition_penalty"]
+        dropped = ["logit_bias", "min_p", "repetition_penalty", *penalties.FIELDS]
         if not read_json(folder.path / "generation_config.json").get("do_sample"):
             dropped.append(SAMPLING)
         refused.update(dict.fromkeys(dropped, "the service runs with --continuous-batching"))

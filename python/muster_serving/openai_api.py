@@ -26,6 +26,8 @@ END_OF_STREAM = b"data: [DONE]\n\n"
 _SAMPLING_NUMBERS: dict[str, tuple[type, float, float]] = {
     "temperature": (float, 0, math.inf),
     "top_p": (float, 0, 1),
+    "frequency_penalty": (float, -2, 2),
+    "presence_penalty": (float, -2, 2),
     "top_k": (int, -1, math.inf),
     "min_p": (float, 0, 1),
     "repetition_penalty": (float, 0, math.inf),
@@ -42,15 +44,12 @@ _VLLM_FIELDS: dict[str, tuple[Any, ...]] = {
     "background": (False,),
     "best_of": (1,),
     "echo": (False,),
-    "frequency_penalty": (0,),
     "function_call": ("none",),
     "functions": ([],),
     "include": ([], ["reasoning.encrypted_content"]),
     "logprobs": (False,),
     "n": (1,),
-    "presence_penalty": (0,),
     "previous_response_id": (),
-    "reasoning_effort": ("medium", "none"),
     "response_format": ({"type": "text"},),
     "tool_choice": ("auto",),
     "top_logprobs": (0,),
@@ -62,7 +61,6 @@ _HOSTED_FIELDS: dict[str, tuple[Any, ...]] = {
     "modalities": (["text"],),
     "moderation": (),
     "suffix": ("",),
-    "verbosity": ("medium",),
     "web_search_options": (),
 }
 
@@ -94,14 +92,19 @@ def reasoning_effort(body: Body) -> Any:
     return reasoning.get("effort") if isinstance(reasoning, dict) else body.get("reasoning_effort")
 
 
+def verbosity(body: Body) -> Any:
+    """Reads the field of `chat/completions`, or its equivalent in `responses`."""
+    text = body.get("text")
+    return text.get("verbosity") if isinstance(text, dict) else body.get("verbosity")
+
+
 def refuse_unsupported(body: Body) -> None:
     """Refuses the fields that transformers would ignore, although they change the answer."""
-    asked = {**body, "reasoning_effort": reasoning_effort(body)}
+    asked = dict(body)
     if not body.get("tools") and body.get("tool_choice") == "none":
         del asked["tool_choice"]
     if isinstance(body.get("text"), dict):
         asked["response_format"] = body["text"].get("format")
-        asked["verbosity"] = body["text"].get("verbosity")
 
     problems = []
     for name, neutral in {**_VLLM_FIELDS, **_HOSTED_FIELDS}.items():
@@ -116,7 +119,7 @@ def refuse_unsupported(body: Body) -> None:
 
 
 def sampling_settings(body: Body) -> dict[str, Any]:
-    """Returns the arguments of `generate` for the `SAMPLING_FIELDS` of a request."""
+    """Returns a request's `SAMPLING_FIELDS` as the settings for `penalties.with_processor`."""
     settings: dict[str, Any] = {}
     for name, (kind, low, high) in _SAMPLING_NUMBERS.items():
         value = body.get(name)

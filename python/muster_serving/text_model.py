@@ -12,7 +12,7 @@ import numpy as np
 import torch
 import transformers
 
-from . import openai_api
+from . import openai_api, penalties
 from .model import Array, Model, Options, RequestError, Spec, Tensors, Values, object_array
 from .transformers_folder import Folder
 
@@ -386,6 +386,7 @@ class Translator(_TextModel):
             settings = {name: value for name, value in settings.items() if name != "do_sample"}
         if (seed := settings.pop("seed", None)) is not None:
             transformers.set_seed(seed)
+        settings = penalties.with_processor(settings)
         [ids] = self._run([tokens], lambda batch: self._model.generate(**batch, **settings))
 
         # The first token only starts the decoder.

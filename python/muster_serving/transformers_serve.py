@@ -15,6 +15,7 @@ RESPONSES_PATH = "/v1/responses"
 MEDIA = "content other than text"
 SAMPLING = "sampling (temperature, top_p or top_k)"
 NO_REASONING = 'the reasoning effort "none"'
+OTHER_EFFORT = 'a reasoning effort other than "medium"'
 
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text", "refusal")
 # The token limit of `responses`, unless the request sets one or the model has a higher one.
@@ -36,6 +37,7 @@ def translate_request(
     has_media = any(kind not in _TEXT_PARTS for kind in _part_types(request))
     asked = {**request, MEDIA: has_media, SAMPLING: sampling.get("do_sample")}
     asked[NO_REASONING] = openai_api.reasoning_effort(request) == "none"
+    asked[OTHER_EFFORT] = _asks_for_other_effort(request)
 
     problems = [
         f"{name} is not supported: {why}" for name, why in refused.items() if asked.get(name)
@@ -54,8 +56,8 @@ def translate_request(
     if problems:
         raise RequestError("; ".join(problems))
 
-    # Even a frequency_penalty of 0 would replace the model's own repetition penalty.
-    translated = (*openai_api.SAMPLING_FIELDS, "frequency_penalty", "stop")
+    # The server would take a frequency_penalty for a repetition penalty.
+    translated = (*openai_api.SAMPLING_FIELDS, "stop")
     body = {name: value for name, value in request.items() if name not in translated}
     if stops := openai_api.stop_sequences(request):
         body["stop"] = stops
@@ -70,13 +72,22 @@ def translate_request(
 
 
 def request_warnings(request: Body) -> Iterator[str]:
-    """Names the fields without effect that clients send by default, and so are not refused."""
+    """Names the fields without effect that are not refused."""
+    if _asks_for_other_effort(request):
+        yield '"reasoning_effort" has no effect, because the model has no such setting'
+    if openai_api.verbosity(request) not in (None, "medium"):
+        yield '"verbosity" has no effect, because the model has no such setting'
+
     if any(tool.get("function", tool).get("strict") for tool in request.get("tools") or ()):
         yield '"strict" is not enforced, so validate the arguments of tool calls in the client'
 
     reasoning = request.get("reasoning")
     if isinstance(reasoning, dict) and reasoning.get("summary"):
         yield '"reasoning.summary" has no effect; read the content of the reasoning item instead'
+
+
+def _asks_for_other_effort(request: Body) -> bool:
+    return openai_api.reasoning_effort(request) not in (None, "none", "medium")
 
 
 def _part_types(request: Body) -> Iterator[str]:

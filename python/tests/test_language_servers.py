@@ -4,10 +4,11 @@ import asyncio
 import json
 import shlex
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
-from muster_serving import language, language_adapter, openai_api, vllm_command
+from muster_serving import language, language_adapter, openai_api, penalties, vllm_command
 from muster_serving.arguments import split
 from muster_serving.model import RequestError
 from muster_serving.transformers_folder import Folder
@@ -130,6 +131,19 @@ def test_fields_that_transformers_would_ignore_are_refused_unless_they_ask_for_n
             openai_api.refuse_unsupported(body)
 
 
+def test_penalties_reach_generate_as_a_processor() -> None:
+    def arguments(request: openai_api.Body) -> dict[str, Any]:
+        body = translate_request(request, "/v1/completions", {})
+        assert body.keys() == {"generation_config"}
+        return penalties.with_processor(json.loads(body["generation_config"]))
+
+    assert arguments({"frequency_penalty": 0, "presence_penalty": None}) == {}
+    for name in penalties.FIELDS:
+        assert arguments({name: -0.5}).keys() == {"logits_processor"}
+        with pytest.raises(RequestError, match=name):
+            arguments({name: 2.5})
+
+
 def test_a_request_cannot_name_code_for_its_generation():
     with pytest.raises(RequestError, match="custom_generate"):
         translate_request({"generation_config": '{"custom_generate": "a"}'}, "/v1/completions", {})
@@ -142,10 +156,17 @@ def test_a_reasoning_effort_is_refused_only_if_it_would_change_the_answer():
         return translate_request(body, "/v1/responses", refused)
 
     added = {"generation_config": "{}", "max_output_tokens": 1024}
-    for template, effort in (("plain", "none"), ("<think>", "medium"), ("<think>", None)):
+    levels = "Reasoning: {{ reasoning_effort }}"
+    for template, effort in (
+        ("plain", "none"),
+        ("plain", "high"),
+        ("<think>", "low"),
+        ("<think>", None),
+        (levels, "medium"),
+    ):
         for body in ({"reasoning_effort": effort}, {"reasoning": {"effort": effort}}):
             assert translate(template, body) == {**body, **added}
-    for template, effort in (("plain", "high"), ("<think>", "none")):
+    for template, effort in ((levels, "high"), (levels, "none"), ("<think>", "none")):
         with pytest.raises(RequestError, match="effort"):
             translate(template, {"reasoning": {"effort": effort}})
 
@@ -178,6 +199,8 @@ def test_fields_that_are_accepted_without_effect_get_a_warning():
         ({"tools": [{"strict": True}]}, "strict"),
         ({"tools": [{"function": {"strict": True}}]}, "strict"),
         ({"reasoning": {"summary": "auto"}}, "reasoning.summary"),
+        ({"reasoning": {"effort": "low"}}, "reasoning_effort"),
+        ({"text": {"verbosity": "low"}}, "verbosity"),
     ):
         [warning] = request_warnings(request)
         assert name in warning

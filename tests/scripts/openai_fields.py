@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import openai
 import peft
@@ -64,6 +65,8 @@ NEUTRAL = {
     "prompt_cache_key": "a",
     "prompt_cache_options": {},
     "prompt_cache_retention": "24h",
+    "reasoning": {"effort": "low"},
+    "reasoning_effort": "low",
     "safety_identifier": "a",
     "service_tier": "auto",
     "stop": [],
@@ -75,6 +78,7 @@ NEUTRAL = {
     "top_p": 1,
     "truncation": "disabled",
     "user": "a",
+    "verbosity": "low",
 }
 REFUSED = {
     "audio": {"format": "wav", "voice": "alloy"},
@@ -83,7 +87,7 @@ REFUSED = {
     "context_management": [{"type": "compaction"}],
     "conversation": "a",
     "echo": True,
-    "frequency_penalty": 0.5,
+    "frequency_penalty": 2.5,
     "function_call": "auto",
     "functions": [TOOL["function"]],
     "include": ["message.output_text.logprobs"],
@@ -91,11 +95,9 @@ REFUSED = {
     "modalities": ["audio"],
     "moderation": {"model": "a"},
     "n": 2,
-    "presence_penalty": 0.5,
+    "presence_penalty": -2.5,
     "previous_response_id": "a",
     "prompt": {"id": "a"},
-    "reasoning": {"effort": "low"},
-    "reasoning_effort": "low",
     "response_format": {"type": "json_object"},
     "stop": [1],
     "suffix": "a",
@@ -104,7 +106,6 @@ REFUSED = {
     "tools": [TOOL],
     "top_k": "many",
     "top_logprobs": 2,
-    "verbosity": "low",
     "web_search_options": {},
 }
 # The fields of a request, and a part of its error.
@@ -154,6 +155,27 @@ def generate(model, tokenizer, prompt=PROMPT, **settings):
     tokens = tokenizer(prompt, return_tensors="pt")
     ids = model.generate(**tokens, **{"max_new_tokens": TOKENS, **settings})
     return tokenizer.decode(ids[0, tokens["input_ids"].shape[1] :], skip_special_tokens=True)
+
+
+def penalized(model: Any, tokenizer: Any, frequency: float, presence: float) -> str:
+    """Decodes greedily with the formula of OpenAI's documentation, which vLLM follows."""
+    prompt = tokenizer(PROMPT)["input_ids"]
+    answer: list[int] = []
+    for _ in range(TOKENS):
+        logits = model(torch.tensor([prompt + answer])).logits[0, -1].tolist()
+        for token in set(answer):
+            logits[token] -= answer.count(token) * frequency + presence
+        answer.append(logits.index(max(logits)))
+    return str(tokenizer.decode(answer))
+
+
+def check_penalties(client: openai.OpenAI, model: Any, tokenizer: Any) -> None:
+    greedy = generate(model, tokenizer)
+    for frequency, presence in ((1.5, 0), (-1.5, 0), (0, -1.5), (1, -2)):
+        expected = penalized(model, tokenizer, frequency, presence)
+        assert expected != greedy, (frequency, presence)
+        fields = {"frequency_penalty": frequency, "presence_penalty": presence}
+        assert_answers(client, fields, expected)
 
 
 def free_port():
@@ -264,6 +286,7 @@ def check_fields(model, tokenizer):
         for fields, part in ERRORS:
             assert_refuses(client, fields, part)
         check_stop_sequences(client, greedy)
+        check_penalties(client, model, tokenizer)
         # This model has no end token, so only the server's default limit ends its answer.
         assert finish_reason(client.responses.create(model="m", input=PROMPT)) == "length"
 
@@ -276,7 +299,12 @@ def check_continuous_batching(model, tokenizer):
     sizes = ["--cb-num-blocks=16", "--cb-max-batch-tokens=64"]
     with served("base", "--continuous-batching", *sizes) as client:
         check_stop_sequences(client, generate(model, tokenizer))
-        for fields in ({"temperature": 1}, {"logit_bias": {"5": 1}}, {"repetition_penalty": 2}):
+        for fields in (
+            {"temperature": 1},
+            {"logit_bias": {"5": 1}},
+            {"repetition_penalty": 2},
+            {"presence_penalty": 1},
+        ):
             assert_refuses(client, fields, "--continuous-batching")
 
 

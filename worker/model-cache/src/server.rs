@@ -55,6 +55,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "model_version.py",
     "onnx_model.py",
     "openai_api.py",
+    "penalties.py",
     "pipeline_model.py",
     "plain_predictor.py",
     "predictor.py",
