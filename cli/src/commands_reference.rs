@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
+use muster_commands::exit;
 
 use crate::commands::Cli;
-use crate::{exit, generated_pages, help};
+use crate::{generated_pages, help};
 
 const INTRODUCTION: &str = "This page lists every command of `muster` with its options. \
     `muster COMMAND --help` prints the same in a terminal.\n\

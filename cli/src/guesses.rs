@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use muster_commands::commands::{VOLUME_WORDS, VOLUMES_TIP};
 use muster_kinds::Resource;
 
 use crate::help;
@@ -13,8 +14,6 @@ const SYNONYMS: [&[&str]; 3] =
     [&["delete", "remove", "rm"], &["list", "ls"], &["describe", "show"]];
 const STOP_TIP: &str = "to stop a job, run `muster stop NAME`; to remove it, `muster delete NAME`";
 const DESCRIBE_TIP: &str = "for the status of a job or another object, run `muster describe NAME`";
-pub(crate) const VOLUME_WORDS: [&str; 2] = ["volume", "volumes"];
-pub(crate) const VOLUMES_TIP: &str = "to list volumes, run `muster get pvc`";
 
 /// Adds hidden aliases, except where a family gives two synonyms different meanings.
 pub(crate) fn add_synonyms(family: Command) -> Command {

@@ -1,51 +1,32 @@
-//! L3: the command line and the daemons of the `muster` binary.
+//! L3: the command line and the daemons of the `muster` binary. Its client commands are in
+//! `muster-commands`.
 //!
 //! Internal subcommands such as `muster shim DIR` are dispatched first: a shim starts for every
 //! replica, and does not need the setup of other commands. `muster rsh` also bypasses clap, because
 //! it takes the command line of ssh.
 
 mod allocator;
-mod args;
-mod cluster;
 mod commands;
 #[cfg(test)]
 mod commands_reference;
-mod connect;
-mod daemon;
-mod discovery;
-mod exit;
-mod files;
 #[cfg(test)]
+#[path = "../commands/src/generated_pages.rs"]
 mod generated_pages;
 mod guesses;
 mod help;
 #[cfg(test)]
 mod help_snapshot;
-mod inference;
-mod installer;
-mod interrupts;
-mod jobs;
-mod json;
-mod known_members;
-mod last_member;
-mod login;
-mod output;
-mod own_team;
-mod program;
-mod project;
-mod resolve;
-mod runs;
-mod runtime;
 mod startup;
-mod target;
 #[cfg(test)]
 mod variables_reference;
 
 use std::path::Path;
 use std::process::ExitCode;
 
+use muster_commands::exit::{self, Failure};
+use muster_commands::{installer, output};
+
 use crate::commands::Cli;
-use crate::exit::Failure;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -63,13 +44,13 @@ pub fn main() -> ExitCode {
         Some("copier") => Ok(muster_copier::run(&words().concat())),
         Some("image-worker") => Ok(muster_images::worker::run(&words())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
-        Some(muster_agent::machine::CUDA_PROBE_COMMAND) => Ok(muster_agent::cuda_probe()),
+        Some(muster_machine::CUDA_PROBE_COMMAND) => Ok(muster_agent::cuda_probe()),
         Some("copy-self") => match (arguments.next(), arguments.next()) {
             (Some(target), None) => copy_self(target.as_ref()),
             _ => Err(Failure::usage("usage: muster copy-self FILE")),
         },
         Some(installer::COMMAND) => Ok(installer::run()),
-        Some("rsh") => commands::rsh(words()),
+        Some("rsh") => muster_commands::commands::rsh(words()),
         _ => Cli::read().map_or_else(Ok, commands::run),
     };
 

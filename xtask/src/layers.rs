@@ -65,6 +65,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-ssh",
     "muster-engine",
     "muster-shim-services",
+    "muster-machine",
     "muster-agent",
     "muster-launch",
     "muster-driver",
@@ -75,6 +76,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-kfp-api",
     "muster-web",
     "muster-coordinator",
+    "muster-commands",
 ];
 
 /// The only external crates that muster-shim may depend on. It starts once per replica, and must

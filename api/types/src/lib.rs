@@ -148,7 +148,7 @@ pub use origin::{COMMIT_VARIABLE, DIRTY_VARIABLE, JobOrigin};
 pub use outputs::StepOutputs;
 pub use person::{
     CredentialKind, OPERATOR_USER, PersonFault, PersonId, PersonName, PersonNameError,
-    ProviderIdentity, check_group_name,
+    ProviderIdentity, canonical_user_name, check_group_name,
 };
 pub use phase::{AfterStop, GangPhase, GangStage, JobPhase, ReplicaPhase};
 pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, RoleFlavors, Slot, Victim};

@@ -54,6 +54,13 @@ pub enum PersonNameError {
     SystemGroup,
 }
 
+/// Returns the form in which a user's name is stored. An e-mail address is put in lower case,
+/// because people and providers capitalize the same address in different ways. Letters outside
+/// ASCII stay, since their lower case can be that of another address.
+pub fn canonical_user_name(name: &str) -> String {
+    if name.contains('@') { name.to_ascii_lowercase() } else { name.to_owned() }
+}
+
 impl PersonName {
     /// Validates a name.
     ///

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_agent::agent::default_node_name;
-use muster_agent::machine::{self, Overrides};
+use muster_machine::{self as machine, Overrides, default_node_name};
 use muster_model::{GpuVendor, ResourceName};
 
 /// The capacity of one node.

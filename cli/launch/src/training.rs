@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_agent::machine::PREFERRED_GPUS_VARIABLE;
+use muster_machine::PREFERRED_GPUS_VARIABLE;
 use muster_model::{JobOrigin, NameError, is_dns1035_label};
 
 use crate::attachments::Attachments;

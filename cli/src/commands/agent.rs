@@ -7,17 +7,18 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use muster_agent::agent::{Access, Agent, EnrolError, Error, MissingCertificate, isolation};
+use muster_commands::args::Global;
+use muster_commands::connect::{data_dir, local_data_dir, read_token};
+use muster_commands::daemon::{drain, host};
+use muster_commands::exit::Failure;
+use muster_commands::node_paths::AGENT_DIRECTORY;
 use muster_model::ErrorCode;
 use muster_service::{Signals, Supervisor};
 use muster_trust::{JoinToken, UserToken};
 
 use self::args::Agent as Args;
-use crate::args::Global;
-use crate::connect::{data_dir, local_data_dir, read_token};
-use crate::daemon::{drain, host};
-use crate::exit::Failure;
 use crate::startup::agent::{AGENT_TASK, start_failure};
-use crate::startup::node_options::{AGENT_DIRECTORY, Membership, agent_config};
+use crate::startup::node_options::{Membership, agent_config};
 use crate::startup::supervision::{run_daemon, start_logging, supervise};
 
 /// Like [`start_failure`], but explains a missing token file.
@@ -39,7 +40,7 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
     let is_tls = global.server.as_ref().is_some_and(|server| server.starts_with("https://"));
     if !is_tls {
         let path = global.token_file.clone();
-        let path = path.unwrap_or_else(|| muster_coordinator::token_path(data));
+        let path = path.unwrap_or_else(|| muster_trust::paths::token_path(data));
         let token = read_token(&path)?;
         if JoinToken::has_prefix(&token) || UserToken::has_prefix(&token) {
             return Err(Failure::usage(format!(
@@ -63,7 +64,7 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
 
 pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     if args.background {
-        crate::daemon::leave_session();
+        muster_commands::daemon::leave_session();
     }
     let _telemetry = start_logging(global);
     let mut data = local_data_dir(global)?;
@@ -120,7 +121,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
         }
 
         host::record(&data);
-        let drained = drain::serve(&data, &agent)?;
+        let drained = drain::serve(&data, agent.drain())?;
         supervisor
             .tasks()
             .spawn(AGENT_TASK, async move { agent.run().await.map(|never| match never {}) });

@@ -7,15 +7,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use muster_client::api::BackupPiece;
+use muster_commands::args::{Format, Global, Output};
+use muster_commands::connect::{connect, local_data_dir};
+use muster_commands::daemon::{self, Endpoint, Locked};
+use muster_commands::exit::Failure;
+use muster_commands::output::{Spinner, counted, line, print_message, print_value};
 use muster_coordinator::{BackupEncryptor, BackupKey, RecoverError, RestoreOptions, Restored};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
-
-use crate::args::{Format, Global, Output};
-use crate::connect::{connect, local_data_dir};
-use crate::daemon::{self, Endpoint, Locked};
-use crate::exit::Failure;
-use crate::output::{Spinner, counted, line, print_message, print_value};
 
 /// `muster backup`
 #[derive(Debug, Args)]

@@ -6,6 +6,10 @@ mod pod;
 
 use std::process::ExitCode;
 
+use muster_commands::args::Global;
+use muster_commands::connect::{address_of, local_data_dir, read_token};
+use muster_commands::daemon::{self, Endpoint, Locked};
+use muster_commands::exit::Failure;
 use muster_coordinator::{Coordinator, Join, JoinCredential, is_member};
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
@@ -14,10 +18,6 @@ use tracing::info;
 
 use self::args::Coordinator as Args;
 use self::pod::Pod;
-use crate::args::Global;
-use crate::connect::{address_of, local_data_dir, read_token};
-use crate::daemon::{self, Endpoint, Locked};
-use crate::exit::Failure;
 use crate::startup::coordinator::{config, endpoint, start_failure};
 use crate::startup::supervision::{run_daemon, start_logging, supervise_until};
 

@@ -9,25 +9,28 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_agent::agent::{NodeCaches, gpu_target, images_folder};
-use muster_agent::machine::{self, Overrides};
+use muster_commands::args::registries::Registries;
+use muster_commands::args::{Format, Global, Output};
+use muster_commands::connect::local_data_dir;
+use muster_commands::exit::{EXIT_INTERRUPTED, Failure};
+use muster_commands::interrupts::Interrupts;
+use muster_commands::node_paths::environments_root;
+use muster_commands::output::{
+    Spinner, TextTable, elapsed, line, print_message, print_rows, print_value,
+};
+use muster_commands::runtime;
 use muster_disk::human_size;
 use muster_environments::{
     BuildContext, EnvironmentRequest, EnvironmentStore, Error, Gpu, ImageMap, PruneRule,
     StoredEnvironment, Target,
 };
+use muster_machine::{self as machine, Overrides};
 use muster_model::ErrorCode;
 use muster_model::annotations::PACKAGES;
 use serde_json::{Value, json};
 
-use crate::args::registries::Registries;
-use crate::args::{Format, Global, Output};
-use crate::connect::local_data_dir;
-use crate::exit::{EXIT_INTERRUPTED, Failure};
-use crate::interrupts::Interrupts;
-use crate::output::{Spinner, TextTable, elapsed, line, print_message, print_rows, print_value};
-use crate::runtime;
 use crate::startup::node_options::node_caches;
-use crate::startup::node_options::{environments_root, image_map, registry_config};
+use crate::startup::node_options::{image_map, registry_config};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_agent::agent::{Access, Agent, take_over_node};
+use muster_commands::args::Global;
+use muster_commands::args::duration::seconds;
+use muster_commands::connect::local_data_dir;
+use muster_commands::daemon::{self, Endpoint, Locked, host};
+use muster_commands::exit::Failure;
+use muster_commands::output::print_message;
 use muster_coordinator::{Coordinator, HTTP_PORT};
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
 use tracing::warn;
 
-use crate::args::Global;
-use crate::args::duration::seconds;
-use crate::connect::local_data_dir;
-use crate::daemon::{self, Endpoint, Locked, host};
-use crate::exit::Failure;
-use crate::output::print_message;
 use crate::startup::coordinator::endpoint;
 use crate::startup::coordinator::{Listeners, config, start_failure};
 use crate::startup::node_options::{Membership, Node, agent_config};
@@ -113,7 +113,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
             .await
             .map_err(|error| crate::startup::agent::start_failure(&error))?;
         let connected = agent.connected();
-        let drained = daemon::drain::serve(&data, &agent)?;
+        let drained = daemon::drain::serve(&data, agent.drain())?;
         supervisor.tasks().spawn(crate::startup::agent::AGENT_TASK, async move {
             agent.run().await.map(|never| match never {})
         });

@@ -1,10 +1,9 @@
 //! The task of an agent, for `muster up` and `muster agent`.
 
 use muster_agent::agent::{EnrolError, Error};
+use muster_commands::exit::Failure;
 use muster_model::ErrorCode;
 use muster_service::{OnEnd, OnStop, TaskKind};
-
-use crate::exit::Failure;
 
 /// The agent's main loop. Its ranks keep running without it, so it can stop at any time.
 pub(crate) const AGENT_TASK: TaskKind =

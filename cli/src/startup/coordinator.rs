@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use muster_commands::args::duration::seconds;
+use muster_commands::args::size::bytes;
+use muster_commands::daemon::Endpoint;
+use muster_commands::exit::{EXIT_REFUSED, Failure};
 use muster_coordinator::{Addresses, BackupSchedule, Config};
 use muster_model::ErrorCode;
 use muster_trust::PublicUrl;
 
 use super::gateway;
-use crate::args::duration::seconds;
-use crate::args::size::bytes;
-use crate::daemon::Endpoint;
-use crate::exit::{EXIT_REFUSED, Failure};
 
 /// Where a coordinator listens.
 #[derive(Debug, Clone, Args)]

@@ -4,21 +4,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_agent::agent::{
-    Access, Config, CutOff, EnvironmentOptions, NodeCaches, RuntimeChoice, default_node_name,
-};
-use muster_agent::machine::{CgroupOptions, Overrides};
+use muster_agent::agent::{Access, Config, CutOff, EnvironmentOptions, NodeCaches, RuntimeChoice};
 use muster_agent::runtime::ShimCommand;
-use muster_environments::{EnvironmentStore, Machine};
+use muster_commands::args::duration::{DurationError, seconds};
+use muster_commands::args::registries::Registries;
+use muster_commands::args::size::disk_budget;
+use muster_commands::exit::Failure;
+use muster_commands::node_paths::{AGENT_DIRECTORY, environments_root};
+use muster_disk::BudgetUsage;
+use muster_machine::{CgroupOptions, Overrides, default_node_name};
 use muster_model::{ErrorCode, NodeName};
-
-use crate::args::duration::{DurationError, seconds};
-use crate::args::registries::Registries;
-use crate::args::size::disk_budget;
-use crate::exit::Failure;
-
-/// The agent's part of the data directory.
-pub(crate) const AGENT_DIRECTORY: &str = "agent";
 
 /// How an agent reaches and authenticates to its coordinator.
 pub(crate) struct Membership {
@@ -84,7 +79,15 @@ pub(crate) fn node_caches(data: &Path) -> Result<NodeCaches, Failure> {
     }))
 }
 
-pub(crate) fn unreadable_data_dir(data: &Path, error: &std::io::Error) -> Failure {
+/// Measures the caches of the agent and the coordinator in a data directory.
+pub(crate) fn measure_caches(data: &Path) -> Result<Vec<BudgetUsage>, Failure> {
+    let mut budgets = node_caches(data)?.usage();
+    let coordinator = muster_coordinator::disk_usage(data);
+    budgets.extend(coordinator.map_err(|error| unreadable_data_dir(data, &error))?);
+    Ok(budgets)
+}
+
+fn unreadable_data_dir(data: &Path, error: &std::io::Error) -> Failure {
     let message = format!(
         "cannot read the data directory {}: {error}; run this command as its owner",
         data.display()
@@ -105,20 +108,6 @@ pub(crate) fn registry_config(args: &Registries) -> muster_images::Registries {
 /// is mounted later.
 fn absolute(path: &Path) -> Result<std::path::PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| Failure::usage(format!("--claims-dir: {error}")))
-}
-
-/// The directory of the environments. All data directories of a user share it, because environments
-/// are large.
-pub(crate) fn environments_root(data: &Path) -> std::path::PathBuf {
-    if let Some(root) = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|root| !root.is_empty()) {
-        return root.into();
-    }
-    // A store tracks its users by process ids, which mean nothing to another machine.
-    if crate::daemon::host::is_own_directory(data) {
-        return data.join("environments");
-    }
-    EnvironmentStore::default_root(&Machine::from_process())
-        .unwrap_or_else(|| data.join("environments"))
 }
 
 /// Returns the path of the given image map, or else of the one in the data directory.

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use muster_commands::args::duration::seconds;
 use muster_coordinator::OidcConfig;
-
-use crate::args::duration::seconds;
 
 /// The settings of the identity provider.
 #[derive(Debug, Clone, Args)]

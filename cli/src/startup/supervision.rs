@@ -3,13 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use muster_commands::args::Global;
+use muster_commands::exit::{EXIT_EXCLUDED, Failure};
 use muster_coordinator::MEMBERSHIP_TASK;
 use muster_model::ErrorCode;
 use muster_service::{LogFormat, Signals, Stopped, Supervisor, Telemetry, init_telemetry};
 use tracing::{error, info};
-
-use crate::args::Global;
-use crate::exit::{EXIT_EXCLUDED, Failure};
 
 /// Starts logging. Logging stops when the result is dropped.
 pub(crate) fn start_logging(global: &Global) -> Telemetry {

@@ -31,11 +31,13 @@ pub use credentials::{
 };
 pub use guard::Guard;
 pub use layer::AccessLayer;
-pub use local_client::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
+pub use local_client::{
+    UntrustedOrigin, check_headers, check_host, check_program, is_own_connection, own_socket,
+};
 pub use muster_model::OPERATOR_USER;
 pub(crate) use notebook_user::is_notebook_user;
 pub use notebook_user::{NOTEBOOK_USER_HEADER, notebook_peer, notebook_user};
-pub use provider::{canonical_user_name, provider_basis, provider_status, sign_in_status};
+pub use provider::{provider_basis, provider_status, sign_in_status};
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
 pub use request::AccessRequest;
 pub(crate) use revocable::until_ended;

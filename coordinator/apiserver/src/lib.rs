@@ -19,10 +19,10 @@ mod write;
 pub use access::{
     AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, CredentialRequest,
     DEFAULT_TOKEN_TTL, Ended, Guard, IssuedCredential, NOTEBOOK_USER_HEADER, OPERATOR_USER,
-    RevocableBody, RevocationPoint, SignedIn, StreamCaller, UntrustedOrigin, caller,
-    canonical_user_name, check_headers, check_host, check_program, end_credential,
-    invitation_basis, issue_credential, notebook_peer, notebook_user, own_socket, provider_basis,
-    provider_status, require_own_account, sign_in_status,
+    RevocableBody, RevocationPoint, SignedIn, StreamCaller, UntrustedOrigin, caller, check_headers,
+    check_host, check_program, end_credential, invitation_basis, is_own_connection,
+    issue_credential, notebook_peer, notebook_user, own_socket, provider_basis, provider_status,
+    require_own_account, sign_in_status,
 };
 pub use grpc_status::{stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};

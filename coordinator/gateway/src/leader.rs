@@ -10,6 +10,7 @@ use muster_model::routes::{Backend, BackendName, ScaleMetric};
 use muster_model::{JobId, MemberId, ObjectKey, Severity};
 use muster_proto::v1::LoadReport;
 use muster_sessions::AgentCalls;
+use muster_sessions::traffic::Traffic;
 use muster_state::{AnnounceGateway, Body, Notice, Reconcile, Scale, State, Step};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
@@ -19,7 +20,6 @@ use tracing::debug;
 use crate::autoscaler::{Autoscaler, Sample, Situation};
 use crate::backend::{BackendId, ready_replicas};
 use crate::report::REPORT_INTERVAL;
-use crate::traffic::Traffic;
 use crate::usage::{self, USAGE_INTERVAL, Usage};
 
 const MAX_PENDING_REPORTS: usize = 256;
@@ -225,7 +225,7 @@ impl Term {
                 continue;
             }
 
-            self.traffic.record(&id, &load, Clock.now());
+            self.traffic.record(&id.object, &id.name, &load, Clock.now());
             if !id.published(&state).is_some_and(can_scale) {
                 continue;
             }

@@ -38,16 +38,11 @@ mod request;
 mod revocation;
 mod route;
 mod table;
-mod traffic;
 mod usage;
 
 pub use egress::{AdminClient, AllowedHost, InvalidHost};
 pub use gateway::{Gateway, Parts};
 pub use leader::Scaler;
 pub use metrics::Meters;
-pub use notebook::{
-    InvalidDomain, NotebookDomain, NotebookLinks, NotebookProxy, NotebookSite, is_notebook_host,
-    link_url,
-};
+pub use notebook::{InvalidDomain, NotebookDomain, NotebookLinks, NotebookSite, is_notebook_host};
 pub use report::GatewayService;
-pub use traffic::{Figures, Point, Traffic};

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use muster_proto::v1::BackendLoad;
+use muster_sessions::traffic::{LATENCY_BOUNDS, LATENCY_BUCKETS};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -14,11 +15,6 @@ use crate::body::Observer;
 use crate::logger::DeliveryError;
 use crate::refusal::{Outcome, Refusal};
 
-/// The upper bounds of the latency histogram's buckets, in seconds. One more takes the rest.
-pub(crate) const LATENCY_BOUNDS: [f64; 16] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0,
-];
-pub(crate) const LATENCY_BUCKETS: usize = LATENCY_BOUNDS.len() + 1;
 /// The status under which a request is counted if its client leaves first, as in nginx.
 const CLIENT_CLOSED: u16 = 499;
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use muster_proto::v1::BackendLoad;
+use muster_sessions::traffic::LATENCY_BOUNDS;
 use muster_state::State;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -14,7 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::Notify;
 
 use crate::backend::{BackendId, ready_replicas};
-use crate::meter::{LATENCY_BOUNDS, Meter, Totals};
+use crate::meter::{Meter, Totals};
 
 /// The meters of a member's gateway; cheap to clone.
 #[derive(Debug, Clone, Default)]

@@ -7,7 +7,6 @@ mod clients;
 mod domain;
 mod links;
 mod page;
-mod proxy;
 mod remote;
 mod service;
 
@@ -17,7 +16,7 @@ use std::time::{Duration, Instant};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use muster_apiserver::audit::{self, Entry};
-use muster_apiserver::{Caller, ReceivedRequest, own_socket};
+use muster_apiserver::{Caller, ReceivedRequest, is_own_connection};
 use muster_driver::Clock;
 use muster_kinds::notebooks::STOPPED_ANNOTATION;
 use muster_model::TokenId;
@@ -31,8 +30,7 @@ use tokio::sync::OnceCell;
 
 pub use self::domain::{InvalidDomain, NotebookDomain};
 use self::links::{CODE_LIFETIME, CODE_PARAMETER, Notebook};
-pub use self::links::{NotebookLinks, NotebookSite, is_notebook_host, link_url};
-pub use self::proxy::NotebookProxy;
+pub use self::links::{NotebookLinks, NotebookSite, is_notebook_host};
 use crate::address::Address;
 use crate::body::Body;
 use crate::call::Call;
@@ -255,10 +253,6 @@ async fn browser_of(entrance: Entrance<'_>) -> Option<Credentials> {
             is_own.then_some(Credentials::Owner)
         }
     }
-}
-
-async fn is_own_connection(from: std::net::SocketAddr, at: std::net::SocketAddr) -> bool {
-    tokio::task::spawn_blocking(move || own_socket(from, at).is_ok()).await.unwrap_or(false)
 }
 
 fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {

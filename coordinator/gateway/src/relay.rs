@@ -4,13 +4,9 @@
 //! member ranks the possible homes in the same order, and takes the first that it can reach.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures_util::Stream;
 use http::HeaderValue;
 use muster_model::ObjectKey;
 use muster_model::routes::BackendName;
@@ -18,10 +14,10 @@ use muster_proto::v1::GatewayBytes;
 use muster_proto::v1::gateways_client::GatewaysClient;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::PeerDialer;
+use muster_sessions::byte_stream::{BUFFER_BYTES, Outbound, deliver, outbound};
 use parking_lot::Mutex;
-use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf};
+use tokio::io::DuplexStream;
 use tokio_util::either::Either;
-use tokio_util::io::ReaderStream;
 use tonic::{Status, Streaming};
 
 use crate::backend::BackendId;
@@ -40,7 +36,6 @@ const RETIRED_HEADER: &str = "muster-retired";
 
 const RECEIVE_TASK: TaskKind =
     TaskKind { name: "gateway-relay", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 /// How long a member that could not be reached is no home, in addition to ten times the attempt.
 const MIN_ABSENCE: Duration = Duration::from_secs(1);
 
@@ -178,36 +173,4 @@ pub(crate) fn accept(
     gateway.dialer.tasks.spawn(RECEIVE_TASK, deliver(inbound, writer));
     gateway.accept(Either::Right(Either::Right(local)), client);
     outbound(reader)
-}
-
-/// The bytes that are written to one end of a connection, as messages.
-pub(crate) struct Outbound(ReaderStream<ReadHalf<DuplexStream>>);
-
-pub(crate) fn outbound(reader: ReadHalf<DuplexStream>) -> Outbound {
-    Outbound(ReaderStream::with_capacity(reader, BUFFER_BYTES))
-}
-
-impl Stream for Outbound {
-    type Item = GatewayBytes;
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<GatewayBytes>> {
-        let read = Pin::new(&mut self.0).poll_next(context);
-        read.map(|read| Some(GatewayBytes { data: read?.ok()? }))
-    }
-}
-
-pub(crate) async fn deliver(
-    mut inbound: Streaming<GatewayBytes>,
-    mut writer: WriteHalf<DuplexStream>,
-) -> Result<(), Infallible> {
-    while let Ok(Some(message)) = inbound.message().await {
-        if writer.write_all(&message.data).await.is_err() {
-            break;
-        }
-    }
-    let _ = writer.shutdown().await;
-    Ok(())
 }

@@ -47,10 +47,8 @@ pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinC
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started, is_member};
 pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
-pub use muster_apiserver::canonical_user_name;
 pub use muster_coordinator_core::RoleView;
 pub use muster_gateway::{AllowedHost, NotebookDomain};
 pub use muster_oidc::Config as OidcConfig;
 pub use peers::MEMBERSHIP_TASK;
-pub use token::token_path;
-pub use trust::{Error as TrustError, https_authority_path, operator_path};
+pub use trust::Error as TrustError;

@@ -9,10 +9,16 @@ use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use muster_apiserver::Caller;
 use muster_apiserver::{NOTEBOOK_USER_HEADER, notebook_peer, notebook_user};
+use muster_gateway::NotebookLinks;
+use muster_model::TokenId;
 use muster_model::routes::notebook::GRPC_API_ROUTE;
+use muster_proto::v1::NotebookLink;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::{PeerConnection, UpstreamConnection};
+use muster_state::State;
+use muster_web::NotebookLinker;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -140,5 +146,35 @@ impl Handler {
             *cached = Some((address, connection));
         }
         cached.as_ref().map(|(_, connection)| connection.clone())
+    }
+}
+
+/// Gives the web page the gateway's links.
+#[derive(Debug)]
+pub(crate) struct PageLinks(pub(crate) NotebookLinks);
+
+impl NotebookLinker for PageLinks {
+    fn local_port(&self) -> Option<u16> {
+        self.0.local_port()
+    }
+
+    fn create(
+        &self,
+        state: &State,
+        caller: &Caller,
+        namespace: &str,
+        name: &str,
+    ) -> Result<NotebookLink, Status> {
+        self.0.create(state, caller, namespace, name)
+    }
+
+    fn create_for_session(
+        &self,
+        state: &State,
+        caller: &Caller,
+        session: &TokenId,
+        target: &str,
+    ) -> Result<String, Status> {
+        self.0.create_for_session(state, caller, session, target)
     }
 }

@@ -4,14 +4,10 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use muster_trust::paths::token_path;
 use uuid::Uuid;
-
-/// Returns the path of the token file in a data directory.
-pub fn token_path(data: &Path) -> PathBuf {
-    data.join("token")
-}
 
 /// Reads the token, or creates it on the first start.
 ///

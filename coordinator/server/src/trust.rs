@@ -9,6 +9,6 @@ mod people;
 mod tokens;
 
 pub(crate) use api::TrustApi;
+pub use local::Error;
 pub(crate) use local::Trust;
-pub use local::{Error, https_authority_path, operator_path};
 pub(crate) use people::PeopleApi;

@@ -5,6 +5,7 @@
 //! agents for logs, files, programs, ports and answers. The daemon authenticates agents and runs
 //! their gRPC service.
 
+pub mod byte_stream;
 mod calls;
 pub mod convert;
 mod dial;
@@ -12,6 +13,7 @@ mod hub;
 mod location;
 mod preparation;
 mod store_keys;
+pub mod traffic;
 mod tunnels;
 mod witness;
 

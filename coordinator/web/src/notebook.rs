@@ -4,17 +4,50 @@ use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
-use muster_gateway::NotebookLinks;
 use muster_kinds::notebooks::{NotebookPhase, NotebookStatus, STOPPED_ANNOTATION, is_stopped};
 use muster_kinds::tensorboards::ROUTE_PREFIX;
 use muster_kinds::{rfc3339, timestamp};
+use muster_model::TokenId;
 use muster_model::{GpuVendor, ObjectKey};
+use muster_proto::v1::NotebookLink;
+use muster_state::State;
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, not_found};
 use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
 use super::{jobs, log, tensorboards};
+
+/// Makes the links that sign a browser in to a notebook. The gateway implements them; the trait
+/// lets the two crates compile side by side.
+pub trait NotebookLinker: std::fmt::Debug + Send + Sync {
+    /// Returns the port at which the browser of this coordinator's own user needs no proxy.
+    fn local_port(&self) -> Option<u16>;
+
+    /// Returns a link for a browser that reaches the gateway through a loopback port.
+    ///
+    /// # Errors
+    /// When the notebook does not exist, or the caller may not open it.
+    fn create(
+        &self,
+        state: &State,
+        caller: &Caller,
+        namespace: &str,
+        name: &str,
+    ) -> std::result::Result<NotebookLink, tonic::Status>;
+
+    /// Returns a URL that signs the browser of `session` in, and then leads to `target`.
+    ///
+    /// # Errors
+    /// When `target` is not within a notebook that the caller may open, or notebooks have no domain.
+    fn create_for_session(
+        &self,
+        state: &State,
+        caller: &Caller,
+        session: &TokenId,
+        target: &str,
+    ) -> std::result::Result<String, tonic::Status>;
+}
 
 /// The response header with the loopback port at which the browser reaches notebooks. Must match
 /// `notebook.js`.
@@ -81,7 +114,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 /// Returns a single-use link to a notebook or a TensorBoard, without its port.
 pub(super) async fn link(
     context: &RestContext,
-    links: &NotebookLinks,
+    links: &dyn NotebookLinker,
     caller: &Caller,
     query: &Query,
 ) -> Result {
@@ -103,7 +136,7 @@ pub(super) async fn link(
 /// browser makes it, from its applied state.
 pub(super) fn session_link(
     context: &RestContext,
-    links: &NotebookLinks,
+    links: &dyn NotebookLinker,
     caller: &Caller,
     query: &Query,
 ) -> Result {

@@ -76,7 +76,7 @@ async fn call(web: &WebService, request: Request) -> Result<HttpResponse> {
     let call = Call::from_route(request.method(), request.uri().path())?;
     if call == Call::Open {
         let query = Query::parse(request.uri().query().unwrap_or_default());
-        let link = notebook::session_link(context, &web.notebook_links, &caller, &query)?;
+        let link = notebook::session_link(context, &*web.notebook_links, &caller, &query)?;
         return Ok(response::json(200, &link));
     }
 

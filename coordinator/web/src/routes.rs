@@ -13,7 +13,6 @@ use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{Caller, ReceivedRequest, RestContext, audit, body, forward};
 use muster_driver::DriverError;
-use muster_gateway::NotebookLinks;
 use muster_trust::{Fingerprint, Peer};
 
 use super::browser::{BrowserGuard, Call};
@@ -56,7 +55,7 @@ pub struct WebService {
     pub read_data_set: files::DataSetReader,
     pub browsers: Arc<BrowserGuard>,
     pub streams: Arc<WebStreams>,
-    pub notebook_links: NotebookLinks,
+    pub notebook_links: Arc<dyn notebook::NotebookLinker>,
     /// The URL at which browsers on other machines reach the page, without a trailing slash.
     pub page_url: String,
     /// The fingerprint of the cluster's authority, which tokens contain.
@@ -135,7 +134,7 @@ impl WebService {
             Call::Components => editor::components(context, &caller, &query).await,
             Call::Editor => editor::perform(context, &caller, &query, &bytes).await,
             Call::Notebook => notebook_form::create(context, &caller, &query, &bytes).await,
-            Call::Open => notebook::link(context, &self.notebook_links, &caller, &query).await,
+            Call::Open => notebook::link(context, &*self.notebook_links, &caller, &query).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,
             Call::Action => actions::perform(context, &caller, &query).await,

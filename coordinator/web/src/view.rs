@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
-use muster_gateway::Traffic;
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{EventId, Namespace, ObjectKey, Resources, RoleSpec, Severity, Uid};
+use muster_sessions::traffic::Traffic;
 use muster_state::{Object, Owned, State};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -28,6 +28,7 @@ mod identity;
 mod leader;
 mod listener;
 mod loopback;
+pub mod paths;
 mod public_url;
 mod renewal;
 mod site;

@@ -43,14 +43,13 @@ mod watcher;
 mod witness;
 
 pub use caches::NodeCaches;
-pub use config::{Access, Certify, Config, CutOff, Error as ConfigError, default_node_name};
+pub use config::{Access, Certify, Config, CutOff, Error as ConfigError};
 pub use containers::Containers;
 pub use daemon::{Agent, Error};
-pub use enrol::{Error as EnrolError, IDENTITY_FILE, MissingCertificate};
+pub use enrol::{Error as EnrolError, MissingCertificate};
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_target};
 pub use health::InvalidHealthCheck;
 pub use identity::take_over_node;
 pub use image_puller::{ImagePuller, images_folder};
 pub use link::InvalidAddress;
 pub use muster_model::annotations::RuntimeChoice;
-pub use muster_shim::AGENT_SOCKET;

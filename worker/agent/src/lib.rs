@@ -2,7 +2,6 @@
 
 pub mod agent;
 mod bucket_identity;
-pub mod machine;
 pub mod runtime;
 
 pub use muster_nccl::probe as cuda_probe;

@@ -8,11 +8,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use muster_agent::agent::isolation;
+use muster_commands::exit::Failure;
 use muster_model::ErrorCode;
 use nix::unistd::{Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
 use super::args::Agent as Args;
-use crate::exit::Failure;
 
 /// Whether the agent with the directory `agent` isolates users. `is_shared` is true if its
 /// coordinator uses TLS, and can therefore have several users.

@@ -11,6 +11,9 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use muster_client::api;
+use muster_commands::args::Global;
+use muster_commands::connect::connect;
+use muster_commands::exit::Failure;
 use muster_coordinator::RoleView;
 use muster_model::JoinRole;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -22,9 +25,6 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::kubernetes_api::{Error as ApiError, KubernetesApi};
-use crate::args::Global;
-use crate::connect::connect;
-use crate::exit::Failure;
 
 const POD_TASK: TaskKind = TaskKind { name: "pod", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 

@@ -4,14 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_agent::agent::{ImagePuller, NodeCaches, images_folder};
+use muster_commands::args::Format;
+use muster_commands::exit::Failure;
+use muster_commands::output::{
+    Spinner, TextTable, elapsed, line, print_message, print_rows, print_value,
+};
 use muster_disk::human_size;
 use muster_images::{Registries, Store, StoredImage};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
-
-use crate::args::Format;
-use crate::exit::Failure;
-use crate::output::{Spinner, TextTable, elapsed, line, print_message, print_rows, print_value};
 
 fn image_failure(error: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())

@@ -105,6 +105,11 @@ pub fn check_program(
     }
 }
 
+/// Whether a connection comes from a process of this process's user.
+pub async fn is_own_connection(from: SocketAddr, at: SocketAddr) -> bool {
+    tokio::task::spawn_blocking(move || own_socket(from, at).is_ok()).await.unwrap_or(false)
+}
+
 /// Returns the client's socket if it belongs to this process's user.
 pub fn own_socket(
     client_address: SocketAddr,

@@ -1,20 +1,15 @@
 //! Turns the result of a single sign-on into the basis of a credential, or into a refusal.
 
 use muster_driver::DriverError;
-use muster_model::{ErrorCode, PersonFault, PersonName, ProviderIdentity, Reason};
+use muster_model::{
+    ErrorCode, PersonFault, PersonName, ProviderIdentity, Reason, canonical_user_name,
+};
 use muster_oidc::{Error, Identity};
 use muster_state::{Basis, ProviderClaims};
 use tonic::{Code, Status};
 
 use crate::audit;
 use crate::grpc_status::{status_of, with_code};
-
-/// Returns the form in which a user's name is stored. An e-mail address is put in lower case,
-/// because people and providers capitalize the same address in different ways. Letters outside
-/// ASCII stay, since their lower case can be that of another address.
-pub fn canonical_user_name(name: &str) -> String {
-    if name.contains('@') { name.to_ascii_lowercase() } else { name.to_owned() }
-}
 
 /// Returns the basis on which a person whom the provider has authenticated gets a credential.
 ///

@@ -117,11 +117,6 @@ pub(super) fn status_of(refusal: &Refusal) -> Status {
     }
 }
 
-/// Returns the URL of a link, given a loopback port that leads to a gateway.
-pub fn link_url(link: &NotebookLink, port: u16) -> String {
-    format!("http://{}:{port}{}", link.host, link.target)
-}
-
 /// Where browsers reach a member's notebooks and its web page.
 #[derive(Debug, Clone, Default)]
 pub struct NotebookSite {

@@ -37,7 +37,7 @@ fn dialers(data: &Path, cluster: &str, member: u64) -> io::Result<Vec<PeerDialer
     {
         credentials.push(Credentials::identity(&identity));
     }
-    if token::token_path(data).exists() {
+    if muster_trust::paths::token_path(data).exists() {
         credentials.extend(Credentials::plain(&token::load_or_create(data)?));
     }
     Ok(credentials.into_iter().map(PeerDialer::new).collect())

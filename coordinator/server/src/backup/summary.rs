@@ -116,8 +116,8 @@ impl Restored {
             lost_data,
             unreadable_secrets: Vec::new(),
             nodes_with_data: nodes_with_data.into_iter().collect(),
-            has_credentials: crate::https_authority_path(data, true).exists()
-                || crate::token_path(data).exists(),
+            has_credentials: muster_trust::paths::https_authority_path(data, true).exists()
+                || muster_trust::paths::token_path(data).exists(),
             running_members: Vec::new(),
         }
     }

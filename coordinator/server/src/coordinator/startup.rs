@@ -10,10 +10,11 @@ use muster_apiserver::{
 use muster_controllers::{Experiments, Notebooks, Recurring, Runs};
 use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
 use muster_folders::{Arrivals, Store as FolderStore};
-use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler, Traffic};
+use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler};
 use muster_model::{MemberId, Uid};
 use muster_oidc::RelyingParty;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
+use muster_sessions::traffic::Traffic;
 use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, Tunnels};
 use muster_trust::Credentials;
 use muster_web::{WebService, WebStreams};
@@ -548,7 +549,7 @@ impl Coordinator {
             read_data_set: |calls, state, request| Box::pin(relay::read(calls, state, request)),
             browsers,
             streams,
-            notebook_links: links,
+            notebook_links: Arc::new(notebooks::PageLinks(links)),
             page_url: self.gateway.site.page_url.clone(),
             authority: https.authority().certificate().fingerprint(),
         };

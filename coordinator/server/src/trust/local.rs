@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use muster_apiserver::OPERATOR_USER;
 use muster_driver::Clock;
 use muster_state::Index;
+use muster_trust::paths::{OPERATOR_FILE, https_directory, trust_directory};
 use muster_trust::{
     Authority, AuthorityError, CsrError, FileError, Identity, IdentityError, KeyAndRequest, Subject,
 };
@@ -50,35 +51,11 @@ pub enum Error {
     NoKey(String),
 }
 
-const OPERATOR_FILE: &str = "operator.pem";
-
 #[derive(Debug, Clone)]
 pub(crate) struct Trust {
     authority: Arc<Authority>,
     identity: Identity,
     directory: PathBuf,
-}
-
-fn trust_directory(data: &Path) -> PathBuf {
-    data.join("trust")
-}
-
-/// Returns the directory of the HTTP API's certificate authority, for a member whose gRPC API has
-/// no TLS.
-fn https_directory(data: &Path) -> PathBuf {
-    data.join("https")
-}
-
-/// Returns the path of the certificate for the owner of the data directory. It exists only
-/// with TLS.
-pub fn operator_path(data: &Path) -> PathBuf {
-    trust_directory(data).join(OPERATOR_FILE)
-}
-
-/// Returns the path of the CA certificate that signs the HTTP API's certificate.
-pub fn https_authority_path(data: &Path, is_tls: bool) -> PathBuf {
-    let directory = if is_tls { trust_directory(data) } else { https_directory(data) };
-    directory.join(muster_trust::CA_FILE)
 }
 
 impl Trust {

@@ -147,7 +147,7 @@ pub(super) fn list(state: &State, caller: &Caller) -> Vec<wire::TokenInfo> {
 }
 
 pub(super) fn person_name(name: &str) -> Result<PersonName, Status> {
-    PersonName::new(&muster_apiserver::canonical_user_name(name))
+    PersonName::new(&muster_model::canonical_user_name(name))
         .map_err(|error| invalid(format!("name: {name:?} is not a valid user name: {error}")))
 }
 

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
+use job::JobSettings;
 use muster_agent_core::launch::{host_variables, portable_variables, value_of};
+use muster_machine::{GpuOffer, Machine};
 use muster_model::all_reduce::{Listening, NCCL_TIMEOUT, Plan, Reply, Round};
 use muster_model::{JobId, Millis, Topology, Uid};
 use muster_nccl::Setup;
@@ -19,16 +21,14 @@ use muster_privileges::{Account, Confinement, ownership};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use parking_lot::Mutex;
+use process::{Channel, Process};
 use serde::Serialize;
 use serde_json::json;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
 use super::health::{Finding, NodeHealth, Source};
-use crate::machine::{GpuOffer, Machine};
 use crate::runtime::Runtime;
-use job::JobSettings;
-use process::{Channel, Process};
 
 const ALL_REDUCE: TaskKind =
     TaskKind { name: "all-reduce", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -286,7 +286,7 @@ impl AllReduces {
         confinement.paths.extend([links.to_owned(), fs::canonicalize(&self.environments)?]);
         let cards = GpuOffer::new(&self.machine.borrow(), Topology::default(), true).cards;
         let selected = gpus.keys().filter_map(|gpu| cards.get(gpu));
-        confinement.cards = match crate::machine::gpu_isolation_setting(&self.variables) {
+        confinement.cards = match muster_machine::gpu_isolation_setting(&self.variables) {
             Ok(Some(false)) => (0..=u8::MAX.into()).collect(),
             _ => selected.map(|card| card.minor).collect(),
         };

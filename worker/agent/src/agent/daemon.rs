@@ -14,6 +14,7 @@ use std::time::Duration;
 use muster_agent_core::{
     Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, PULSE_INTERVAL, Replicas, Update,
 };
+use muster_machine::{self as machine, GpuOffer};
 use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
 use muster_proto::legacy;
 use muster_proto::v1 as wire;
@@ -44,7 +45,6 @@ use super::tunnels::Tunnels;
 use super::usage::NodeInspector;
 use super::watcher::Watcher;
 use super::witness::SharedLeaseTracker;
-use crate::machine::{self, GpuOffer};
 use crate::runtime::{
     Error as RuntimeError, EventKind, Events, LeaseDeadline, Runtime, RuntimeEvent,
 };

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use muster_proto::v1 as wire;
 use muster_proto::v1::trust_client::TrustClient;
+use muster_trust::paths::IDENTITY_FILE;
 use muster_trust::{
     CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, LeaderSearch, RenewalProof,
     Subject,
@@ -29,9 +30,6 @@ const EXPIRED_RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a renewal or a refusal: a thousandth of a certificate's lifetime.
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The agent's key and certificate, in its data directory.
-pub const IDENTITY_FILE: &str = "trust/identity.pem";
 
 /// Why an agent has no certificate.
 #[derive(Debug, Error)]

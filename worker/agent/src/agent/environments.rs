@@ -6,6 +6,7 @@ use muster_environments::{
     BuildContext, Environment, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu,
     ImageMap, MapError, Phase, Resolution, Target, Version,
 };
+use muster_machine::Machine;
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
 use muster_models::{CacheLock, Node, TaskError};
@@ -18,7 +19,6 @@ use super::caches::NodeCaches;
 use super::containers::{Containers, RunFrom};
 use super::sent_folders::SentFolders;
 use super::step_inputs::StepInputs;
-use crate::machine::Machine;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
 
 /// Where environments are stored and how images map to them.
@@ -404,7 +404,7 @@ mod tests {
     use muster_model::Resources;
 
     use super::*;
-    use crate::machine;
+    use muster_machine as machine;
 
     /// Returns a machine that has the GPUs `indices` and offers `offered` GPUs.
     fn machine(indices: &[u32], offered: u64, driver: Option<&str>) -> Machine {

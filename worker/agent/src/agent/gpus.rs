@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_machine::{
+    self as machine, CardFaults, FatalXid, FatalXids, GpuMonitor, Machine, Overrides, XidMonitor,
+};
 use muster_model::{Nic, Transport};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use nvml_wrapper::error::NvmlError;
@@ -16,9 +19,6 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::health::{BlockingCall, Finding, Findings, NodeHealth, Request, Source};
-use crate::machine::{
-    self, CardFaults, FatalXid, FatalXids, GpuMonitor, Machine, Overrides, XidMonitor,
-};
 
 const HEALTH_CHECK: TaskKind =
     TaskKind { name: "gpu-checkup", on_stop: OnStop::Abort, on_end: OnEnd::Log };

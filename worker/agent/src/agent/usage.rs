@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_machine::{self as machine, GpuActivity, GpuMonitor};
 use muster_model::JobId;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body;
@@ -21,7 +22,6 @@ use super::kept_folders::KeptFolders;
 use super::step_folders::StepFolders;
 use super::trees::TreeSource;
 use super::{artifacts, convert};
-use crate::machine::{self, GpuActivity, GpuMonitor};
 use crate::runtime::{ProcessUsage, Runtime};
 
 const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_end: OnEnd::Log };

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use muster_agent_core::{Observation, Update};
 use muster_folders::outputs::CopyRecords;
+use muster_machine::GpuOffer;
 use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
@@ -31,7 +32,7 @@ use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
 use super::logs::{LogError, LogQuery, LogStream};
-use crate::machine::GpuOffer;
+
 pub use muster_shim::machine::processes::ProcessUsage;
 pub use muster_shim::protocol::LeaseDeadline;
 

@@ -6,10 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use muster_agent::machine::GpuOffer;
 use muster_agent::runtime::{
     LeaseDeadline, LogError, LogQuery, LogStream, ProcessRuntime, ReplicaUsage, Runtime,
 };
+use muster_machine::GpuOffer;
 use muster_model::{
     Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, ReplicaId,
     ResourceName, Stack, TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,

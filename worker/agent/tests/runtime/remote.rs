@@ -8,13 +8,13 @@ use std::time::Duration;
 use muster_agent::agent::{
     Containers, EnvironmentOptions, ImagePuller, MappedImages, RuntimeChoice,
 };
-use muster_agent::machine::{CgroupOptions, GpuOffer};
 use muster_agent::runtime::{
     Config, ExecutionEnvironment, ImageError, ImageRequest, Images, ShimCommand, Source,
 };
 use muster_agent_core::launch::NodeFacts;
 use muster_environments::Gpu;
 use muster_images::Registries;
+use muster_machine::{CgroupOptions, GpuOffer};
 use muster_model::{
     Exit, Fence, GenerationContext, GpuVendor, LaunchSpec, Millis, ReplicaId, Resources,
 };

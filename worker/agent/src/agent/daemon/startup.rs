@@ -8,6 +8,7 @@ use std::sync::Arc;
 use muster_agent_core::launch::value_of;
 use muster_agent_core::{FencingPromise, LeaseTracker, Replicas};
 use muster_blobs::BlobService;
+use muster_machine::{self as machine, FatalXids, GpuOffer, Machine};
 use muster_model::{ISOLATION_LABEL, Millis, Topology};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -46,7 +47,6 @@ use crate::agent::tunnels::Tunnels;
 use crate::agent::usage::NodeInspector;
 use crate::agent::watcher::Watcher;
 use crate::agent::witness::{PeerListener, SharedLeaseTracker};
-use crate::machine::{self, FatalXids, GpuOffer, Machine};
 use crate::runtime::{AdoptedReplica, Config as RuntimeConfig, ProcessRuntime, Runtime};
 
 const RENEW_CERTIFICATE: TaskKind =

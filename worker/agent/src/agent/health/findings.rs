@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use muster_machine::GpuFault;
 use muster_model::{NodeFault, NodeFaultKind};
 use nvml_wrapper::error::NvmlError;
 use serde::{Deserialize, Serialize};
 
 use super::CALL_TIMEOUT;
-use crate::machine::GpuFault;
 
 /// "GPU has fallen off the bus."
 const XID_CARD_LOST: u64 = 79;

@@ -7,9 +7,8 @@ use std::time::Duration;
 use muster_agent_core::launch::{
     NodeFacts, PrivateIndex, host_variables, portable_variables, private_indexes,
 };
+use muster_machine::{CgroupOptions, GpuOffer, Machine, gpu_isolation_setting};
 use muster_model::GpuVendor;
-
-use crate::machine::{CgroupOptions, GpuOffer, Machine, gpu_isolation_setting};
 
 const MAX_LOG_FILE_BYTES: u64 = 64 << 20;
 

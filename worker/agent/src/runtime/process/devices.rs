@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_agent_core::launch::NodeFacts;
+use muster_machine::GpuOffer;
 use muster_model::{GpuVendor, ResourceName};
 use muster_shim::Failure;
 
 use super::shared::Key;
-use crate::machine::GpuOffer;
 
 /// The indices of a replica's devices, by resource.
 pub(super) type Allocation = BTreeMap<ResourceName, Vec<u32>>;

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
+use muster_machine::{PREFERRED_GPUS_VARIABLE, busy_cards};
 use muster_model::{EnvSource, EnvVar, PodSpec};
 use muster_privileges::device_cgroup::Cards;
 use muster_shim::record::{GpuIsolation, Launch};
@@ -16,7 +17,6 @@ use super::devices::Preference;
 use super::prepare::{Environments, containers};
 use super::shared::Shared;
 use super::warm::main_index;
-use crate::machine::{PREFERRED_GPUS_VARIABLE, busy_cards};
 use crate::runtime::images::Source;
 
 /// How long a start waits to learn which cards are busy.

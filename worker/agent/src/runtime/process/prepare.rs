@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use muster_agent_core::launch;
 use muster_environments::{JobHistory, Users};
+use muster_machine::GpuOffer;
 use muster_model::package_pins::PackagePins;
 use muster_model::{
     ContainerSpec, Generation, GpuVendor, LaunchSpec, PodSpec, ResourceName, StartFailure,
@@ -36,7 +37,6 @@ use super::isolation;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
-use crate::machine::GpuOffer;
 use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The

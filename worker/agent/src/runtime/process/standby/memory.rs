@@ -1,8 +1,8 @@
 //! Decides whether there is memory for a standby. A running job always comes first.
 
+use muster_machine::{self as machine, MachineMemory};
 use muster_model::{LaunchSpec, ResourceName};
 
-use crate::machine::{self, MachineMemory};
 use crate::runtime::process::shared::Shared;
 use crate::runtime::process::usage::{self, MeasuredShim};
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_machine::GpuOffer;
 use muster_model::{Exit, ExitStatus, LaunchSpec};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::Failure;
@@ -15,7 +16,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::mount_sources::{self, FileId};
 use super::{Handle, Request, memory};
-use crate::machine::GpuOffer;
 use crate::runtime::process::prepare::{self, Purpose, StartedShim};
 use crate::runtime::process::shared::{Key, NextStart, Shared};
 use crate::runtime::process::usage::MeasuredShim;

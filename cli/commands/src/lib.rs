@@ -1,0 +1,32 @@
+//! L2: the commands of `muster` that are clients of a cluster, and what all commands share.
+//!
+//! This crate depends on neither the agent nor the coordinator daemon, so it compiles beside them,
+//! and an edit there does not compile it again.
+
+pub mod args;
+mod cluster;
+pub mod commands;
+pub mod connect;
+pub mod daemon;
+mod discovery;
+pub mod exit;
+mod files;
+#[cfg(test)]
+mod generated_pages;
+mod inference;
+pub mod installer;
+pub mod interrupts;
+mod jobs;
+mod json;
+mod known_members;
+mod last_member;
+mod login;
+pub mod node_paths;
+pub mod output;
+mod own_team;
+mod program;
+mod project;
+mod resolve;
+mod runs;
+pub mod runtime;
+mod target;

@@ -1,0 +1,22 @@
+//! The name of a node that is not given one.
+
+use muster_model::{NameError, NodeName};
+
+/// Derives a node name from the host name by lowercasing it and replacing invalid characters.
+///
+/// # Errors
+/// When the result is not a valid node name.
+pub fn default_node_name() -> Result<NodeName, NameError> {
+    let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
+    let clean: String =
+        host.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
+    NodeName::new(clean.trim_matches(['-', '.']))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn this_machine_has_a_node_name() {
+        assert!(super::default_node_name().is_ok());
+    }
+}
