@@ -16,7 +16,7 @@ use crate::scripts::{self, install_once, run};
 use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
-pub(crate) const RELEASED_COMMIT: &str = "a68d767d";
+pub(crate) const RELEASED_COMMIT: &str = "d929a671";
 const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
 const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";

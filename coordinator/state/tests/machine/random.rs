@@ -361,7 +361,7 @@ proptest! {
     #[test]
     #[ignore = "verify: takes more than a few seconds"]
     fn any_history_keeps_the_invariants_and_every_job_ends(
-        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"]),
+        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {
         let mut world = World::with_scheduler(&[2, 3], version);
@@ -374,7 +374,7 @@ proptest! {
             take(&mut world, step);
             cpu_millis += millicores * world.now.since(before).0 / 1000;
         }
-        if matches!(version, "0.3.0" | "0.4.0" | "0.5.0") {
+        if matches!(version, "0.3.0" | "0.4.0" | "0.5.0" | "0.6.0") {
             let counted = crate::usage::total(&world.state, world.now);
             prop_assert_eq!(counted.map_or(0, |sum| sum.cpu_millis), cpu_millis);
         }
