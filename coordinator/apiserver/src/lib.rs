@@ -6,6 +6,7 @@
 
 mod access;
 pub mod audit;
+mod buckets;
 mod grpc_status;
 mod nesting;
 mod node_changes;
@@ -24,6 +25,7 @@ pub use access::{
     issue_credential, notebook_peer, notebook_user, own_socket, provider_basis, provider_status,
     require_own_account, sign_in_status,
 };
+pub use buckets::{BucketError, NamespaceBuckets};
 pub use grpc_status::{stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};
 pub use objects::disk_pressure::DISK_PRESSURE;

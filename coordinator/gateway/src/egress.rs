@@ -92,14 +92,19 @@ enum CallError {
 
 /// The addresses that one kind of user may call.
 #[derive(Debug, Clone)]
-struct Policy {
+pub struct Policy {
     allowed: Arc<[AllowedHost]>,
     /// Whether the user owns the coordinator, and so has access to its networks anyway.
     is_operator: bool,
 }
 
 impl Policy {
-    fn permits(&self, host: &str, address: IpAddr) -> bool {
+    pub fn new(allowed: Arc<[AllowedHost]>, is_operator: bool) -> Self {
+        Self { allowed, is_operator }
+    }
+
+    /// Whether the coordinator may connect to an address that `host` resolves to.
+    pub fn permits(&self, host: &str, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let is_in = |network: &&str| network.parse().is_ok_and(|net: IpNet| net.contains(&address));
         let is_allowed = self.allowed.iter().any(|allowed| match allowed {

@@ -40,7 +40,7 @@ mod route;
 mod table;
 mod usage;
 
-pub use egress::{AdminClient, AllowedHost, InvalidHost};
+pub use egress::{AdminClient, AllowedHost, InvalidHost, Policy as EgressPolicy};
 pub use gateway::{Gateway, Parts};
 pub use leader::Scaler;
 pub use metrics::Meters;

@@ -2,6 +2,7 @@
 //! and the least recently used ones when the size limit is exceeded. An artifact that an existing
 //! run has reused from an earlier run is kept with that run.
 
+mod bucket_rules;
 mod claims;
 mod existing;
 mod transfers;
@@ -24,6 +25,7 @@ use tracing::{info, warn};
 
 use crate::backup::KnownRuns;
 
+pub(crate) use bucket_rules::BucketRules;
 pub(crate) use claims::sweep_claims;
 pub(crate) use existing::{all_exist, is_complete};
 pub(crate) use transfers::copy_from_node;

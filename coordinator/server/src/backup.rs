@@ -39,8 +39,8 @@ pub use recover::{Error as RecoverError, recover};
 pub(crate) use recover::{finish_interrupted as finish_interrupted_recovery, replaced_files};
 pub(crate) use schedule::BackupMetrics;
 pub use schedule::BackupSchedule;
-pub(crate) use storage::Storage;
 pub use storage::UrlError;
+pub(crate) use storage::{Storage, is_backup_name};
 pub use summary::Restored;
 
 /// More than the number of members that are expected to have joined since a backup.

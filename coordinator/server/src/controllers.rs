@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_apiserver::NamespaceBuckets;
 use muster_controllers::{
     Answer, Concern, Controller, Experiments, InferenceGraphs, InferenceServices,
     MaintenanceWindows, Manager, Namespaces, Notebooks, Notifications, Profiles, Question,
@@ -29,6 +30,14 @@ use crate::webhooks::Webhooks;
 const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(3);
 const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
+
+/// What the leader needs to answer the questions of controllers.
+#[derive(Debug, Clone)]
+pub(crate) struct Sources {
+    pub(crate) agents: Arc<AgentCalls>,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) buckets: NamespaceBuckets,
+}
 
 /// Returns all controllers.
 fn controllers(
@@ -56,8 +65,7 @@ fn controllers(
 /// Runs the controllers whenever this member leads, until the coordinator stops.
 pub(crate) async fn run(
     driver: Driver,
-    agents: Arc<AgentCalls>,
-    tunnels: Tunnels,
+    sources: Sources,
     experiments: Experiments,
     runs: Runs,
     recurring: Recurring,
@@ -72,8 +80,8 @@ pub(crate) async fn run(
             notebooks.clone(),
         ));
         let ended = tokio::select! {
-            ended = lead(&driver, &agents, &tunnels, manager) => ended,
-            Err(error) = run_preflights(&driver, &agents) => Err(error),
+            ended = lead(&driver, &sources, manager) => ended,
+            Err(error) = run_preflights(&driver, &sources.agents) => Err(error),
         };
         match ended {
             Err(DriverError::Stopping) => return Err(DriverError::Stopping),
@@ -93,12 +101,7 @@ struct Answered {
 }
 
 /// Runs the controllers until this member loses the leadership.
-async fn lead(
-    driver: &Driver,
-    agents: &Arc<AgentCalls>,
-    tunnels: &Tunnels,
-    mut manager: Manager,
-) -> Result<(), DriverError> {
+async fn lead(driver: &Driver, sources: &Sources, mut manager: Manager) -> Result<(), DriverError> {
     let webhooks = Arc::new(Webhooks::new(driver.clone()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
@@ -127,8 +130,7 @@ async fn lead(
                 Task::Ask { object, question } => {
                     questions.spawn(ask(
                         Arc::clone(&state),
-                        Arc::clone(agents),
-                        tunnels.clone(),
+                        sources.clone(),
                         Arc::clone(&webhooks),
                         object,
                         question,
@@ -164,12 +166,12 @@ async fn lead(
 
 async fn ask(
     state: Arc<State>,
-    agents: Arc<AgentCalls>,
-    tunnels: Tunnels,
+    sources: Sources,
     webhooks: Arc<Webhooks>,
     object: ObjectKey,
     question: Question,
 ) -> Answered {
+    let Sources { agents, tunnels, buckets } = sources;
     let namespace = &object.namespace;
     let answer = match &question {
         Question::Suggestions { .. } => {
@@ -186,7 +188,7 @@ async fn ask(
             activity(&tunnels, &agents, replica, base_path).await
         }
         Question::FilesExist { uris, folder, sizes } => Answer::FilesExist(
-            all_exist(&agents, &state, namespace, uris).await
+            all_exist(&agents, &buckets, &state, namespace, uris).await
                 && is_complete(&agents, &state, namespace, folder, sizes).await,
         ),
         Question::Delivery { deadline } => {

@@ -13,7 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderValue, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{self, HttpResponse, driver_status};
-use muster_apiserver::{Caller, RestContext, require_own_account};
+use muster_apiserver::{BucketError, Caller, RestContext, require_own_account};
 use muster_buckets::{Location, Object};
 use muster_controllers::{Runs, run_progress};
 use muster_driver::Clock;
@@ -97,10 +97,13 @@ pub async fn read(
 ) -> Result<Content> {
     let state = context.driver.applied();
     let content = if in_bucket(uri) {
-        let setting = Runs::storage_settings(&state, namespace.as_str())
-            .map_err(|reason| ApiStatus::new(StatusReason::InternalError, reason.to_string()))?;
-        let location = Location::for_namespace(uri, namespace.as_str(), setting)
-            .map_err(|error| not_found(error.to_string()))?;
+        let opened = context.buckets.open(&state, namespace.as_str(), uri);
+        let location = opened.map_err(|error| match error {
+            BucketError::Secret(_) => {
+                ApiStatus::new(StatusReason::InternalError, error.to_string())
+            }
+            BucketError::Settings(_) => not_found(error.to_string()),
+        })?;
         read_bucket(location, uri).await
     } else {
         let id = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));

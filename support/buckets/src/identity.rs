@@ -10,6 +10,7 @@ use std::time::Duration;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, RetryConfig};
 
+use crate::token_file::TokenFile;
 use crate::{Error, root_cause, settings};
 
 /// Chooses the provider.
@@ -89,7 +90,7 @@ impl Identity {
         Ok(Self::chosen()?.or_else(Self::lent))
     }
 
-    fn from_variables(
+    pub(crate) fn from_variables(
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, IdentityError> {
         let variable = |name: &str| settings::trimmed(variable(name));
@@ -223,6 +224,11 @@ fn provider(
         if let Some(value) = variable(wanted) {
             builder = builder.with_config(key, value.trim_end_matches('/'));
         }
+    }
+    if let Some(file) = builder.get_config_value(&Key::ContainerAuthorizationTokenFile) {
+        builder = builder
+            .with_config(Key::ContainerAuthorizationTokenFile, "/dev/null")
+            .with_http_connector(TokenFile(file.into()));
     }
     Ok(Arc::clone(builder.build().map_err(unavailable)?.credentials()))
 }

@@ -1,11 +1,13 @@
 //! L2: files and folders in S3-compatible storage, by URIs such as `s3://bucket/key`. A folder is
 //! the objects below a key.
 
+mod guard;
 mod identity;
 mod objects;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod token_file;
 mod transport;
 mod versions;
 
@@ -21,6 +23,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs::{self, File};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 
+pub use guard::{Author, NamespaceRules, Reach};
 pub use identity::{ALL_NAMESPACES, IDENTITY_VARIABLE, Identity, IdentityError, LENT_VARIABLE};
 pub use versions::{Body, Object};
 
@@ -101,10 +104,19 @@ impl Location {
         setting: impl Fn(&str) -> Option<String>,
         identity: Option<Identity>,
     ) -> Result<Self, Error> {
+        Self::open(uri, &setting, identity, None)
+    }
+
+    fn open(
+        uri: &str,
+        setting: &dyn Fn(&str) -> Option<String>,
+        identity: Option<Identity>,
+        guard: Option<guard::Guard>,
+    ) -> Result<Self, Error> {
         let (scheme, rest) = uri.split_once("://").ok_or(Error::Uri)?;
         let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
         let settings::Client { store, bucket } =
-            settings::client(scheme, name, &setting, identity)?;
+            settings::client(scheme, name, setting, identity, guard)?;
         Ok(Self { store: Arc::new(store), bucket, key: Key::parse(key)? })
     }
 
@@ -125,6 +137,7 @@ impl Location {
     }
 
     /// Uses the settings of a namespace, and the identity of this process if it is granted to it.
+    /// `rules` limit where the requests go.
     ///
     /// # Errors
     /// See [`Self::new`].
@@ -132,8 +145,11 @@ impl Location {
         uri: &str,
         namespace: &str,
         setting: impl Fn(&str) -> Option<String>,
+        author: Author,
+        rules: Arc<dyn NamespaceRules>,
     ) -> Result<Self, Error> {
-        Self::new(uri, setting, Identity::chosen()?.filter(|it| it.grant(namespace).is_some()))
+        let identity = Identity::chosen()?.filter(|it| it.grant(namespace).is_some());
+        Self::open(uri, &setting, identity, Some(guard::Guard::new(rules, author)))
     }
 
     /// Takes the keys that listings and downloads have left out so far because they cannot be

@@ -8,6 +8,7 @@ use object_store::{
     Certificate, ClientOptions, HeaderMap, HeaderValue, RetryConfig, StaticCredentialProvider,
 };
 
+use crate::guard::Guard;
 use crate::transport::{Bucket, Connector};
 use crate::{Error, Identity, REQUEST_TIMEOUT};
 
@@ -26,6 +27,7 @@ pub(crate) fn client(
     name: &str,
     setting: &dyn Fn(&str) -> Option<String>,
     mut identity: Option<Identity>,
+    mut guard: Option<Guard>,
 ) -> Result<Client, Error> {
     let setting = |name: &str| trimmed(setting(name));
     let mut options = client_options(&setting)?;
@@ -58,6 +60,12 @@ pub(crate) fn client(
     let region = region.unwrap_or_else(|| "us-east-1".into());
     let is_virtual = setting("AWS_S3_ADDRESSING_STYLE").as_deref() == Some("virtual");
     let is_anonymous = keys.is_none() && identity.is_none();
+    if let Some(guard) = &mut guard {
+        guard.uses_identity = keys.is_none() && identity.is_some();
+        guard.headers = options.get_default_headers().cloned().unwrap_or_default();
+        guard.authorities = authorities(&setting, reqwest::Certificate::from_pem_bundle)?;
+        guard.accepts_any_certificate = accepts_any_certificate(&setting);
+    }
     let credentials: AwsCredentialProvider = match (keys, identity) {
         (None, Some(identity)) => Arc::new(identity),
         (keys, _) => {
@@ -89,6 +97,7 @@ pub(crate) fn client(
 
     let bucket = Arc::new(Bucket {
         credentials: (!is_anonymous).then_some(credentials),
+        guard,
         configured_region: region,
         actual_region: Default::default(),
         skipped_keys: Default::default(),
@@ -110,32 +119,33 @@ pub(crate) fn client_options(
 ) -> Result<ClientOptions, Error> {
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut options = ClientOptions::new()
+    let options = ClientOptions::new()
         .with_allow_http(true)
+        .with_allow_invalid_certificates(accepts_any_certificate(setting))
         .with_timeout_disabled()
         .with_read_timeout(REQUEST_TIMEOUT);
-    if let Some(bundle) = setting("AWS_CA_BUNDLE") {
-        options =
-            authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
-    }
-
-    // These are the words of `parse_switch` in muster-model, on which this folder cannot depend.
-    if setting("S3_VERIFY_SSL")
-        .is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false" | "no" | "off"))
-    {
-        options = options.with_allow_invalid_certificates(true);
-    }
-
-    Ok(options)
+    let authorities = authorities(setting, Certificate::from_pem_bundle)?;
+    Ok(authorities.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
-/// Reads certificates from PEM text, as in a Secret, or from the file that `bundle` names.
-fn authorities(bundle: &str) -> Result<Vec<Certificate>, Error> {
+fn accepts_any_certificate(setting: &dyn Fn(&str) -> Option<String>) -> bool {
+    // These are the words of `parse_switch` in muster-model, on which this folder cannot depend.
+    setting("S3_VERIFY_SSL")
+        .is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false" | "no" | "off"))
+}
+
+/// Reads the certificates of `AWS_CA_BUNDLE`: PEM text, as in a Secret, or the path of a file.
+fn authorities<C, E>(
+    setting: &dyn Fn(&str) -> Option<String>,
+    parse: fn(&[u8]) -> Result<Vec<C>, E>,
+) -> Result<Vec<C>, Error> {
+    let Some(bundle) = setting("AWS_CA_BUNDLE") else { return Ok(Vec::new()) };
+    let bundle = bundle.as_str();
     let read = || match std::fs::metadata(bundle)? {
         file if file.is_file() && file.len() <= MAX_BUNDLE_BYTES => std::fs::read(bundle),
         _ => Err(io::ErrorKind::InvalidInput.into()),
     };
     let pem = if bundle.contains("-----BEGIN") { Ok(bundle.into()) } else { read() };
-    let certificates = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
+    let certificates = pem.ok().and_then(|pem| parse(&pem).ok());
     certificates.filter(|certificates| !certificates.is_empty()).ok_or(Error::Authorities)
 }

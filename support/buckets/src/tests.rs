@@ -1,7 +1,7 @@
 //! The client against a server that does what real ones do.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,8 +9,9 @@ use object_store::ClientOptions;
 use object_store::client::{HttpConnector as _, HttpErrorKind, HttpRequest};
 use parking_lot::Mutex;
 
+use crate::guard::Guard;
 use crate::transport::{Bucket, Connector};
-use crate::{Error, Location};
+use crate::{Author, Error, Identity, IdentityError, Location, NamespaceRules, Reach};
 
 struct Server {
     url: String,
@@ -127,6 +128,7 @@ async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let bucket = Bucket {
         credentials: None,
+        guard: None,
         configured_region: String::new(),
         actual_region: OnceLock::new(),
         skipped_keys: Mutex::default(),
@@ -169,4 +171,99 @@ fn a_bundle_without_certificates_is_refused() {
             "{bundle}"
         );
     }
+}
+
+#[derive(Debug)]
+struct Rules(Reach);
+
+impl NamespaceRules for Rules {
+    fn reach(&self, _: &str, _: IpAddr, _: Author) -> Reach {
+        self.0
+    }
+
+    fn is_reserved(&self, name: &str) -> bool {
+        name == "state.backup"
+    }
+}
+
+/// Returns the identity of a container whose token file has this text, and its provider.
+fn container_identity(token: &str) -> (Identity, Server, tempfile::NamedTempFile) {
+    let provider = Server::start(|_| {
+        let body = r#"{"AccessKeyId": "id", "SecretAccessKey": "secret", "Token": "session",
+            "Expiration": "2999-01-01T00:00:00Z"}"#;
+        response("200 OK", body.len(), body)
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, token).unwrap();
+    let variable = |name: &str| match name {
+        "MUSTER_BUCKET_IDENTITY" => Some("container".to_owned()),
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI" => Some(provider.url.clone()),
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE" => Some(file.path().display().to_string()),
+        _ => None,
+    };
+    (Identity::from_variables(&variable).unwrap().unwrap(), provider, file)
+}
+
+/// Looks an object up as a daemon does for a namespace with an identity.
+async fn look_up(server: &Server, uri: &str, reach: Reach, author: Author) -> Result<bool, Error> {
+    let (identity, _provider, _file) = container_identity("proof");
+    let setting = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| server.url.clone());
+    let guard = Guard::new(Arc::new(Rules(reach)), author);
+    Location::open(uri, &setting, Some(identity), Some(guard))?.exists().await
+}
+
+#[tokio::test]
+async fn a_namespace_reaches_a_private_address_only_if_it_is_an_s3_server() {
+    let other = Server::start(|_| response("200 OK", 6, "secret"));
+    assert!(look_up(&other, "s3://admin/status", Reach::OnlyStorage, Author::Other).await.is_err());
+    let requests = std::mem::take(&mut *other.requests.lock());
+    assert!(requests.len() == 1 && requests[0].starts_with("get / "), "{requests:?}");
+
+    assert!(look_up(&other, "s3://admin/status", Reach::Forbidden, Author::Owner).await.is_err());
+    assert_eq!(other.requests.lock().len(), 0);
+
+    let storage = Server::start(|head| {
+        let denied = "<?xml version=\"1.0\"?>\n<Error>\n<Code>AccessDenied</Code></Error>";
+        if head.starts_with("get / ") {
+            return response("403 Forbidden", denied.len(), denied);
+        }
+        response("200 OK", 0, "")
+    });
+    assert!(look_up(&storage, "s3://team/a", Reach::OnlyStorage, Author::Other).await.unwrap());
+}
+
+#[tokio::test]
+async fn the_server_of_a_namespace_cannot_redirect_the_daemon() {
+    let other = Server::start(|_| response("200 OK", 0, ""));
+    let redirect = format!("307 Temporary Redirect\r\nLocation: {}/status", other.url);
+    let server = Server::start(move |_| response(&redirect, 0, ""));
+    assert!(look_up(&server, "s3://team/a", Reach::Allowed, Author::Other).await.is_err());
+    assert_eq!(other.requests.lock().len(), 0);
+}
+
+#[tokio::test]
+async fn the_identity_signs_only_for_the_owners_servers_and_never_for_backups() {
+    for (uri, author, is_signed) in [
+        ("s3://team/a", Author::Owner, true),
+        ("s3://team/a", Author::Other, false),
+        ("s3://backups/state.backup", Author::Owner, false),
+    ] {
+        let server = Server::start(|_| response("200 OK", 0, ""));
+        assert!(look_up(&server, uri, Reach::Allowed, author).await.unwrap());
+        let request = server.requests.lock().remove(0);
+        for header in ["authorization:", "x-amz-security-token:"] {
+            assert_eq!(request.contains(header), is_signed, "{request}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_file_may_end_in_a_newline_and_is_read_again() {
+    let (identity, provider, file) = container_identity("first\nsecond\n");
+    assert!(matches!(identity.lend().await, Err(IdentityError::Unavailable(_))));
+    assert_eq!(provider.requests.lock().len(), 0);
+
+    std::fs::write(&file, "proof\r\n").unwrap();
+    assert!(identity.lend().await.unwrap().contains("AWS_SESSION_TOKEN=session"));
+    assert!(provider.requests.lock()[0].lines().any(|line| line == "authorization: proof"));
 }

@@ -14,6 +14,7 @@ use object_store::path::Path as Key;
 use object_store::{ClientOptions, HeaderValue, ObjectMeta};
 use parking_lot::Mutex;
 
+use crate::guard::Guard;
 use crate::{IDENTITY_VARIABLE, REQUEST_TIMEOUT};
 
 /// An upload times out below this rate. The kernel detects a connection that has gone silent.
@@ -31,6 +32,8 @@ const TOKEN_ERRORS: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRe
 pub(crate) struct Bucket {
     /// `None` for anonymous requests.
     pub(crate) credentials: Option<AwsCredentialProvider>,
+    /// Sends the requests if a daemon makes them for a namespace.
+    pub(crate) guard: Option<Guard>,
     pub(crate) configured_region: String,
     /// The region that the server has named, if it is another one.
     pub(crate) actual_region: OnceLock<String>,
@@ -103,6 +106,9 @@ impl Transport {
         if let Some(region) = self.bucket.actual_region.get() {
             self.redirect(&mut request, region).await?;
         }
+        if let Some(guard) = &self.bucket.guard {
+            return guard.send(request).await;
+        }
         let length = request.body().content_length() as u64;
         if length == 0 {
             return self.client.execute(request).await;
@@ -146,7 +152,7 @@ impl Transport {
     }
 }
 
-fn permanent(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+pub(crate) fn permanent(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, error)
 }
 

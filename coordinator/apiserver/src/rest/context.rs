@@ -13,6 +13,7 @@ use super::body;
 use super::feed::Feed;
 use super::route::Target;
 use crate::access::{Caller, Guard};
+use crate::buckets::NamespaceBuckets;
 use crate::write::Writer;
 
 /// The services shared by the handlers of every HTTP API.
@@ -28,6 +29,8 @@ pub struct RestContext {
     pub hub: Arc<Hub>,
     /// Calls agents for the logs, processes and ports of replicas.
     pub calls: Arc<AgentCalls>,
+    /// Opens the buckets that hold artifacts.
+    pub buckets: NamespaceBuckets,
     /// Authenticates callers.
     pub guard: Arc<Guard>,
     /// The identity provider, if single sign-on is configured.

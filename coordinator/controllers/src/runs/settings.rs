@@ -1,7 +1,7 @@
 //! The settings with which a namespace reaches its bucket.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use muster_model::{ObjectKey, Reason};
+use muster_model::{ObjectKey, Reason, UserName};
 use muster_state::State;
 use serde_json::Value;
 
@@ -16,11 +16,7 @@ impl Runs {
         state: &State,
         namespace: &str,
     ) -> Result<impl Fn(&str) -> Option<String> + use<>, Reason> {
-        let key = ObjectKey {
-            resource: "secrets".into(),
-            namespace: namespace.into(),
-            name: Self::STORAGE.into(),
-        };
+        let key = Self::storage_key(namespace);
         state.check_readable(&key)?;
 
         let secret = state.tables().objects.get(&key);
@@ -29,5 +25,18 @@ impl Runs {
         Ok(move |name: &str| {
             String::from_utf8(BASE64_STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
         })
+    }
+
+    /// Returns who last changed the Secret of [`Self::storage_settings`].
+    pub fn storage_author<'s>(state: &'s State, namespace: &str) -> Option<&'s UserName> {
+        state.tables().objects.get(&Self::storage_key(namespace))?.owner.as_ref()
+    }
+
+    fn storage_key(namespace: &str) -> ObjectKey {
+        ObjectKey {
+            resource: "secrets".into(),
+            namespace: namespace.into(),
+            name: Self::STORAGE.into(),
+        }
     }
 }

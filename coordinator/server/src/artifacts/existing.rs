@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_buckets::Location;
+use muster_apiserver::NamespaceBuckets;
 use muster_controllers::Runs;
 use muster_pipelines::{StepFolder, in_bucket};
 use muster_proto::v1::{answer, question};
@@ -25,6 +25,7 @@ static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(16);
 /// Returns whether every URI exists, on some node or in its bucket.
 pub(crate) async fn all_exist(
     agents: &Arc<AgentCalls>,
+    buckets: &NamespaceBuckets,
     state: &State,
     namespace: &str,
     uris: &BTreeSet<String>,
@@ -32,10 +33,7 @@ pub(crate) async fn all_exist(
     let _permit = LOOKUP_PERMITS.acquire().await;
     for uri in uris {
         let exists = if in_bucket(uri) {
-            let Ok(settings) = Runs::storage_settings(state, namespace) else { return false };
-            let Ok(location) = Location::for_namespace(uri, namespace, settings) else {
-                return false;
-            };
+            let Ok(location) = buckets.open(state, namespace, uri) else { return false };
             matches!(timeout(BUCKET_LOOKUP_TIMEOUT, location.exists()).await, Ok(Ok(true)))
         } else {
             is_on_nodes(agents, state, namespace, uri).await

@@ -58,6 +58,16 @@ impl fmt::Display for BackupName {
     }
 }
 
+/// Returns the name of the folder with the model versions of a cluster's backups.
+pub(super) fn models_folder(cluster: &str) -> String {
+    format!("{cluster}-models")
+}
+
+/// Whether a file or folder is named like a scheduled backup, or like this cluster's copied models.
+pub(crate) fn is_backup_name(cluster: &str, name: &str) -> bool {
+    BackupName::parse(name).is_some() || name == models_folder(cluster)
+}
+
 /// Why a URL does not lead to a bucket. The message omits the URL, which may contain a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {

@@ -19,7 +19,7 @@ use thiserror::Error as ThisError;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::encryption::{BackupKey, decrypt, encrypt_chunks};
-use super::storage::{BackupName, Storage};
+use super::storage::{BackupName, Storage, models_folder};
 
 const LIST_EXTENSION: &str = ".versions";
 const CONCURRENT_PARTS: usize = 4;
@@ -57,7 +57,7 @@ pub(super) struct Versions {
 
 impl Versions {
     fn root(&self) -> String {
-        format!("{}-models", self.cluster)
+        models_folder(&self.cluster)
     }
 
     fn name(&self, digest: Digest) -> String {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use muster_apiserver::audit::AuditLog;
 use muster_apiserver::{
-    Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Uploads, Writer,
+    Activity, AuthCache, Feed, Guard, NamespaceBuckets, PendingReasons, RestContext, Uploads,
+    Writer,
 };
 use muster_controllers::{Experiments, Notebooks, Recurring, Runs};
 use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
@@ -24,7 +25,7 @@ use tracing::info;
 
 use super::listeners::Apis;
 use super::{Coordinator, Error, Started, is_member, member_dir, run_with_driver};
-use crate::artifacts::{Artifacts, former_roots, sweep_claims};
+use crate::artifacts::{Artifacts, BucketRules, former_roots, sweep_claims};
 use crate::backup::Storage;
 use crate::commits::CommitSubscriber;
 use crate::config::{Error as ConfigError, JoinCredential};
@@ -339,8 +340,11 @@ impl Coordinator {
             CONTROLLERS_TASK,
             run_with_driver(controllers::run(
                 driver.clone(),
-                Arc::clone(&calls),
-                tunnels.clone(),
+                controllers::Sources {
+                    agents: Arc::clone(&calls),
+                    tunnels: tunnels.clone(),
+                    buckets: self.buckets(cluster),
+                },
                 Experiments::with_waits(Arc::<PendingReasons>::clone(&pending_reasons)),
                 runs,
                 Recurring::with_roles(Arc::new(member.authorities.clone())),
@@ -446,11 +450,17 @@ impl Coordinator {
             writer: Writer::new(driver.clone(), Arc::clone(hub), cluster.clone(), uploads),
             hub: Arc::clone(hub),
             calls: Arc::clone(&shared.calls),
+            buckets: self.buckets(cluster),
             guard: Arc::new(guard),
             provider: self.start_provider(member, tasks)?,
             dial: dialer.clone(),
             tasks: tasks.clone(),
         })
+    }
+
+    fn buckets(&self, cluster: &str) -> NamespaceBuckets {
+        let allowed_hosts = self.config.gateway.allowed_hosts.clone().into();
+        NamespaceBuckets(Arc::new(BucketRules { allowed_hosts, cluster: cluster.to_owned() }))
     }
 
     /// Creates the client of the identity provider, if one is configured.

@@ -1,0 +1,210 @@
+//! Limits the requests that a daemon makes with the settings of a namespace.
+//!
+//! These settings can name any address, and the daemon's machine may reach more than the namespace's
+//! users may. Each request is judged by the URL that is really sent.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::HeaderMap;
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse};
+use percent_encoding::percent_decode_str;
+use reqwest::{Certificate, Url};
+use tokio::sync::Mutex;
+
+use crate::transport::permanent;
+use crate::{IDENTITY_VARIABLE, REQUEST_TIMEOUT, settings};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The variables with which the owner of this process names its servers.
+const ENDPOINT_VARIABLES: [&str; 3] =
+    ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS"];
+/// The documents with which S3 servers answer a request for `/`.
+const S3_DOCUMENTS: [&str; 3] = ["<Error><Code>", "<ListAllMyBucketsResult", "<ListBucketResult"];
+
+/// Whether a namespace may have the daemon connect to an address. Later variants are stricter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    Allowed,
+    /// Only if an S3 server listens there.
+    OnlyStorage,
+    Forbidden,
+}
+
+/// The daemon's rules for the buckets of namespaces.
+pub trait NamespaceRules: Debug + Send + Sync {
+    /// Judges an address that `host` resolves to.
+    fn reach(&self, host: &str, address: IpAddr, author: Author) -> Reach;
+
+    /// Whether a file or folder with this name holds the daemon's own data, for which the machine's
+    /// identity does not sign on behalf of a namespace.
+    fn is_reserved(&self, name: &str) -> bool;
+}
+
+/// Who last wrote the settings of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Author {
+    /// The daemon's own user, who has access to its networks and its identity anyway.
+    Owner,
+    Other,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "{0} is not a public address, and does not answer as an S3 server; correct \
+         AWS_ENDPOINT_URL, or ask an admin to start the coordinator with --gateway-allow {0}"
+    )]
+    NotStorage(String),
+    #[error("{0} is an address of a cloud's metadata service; correct AWS_ENDPOINT_URL")]
+    Forbidden(String),
+    #[error(
+        "access is denied, and the machine's identity ({IDENTITY_VARIABLE}) does not sign for \
+         backups or for {0}, unless its owner has named that server; add access keys"
+    )]
+    Unsigned(String),
+}
+
+/// The HTTP client for the bucket of a namespace.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    rules: Arc<dyn NamespaceRules>,
+    author: Author,
+    /// Whether the machine's identity signs the requests.
+    pub(crate) uses_identity: bool,
+    pub(crate) headers: HeaderMap,
+    pub(crate) authorities: Vec<Certificate>,
+    pub(crate) accepts_any_certificate: bool,
+    /// The client of each origin that has been checked.
+    clients: Mutex<BTreeMap<String, HttpClient>>,
+}
+
+impl Guard {
+    pub(crate) fn new(rules: Arc<dyn NamespaceRules>, author: Author) -> Self {
+        Self {
+            rules,
+            author,
+            uses_identity: false,
+            headers: HeaderMap::new(),
+            authorities: Vec::new(),
+            accepts_any_certificate: false,
+            clients: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let url = Url::parse(&request.uri().to_string()).map_err(permanent)?;
+        let client = self.client_for(&url).await?;
+        if !self.uses_identity || self.may_sign(&url) {
+            return client.execute(request).await;
+        }
+
+        // A public bucket needs no signature.
+        request.headers_mut().remove("authorization");
+        request.headers_mut().remove("x-amz-security-token");
+        let response = client.execute(request).await?;
+        if matches!(response.status().as_u16(), 401 | 403) {
+            return Err(permanent(Refusal::Unsigned(host_of(&url).to_owned())));
+        }
+        Ok(response)
+    }
+
+    fn may_sign(&self, url: &Url) -> bool {
+        let path = percent_decode_str(url.path()).decode_utf8_lossy();
+        if path.split('/').any(|name| self.rules.is_reserved(name)) {
+            return false;
+        }
+        let is_named_by = |variable: &&str| {
+            let named = settings::trimmed(std::env::var(variable).ok());
+            named
+                .is_some_and(|named| Url::parse(&named).is_ok_and(|it| it.origin() == url.origin()))
+        };
+        self.author == Author::Owner
+            || is_amazon_s3(url)
+            || ENDPOINT_VARIABLES.iter().any(is_named_by)
+    }
+
+    async fn client_for(&self, url: &Url) -> Result<HttpClient, HttpError> {
+        let origin = url.origin().ascii_serialization();
+        let mut clients = self.clients.lock().await;
+        if let Some(client) = clients.get(&origin) {
+            return Ok(client.clone());
+        }
+
+        let host = host_of(url);
+        // Behind a proxy, a name need not resolve here. Without addresses, only the proxy is used.
+        let found = tokio::net::lookup_host((host, 0)).await;
+        let addresses: Vec<SocketAddr> = found.into_iter().flatten().collect();
+        let client = self.connect(host, &addresses).map_err(permanent)?;
+
+        let reaches = addresses.iter().map(|it| self.rules.reach(host, it.ip(), self.author));
+        match reaches.max() {
+            None | Some(Reach::Allowed) => {}
+            Some(Reach::OnlyStorage)
+                if is_storage(&client, &origin).await.map_err(permanent)? => {}
+            Some(Reach::OnlyStorage) => return Err(permanent(Refusal::NotStorage(host.into()))),
+            Some(Reach::Forbidden) => return Err(permanent(Refusal::Forbidden(host.into()))),
+        }
+        Ok(clients.entry(origin).or_insert(HttpClient::new(client)).clone())
+    }
+
+    /// Builds a client that dials only the checked addresses, and follows no redirect.
+    fn connect(&self, host: &str, addresses: &[SocketAddr]) -> reqwest::Result<reqwest::Client> {
+        reqwest::Client::builder()
+            .resolve_to_addrs(host, addresses)
+            .redirect(reqwest::redirect::Policy::none())
+            .default_headers(self.headers.clone())
+            .tls_certs_merge(self.authorities.clone())
+            .tls_danger_accept_invalid_certs(self.accepts_any_certificate)
+            .connect_timeout(PROBE_TIMEOUT)
+            .read_timeout(REQUEST_TIMEOUT)
+            .http1_only()
+            .build()
+    }
+}
+
+fn host_of(url: &Url) -> &str {
+    url.host_str().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+/// Other hosts below Amazon's domains, such as load balancers, belong to its customers.
+fn is_amazon_s3(url: &Url) -> bool {
+    let host = host_of(url);
+    let name = host.strip_suffix(".cn").unwrap_or(host).strip_suffix(".amazonaws.com");
+    let is_service = |label| matches!(label, "s3" | "s3-fips" | "s3-accelerate");
+    url.scheme() == "https" && name.is_some_and(|name| name.split('.').any(is_service))
+}
+
+/// Asks for the root of a server, so that the namespace chooses no path before the server is known.
+async fn is_storage(client: &reqwest::Client, origin: &str) -> reqwest::Result<bool> {
+    let mut response = client.get(origin).timeout(PROBE_TIMEOUT).send().await?;
+    if response.headers().contains_key("x-amz-request-id") {
+        return Ok(true);
+    }
+    let start = response.chunk().await?.unwrap_or_default();
+    let start: String = String::from_utf8_lossy(&start).split_whitespace().collect();
+    Ok(S3_DOCUMENTS.iter().any(|document| start.contains(document)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_hosts_of_s3_itself_are_amazons() {
+        for (url, expected) in [
+            ("https://s3.eu-west-1.amazonaws.com/bucket", true),
+            ("https://bucket.s3.cn-north-1.amazonaws.com.cn/", true),
+            ("https://bucket.vpce-1a2b.s3.us-east-1.vpce.amazonaws.com/", true),
+            ("http://s3.eu-west-1.amazonaws.com/", false),
+            ("https://s3-1234.us-east-1.elb.amazonaws.com/", false),
+            ("https://s3.amazonaws.com.example.org/", false),
+            ("https://s3.x@example.org/.amazonaws.com", false),
+        ] {
+            assert_eq!(is_amazon_s3(&Url::parse(url).unwrap()), expected, "{url}");
+        }
+    }
+}
