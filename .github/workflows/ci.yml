@@ -15,8 +15,20 @@ concurrency:
 
 jobs:
   verify:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # Together, these are the parts of `cargo xtask verify`. A test in xtask checks that.
+        include:
+          - name: lint
+            parts: lint formatting generated-code python javascript manual licenses
+          - name: clippy
+            parts: clippy
+          - name: tests
+            parts: build tests
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 90
     # The tests need root and Debian's packages. They create namespaces and containers, whose
     # overlays cannot be on the overlay of this container.
     container:
@@ -40,7 +52,11 @@ jobs:
       - name: Let root use the checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.name }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: .ci/run ${{ matrix.parts }}
 
   oldest-rust:
     runs-on: ubuntu-24.04
@@ -53,4 +69,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo check --locked --workspace --all-targets

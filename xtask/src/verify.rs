@@ -273,4 +273,13 @@ mod tests {
         assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
         assert_eq!(names(&["seed", "lint", "--al"]).unwrap_err().len(), 2);
     }
+
+    #[test]
+    fn the_jobs_of_the_workflow_cover_every_default_part() {
+        let workflow = std::fs::read_to_string(crate::root().join(".github/workflows/ci.yml"));
+        let workflow = workflow.unwrap();
+        let jobs = workflow.lines().filter_map(|line| line.trim().strip_prefix("parts: "));
+        let parts: Vec<&str> = jobs.flat_map(str::split_whitespace).collect();
+        assert_eq!(parts, names(&[]).unwrap());
+    }
 }
