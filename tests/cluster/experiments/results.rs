@@ -165,3 +165,27 @@ fn the_examples_train_real_models() {
     assert!(values("collected", "accuracy").iter().all(|accuracy| *accuracy > 0.9));
     contains(&instance.muster(&["logs", best(&collected)]).ok().stdout, "400 predictions");
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn rank_0_decides_a_search_with_several_processes_on_one_node() {
+    let instance = Instance::up();
+    let project = tempfile::tempdir().unwrap();
+    // Rank 1 prints last, and alone reports `tokens`.
+    let script = "if [ $RANK = 0 ]; then echo loss=0.$1; touch done-$1; exit; fi
+        until [ -e done-$1 ]; do sleep 0.05; done; echo loss=0.$((10 - $1)) tokens=$1";
+    std::fs::write(project.path().join("train.sh"), script).unwrap();
+
+    for (name, goal, best) in [("loss", "--minimize", "0.1"), ("tokens", "--maximize", "3")] {
+        let words = format!(
+            "run --name {name} --no-install --nproc-per-node 2 --gpus 0 --search x=1,3 \
+             {goal} {name} -- sh train.sh {{x}}"
+        );
+        let mut run = instance.command(&words.split(' ').collect::<Vec<_>>());
+        Outcome::of(run.current_dir(&project).output().unwrap()).ok();
+
+        let get = ["get", &format!("experiment/{name}"), "-o", "json"];
+        let status = instance.muster(&get).ok().json()["status"].take();
+        assert_eq!(status["currentOptimalTrial"]["observation"]["metrics"][0]["latest"], best);
+    }
+}

@@ -6,6 +6,7 @@ mod json;
 mod last_lines;
 mod text;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Timestamp};
@@ -19,7 +20,7 @@ pub(crate) use text::{InvalidFilter, without_colours};
 /// How much of a line is kept to explain a missing result.
 const MAX_TELLING_BYTES: usize = 200;
 
-/// Where a value was found. The values of a metric all come from the best origin that has any.
+/// Where a value was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     /// A name that only ends in the metric's, such as `val/loss` for `loss`.
@@ -30,12 +31,27 @@ enum Origin {
     Exact,
 }
 
+/// The values of a metric all come from the greatest reporter that has any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Reporter {
+    /// A rank that only prints a similar name must not hide one that reports the metric.
+    has_whole_name: bool,
+    local_rank: Reverse<u32>,
+    origin: Origin,
+}
+
+impl Reporter {
+    fn new(origin: Origin, local_rank: u32) -> Self {
+        Self { has_whole_name: origin != Origin::Suffix, local_rank: Reverse(local_rank), origin }
+    }
+}
+
 /// The metrics collected so far.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     /// The wanted names, in the order of the specification.
     names: Vec<String>,
-    by_name: BTreeMap<String, (Origin, Metric)>,
+    by_name: BTreeMap<String, (Reporter, Metric)>,
     filters: Filters,
     /// The end of the output of a pipeline step, which is kept instead of being parsed for metrics.
     last_lines: Option<LastLines>,
@@ -71,26 +87,26 @@ impl Metrics {
 
     /// Records a value, if the specification lists the metric.
     pub(crate) fn push(&mut self, name: &str, at: Timestamp, value: &str) {
-        self.record(Origin::Exact, name, at, value);
+        self.record(Reporter::new(Origin::Exact, 0), name, at, value);
     }
 
     /// Records the values of a call of `muster.step`.
     pub(crate) fn step(&mut self, at: Timestamp, values: &BTreeMap<String, String>) {
         for (name, value) in values.iter() {
-            self.record(Origin::Step, name, at, value);
+            self.record(Reporter::new(Origin::Step, 0), name, at, value);
         }
     }
 
-    fn record(&mut self, origin: Origin, name: &str, at: Timestamp, value: &str) {
+    fn record(&mut self, reporter: Reporter, name: &str, at: Timestamp, value: &str) {
         if !self.names.iter().any(|wanted| wanted == name) {
             return;
         }
         match self.by_name.get_mut(name) {
-            Some((known, _)) if *known > origin => return,
-            Some((known, metric)) if *known == origin => metric.push(at, value.to_owned()),
+            Some((known, _)) if *known > reporter => return,
+            Some((known, metric)) if *known == reporter => metric.push(at, value.to_owned()),
             _ => {
                 let metric = Metric::new(name.to_owned(), at, value.to_owned());
-                self.by_name.insert(name.to_owned(), (origin, metric));
+                self.by_name.insert(name.to_owned(), (reporter, metric));
             }
         }
         self.changed = true;
@@ -98,13 +114,18 @@ impl Metrics {
 
     /// Forgets the values that were read from the source.
     pub(crate) fn clear(&mut self) {
-        self.by_name.retain(|_, (origin, _)| *origin == Origin::Step);
+        self.by_name.retain(|_, (reporter, _)| reporter.origin == Origin::Step);
         self.changed = true;
     }
 
     /// Parses a line of text that was read at `at`. A timestamp at the start of the line takes
     /// precedence.
     pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
+        self.line_of_rank(0, at, line);
+    }
+
+    /// Like [`Self::line`], for the output of one of the replica's processes.
+    pub(crate) fn line_of_rank(&mut self, local_rank: u32, at: Timestamp, line: &[u8]) {
         if let Some(last_lines) = &mut self.last_lines {
             return last_lines.push(line);
         }
@@ -119,7 +140,7 @@ impl Metrics {
         }
         let at = text::time_of(line).unwrap_or(at);
         for found in self.filters.find(line, &self.names) {
-            self.record(found.origin, &found.name, at, &found.value);
+            self.record(Reporter::new(found.origin, local_rank), &found.name, at, &found.value);
         }
     }
 

@@ -45,12 +45,15 @@ pub(super) struct Output {
 pub(super) struct Readers {
     pub(super) metrics: bool,
     pub(super) curves: bool,
+    /// Decides whose metrics count if several processes print them.
+    pub(super) local_rank: u32,
 }
 
 #[derive(Debug)]
 struct Source {
     pipe: OwnedFd,
     lines: Lines,
+    local_rank: u32,
     /// A second line splitter, if metrics are parsed from this stream.
     measured: Option<collector::Lines>,
     /// Another one, if curves are recorded from it.
@@ -89,7 +92,8 @@ impl Output {
             let measured = readers.metrics.then(collector::Lines::default);
             let recorded = readers.curves.then(collector::Lines::default);
             let tail = (stream == Stream::Stderr && tags.is_main()).then(Tail::default);
-            self.sources.push(Source { pipe, lines, measured, recorded, tail });
+            let local_rank = readers.local_rank;
+            self.sources.push(Source { pipe, lines, local_rank, measured, recorded, tail });
         }
         Ok(())
     }
@@ -199,7 +203,7 @@ impl Source {
         }
         if let (Some(lines), Some(metrics)) = (&mut self.measured, metrics) {
             let now = wall_clock();
-            lines.push(chunk, |line| metrics.line(now, line));
+            lines.push(chunk, |line| metrics.line_of_rank(self.local_rank, now, line));
         }
         if let (Some(lines), Some(curves)) = (&mut self.recorded, curves) {
             let now = wall_clock();
@@ -210,7 +214,7 @@ impl Source {
     /// Parses metrics from the last line, which may lack a newline.
     fn measure_rest(&mut self, metrics: Option<&mut Metrics>, curves: Option<&mut Recorder>) {
         if let (Some(lines), Some(metrics)) = (&mut self.measured, metrics) {
-            metrics.line(wall_clock(), &lines.finish());
+            metrics.line_of_rank(self.local_rank, wall_clock(), &lines.finish());
         }
         if let (Some(lines), Some(curves)) = (&mut self.recorded, curves) {
             curves.line(wall_clock(), &lines.finish());

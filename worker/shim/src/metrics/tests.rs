@@ -252,3 +252,26 @@ fn a_huge_record_does_not_stop_the_reader() {
     let image = record(1, Value { tensor: Some(image), ..Value::default() });
     assert_eq!(read_whole(&[image, loss_record(2)].concat()), (vec![2], None));
 }
+
+#[test]
+fn the_lowest_rank_that_reports_a_metric_counts() {
+    for (lines, expected) in [
+        (&[(0, "loss=0.1"), (1, "loss=0.9")][..], "0.1"),
+        (&[(1, "loss=0.0"), (0, "loss=0.1")], "0.1"),
+        (&[(0, "accuracy=1"), (1, "loss=0.2"), (2, "loss=0.9")], "0.2"),
+        (&[(1, "loss=0.2"), (0, "batch/loss=0.9")], "0.2"),
+        (&[(0, "val/loss=0.1"), (1, "val/loss=0.9")], "0.1"),
+    ] {
+        let mut metrics = metrics(&["loss", "accuracy"], &[]);
+        for (local_rank, line) in lines {
+            metrics.line_of_rank(*local_rank, NOW, line.as_bytes());
+        }
+        let loss = &metrics.all()[0];
+        assert_eq!((&*loss.latest.value, loss.latest.number), (expected, 1), "{lines:?}");
+    }
+
+    let mut metrics = metrics(&["loss"], &[]);
+    metrics.step(NOW, &[("loss".to_owned(), "0.1".to_owned())].into());
+    metrics.line_of_rank(1, NOW, b"loss=0.9");
+    assert_eq!(&*metrics.all()[0].latest.value, "0.1");
+}

@@ -469,6 +469,7 @@ impl Supervisor {
         let readers = Readers {
             metrics: is_main && self.metrics.as_ref().is_some_and(Collector::reads_output),
             curves: is_main && process.local_rank == 0,
+            local_rank: process.local_rank,
         };
         self.output
             .add(started.stdout, started.stderr, &tags, readers)
