@@ -426,7 +426,11 @@ impl Wal {
             if oldest.highest > self.base.index {
                 break;
             }
-            fs::remove_file(&oldest.path).map_err(Error::io("remove", &oldest.path))?;
+            match fs::remove_file(&oldest.path) {
+                // An earlier attempt has removed it, and then failed to sync the directory.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(Error::io("remove", &oldest.path))?,
+            }
             sync_dir(&self.dir)?;
             self.full.pop_front();
         }

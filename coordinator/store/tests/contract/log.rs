@@ -117,6 +117,25 @@ fn compaction_deletes_whole_segments_below_a_durable_snapshot() {
 }
 
 #[test]
+fn compaction_continues_after_a_removal_that_was_not_synced() {
+    let scratch = Scratch::new();
+    let mut store = scratch.begin();
+    for index in 2..200 {
+        append(&mut store, &entries(index..index + 1, 1));
+    }
+    snapshot(&store, at(199, 1));
+
+    // A failed sync of the directory leaves this: the file is gone, and the log still lists it.
+    let before = scratch.segments();
+    std::fs::remove_file(&before[0]).expect("a segment");
+    store.compact(Index(199)).expect("enough disk space");
+    store.delete_obsolete(Index(199)).expect("the rest can be deleted");
+
+    let old = &before[..before.len() - 1];
+    assert!(old.len() > 1 && old.iter().all(|segment| !segment.exists()));
+}
+
+#[test]
 fn a_log_that_is_compacted_to_its_end_goes_on_after_it() {
     let scratch = Scratch::new();
     let mut store = scratch.begin();
