@@ -120,7 +120,7 @@ impl DataKey {
         Self { kind: DataKind::Claim, namespace: namespace.into(), name: name.into(), place }
     }
 
-    fn outputs(job: &Job, place: Place) -> Self {
+    pub(crate) fn outputs(job: &Job, place: Place) -> Self {
         let namespace = job.key.namespace.to_string();
         Self { kind: DataKind::Outputs, namespace, name: job.uid.0.clone(), place }
     }

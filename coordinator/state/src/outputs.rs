@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use muster_model::data::DataKind;
 use muster_model::{Generation, JobId, JobOrigin, NodeId, Rank, ReplicaId};
 use serde::{Deserialize, Serialize};
 
@@ -58,8 +57,8 @@ impl Job {
         self.gang.roles.iter().any(|role| role.pod.options().folder().is_some())
     }
 
-    /// Whether its nodes keep files for it, which include what it leaves in a private `/tmp`.
-    pub fn has_files_on_nodes(&self) -> bool {
+    /// Whether its nodes keep a private workspace, or what it leaves in a private `/tmp`.
+    fn expects_files_on_nodes(&self) -> bool {
         let mut origins = self.gang.roles.iter().map(|role| role.pod.options().origin());
         let is_program = origins.any(|origin| origin == JobOrigin::CommandLine);
         !self.gang.is_service() && (is_program || self.has_private_workspace())
@@ -69,7 +68,7 @@ impl Job {
 /// Records the nodes of replicas, which are in the order of their ranks. `has_started` is whether
 /// their programs start now, and not only their preparation.
 pub(crate) fn record(draft: &mut Draft<'_>, job: JobId, ids: &[ReplicaId], has_started: bool) {
-    if !draft.supports(Feature::OutputHolders) || !draft.expect_job(job).has_files_on_nodes() {
+    if !draft.supports(Feature::OutputHolders) || !draft.expect_job(job).expects_files_on_nodes() {
         return;
     }
     let known = &draft.expect_status(job).output_holders;
@@ -106,6 +105,14 @@ fn has_earlier_indexes(draft: &Draft<'_>, job: JobId) -> bool {
 }
 
 impl State {
+    /// Whether a job's nodes are known to keep files for it. Whether a manifest has left any in a
+    /// private `/var/tmp` is known only from their inventories.
+    pub fn has_files_on_nodes(&self, job: &Job) -> bool {
+        job.expects_files_on_nodes()
+            || !job.gang.is_service()
+                && self.copies_of(&DataKey::outputs(job, Place::Shared)).next().is_some()
+    }
+
     /// Returns the nodes that may hold the outputs of a job, after any move of its data.
     pub fn holders_of_outputs(&self, id: JobId) -> Option<OutputHolders> {
         let job = self.job(id)?;
@@ -128,13 +135,7 @@ impl State {
             holder.node = self.node_with_files(job, holder.node);
         }
 
-        let key = DataKey {
-            kind: DataKind::Outputs,
-            namespace: job.key.namespace.to_string(),
-            name: job.uid.0.clone(),
-            place: Place::Shared,
-        };
-        for (key, record) in self.copies_of(&key) {
+        for (key, record) in self.copies_of(&DataKey::outputs(job, Place::Shared)) {
             if let Place::Node(node) = key.place
                 && record.phase != DataPhase::Discarded
             {

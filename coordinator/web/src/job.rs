@@ -70,7 +70,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "recordsCurves": records_curves(job),
         "comparable": training::comparable(view, job),
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
-        "seesOutputs": job.has_files_on_nodes() && super::outputs::require_access(view.caller, job).is_ok(),
+        "seesOutputs": view.state.has_files_on_nodes(job)
+            && super::outputs::require_access(view.caller, job).is_ok(),
         "seesLogs": subject.require_logs(view.caller).is_ok(),
     }))
 }

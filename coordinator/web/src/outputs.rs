@@ -33,7 +33,7 @@ async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Re
     let job = subject.job(&state)?;
     require_access(caller, job)?;
 
-    if !job.has_files_on_nodes() {
+    if !state.has_files_on_nodes(job) {
         return Ok(JobNodes {
             nodes: Vec::new(),
             has_copies: false,

@@ -1,8 +1,8 @@
-//! What a program of `muster run` leaves in its private `/tmp`.
+//! What a program of `muster run` leaves in its private `/tmp`, and a manifest in its `/var/tmp`.
 
 use std::fs;
 
-use muster_tests::{Instance, Outcome, skip};
+use muster_tests::{Instance, Job, Outcome, skip};
 
 /// Returns the commands with which the end of a run says to copy the files.
 pub(crate) fn advised_commands(outcome: &Outcome) -> Vec<Vec<&str>> {
@@ -65,5 +65,34 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
     muster_tests::until("the files are deleted with their jobs", || {
         let mut folders = fs::read_dir(instance.data().join("agent/folders")).unwrap();
         folders.next().is_none().then_some(())
+    });
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn what_a_manifest_leaves_in_var_tmp_is_an_output() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /var/tmp");
+    }
+    let instance = Instance::up();
+    let script = "cd /var/tmp; mkdir results && echo $RANK >results/model; echo >/tmp/scratch";
+    let file = Job::shell("export", 1, script).write(instance.data());
+    let run = instance.muster(&["run", file.to_str().unwrap()]).ok();
+
+    let to = tempfile::tempdir().unwrap();
+    let copy = |from: &str| instance.muster(&["cp", from, to.path().to_str().unwrap()]).ok();
+    let read = |path: &str| fs::read_to_string(to.path().join(path)).unwrap();
+    let address = "export:private-tmp/master-0-var-tmp";
+    assert!(run.stderr.contains(address), "{run:#?}");
+    copy(address);
+    assert_eq!(read("master-0-var-tmp/results/model"), "0\n");
+
+    copy("job://export");
+    assert_eq!(read("private-tmp/worker-0-var-tmp/results/model"), "1\n");
+    muster_tests::until("the job names its outputs", || {
+        // This makes the node report its data at once.
+        instance.muster(&["disk", "--cluster"]).ok();
+        let job = instance.muster(&["describe", "export", "-o", "json"]).ok().json();
+        (job["outputs"]["files"].as_array()?.len() == 2).then_some(())
     });
 }

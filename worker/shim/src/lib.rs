@@ -60,7 +60,7 @@ pub mod watch;
 pub use curves::points::PointReader;
 pub use failure::Failure;
 pub use image::names_file_in;
-pub use mounts::{has_own_tmp, is_shared as is_shared_file_system, own_tmp};
+pub use mounts::{has_own_tmp, is_shared as is_shared_file_system, own_tmp, own_var_tmp};
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};

@@ -49,7 +49,7 @@ pub(super) use image::overlay;
 use relocation::Relocation;
 pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, names_shared_memory};
-pub use scratch::{has_own_tmp, own_tmp};
+pub use scratch::{has_own_tmp, own_tmp, own_var_tmp};
 use table::MountTable;
 use volumes::Volumes;
 

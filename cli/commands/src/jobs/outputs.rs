@@ -84,9 +84,7 @@ impl Outputs {
     /// Lists everything that the job has written, for a command that copies it. Returns `None` for
     /// a job that ran in the user's folder, and is known to have left nothing in `/tmp`.
     pub(crate) async fn list(&self, job: &api::Ref) -> Option<Listing> {
-        if !self.may_exist {
-            return None;
-        }
+        // `may_exist` lags behind what a manifest leaves in `/var/tmp`, so the nodes decide.
         let message = format!("listing the files of {}", job.name);
         let listing = Spinner::show_during(&message, self.nodes.list()).await;
         let is_empty = listing.files().next().is_none() && listing.gaps.is_empty();

@@ -118,7 +118,7 @@ async fn look_up(
         let replica_node = node.map(|node| node.name.to_string());
         Ok(Found {
             uid: job.uid.clone(),
-            has_outputs: job.has_files_on_nodes(),
+            has_outputs: state.has_files_on_nodes(job),
             nodes,
             replica_node,
         })

@@ -32,6 +32,7 @@ const WORKSPACE_DIR: &str = "/workspace";
 pub(super) const SCRATCH_DIR: &str = "own";
 /// The folder in [`SCRATCH_DIR`] that is mounted at `/tmp`.
 const OWN_TMP_DIR: &str = "tmp";
+const OWN_VAR_TMP_DIR: &str = "var-tmp";
 
 /// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
 const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
@@ -92,7 +93,7 @@ impl Scratch {
             table.bind(log_path, &Bind { source, own: true, read_only: false })?;
         }
 
-        for (directory, name) in [(TMP_DIR, OWN_TMP_DIR), (VAR_TMP_DIR, "var-tmp")] {
+        for (directory, name) in [(TMP_DIR, OWN_TMP_DIR), (VAR_TMP_DIR, OWN_VAR_TMP_DIR)] {
             if self.private.contains(&directory) {
                 self.cover(directory, &folder.join(name), &mut table)?;
             }
@@ -185,6 +186,12 @@ pub fn own_tmp(launch: &Launch) -> PathBuf {
     }
     let overlays = if launch.isolation.is_some() { OVERLAYS_DIR } else { MOUNTS_DIR };
     [overlays, &main.to_string(), super::image::UPPER_DIR, "tmp"].iter().collect()
+}
+
+/// Returns where the files are that processes write to a private `/var/tmp`, relative to the
+/// replica's directory.
+pub fn own_var_tmp() -> PathBuf {
+    [MOUNTS_DIR, SCRATCH_DIR, OWN_VAR_TMP_DIR].iter().collect()
 }
 
 /// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.

@@ -1,4 +1,5 @@
-//! Keeps what a program of `muster run` leaves in its private `/tmp`, with the job's other files.
+//! Keeps what a program of `muster run` leaves in its private `/tmp`, or a manifest in its private
+//! `/var/tmp`, with the job's other files.
 //!
 //! The job's account controls the source, so it is read through descriptors and no link is
 //! followed. The agent creates every directory of the target itself, and adds files as hard links,
@@ -11,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_model::JobOrigin;
-use muster_outputs::Class;
+use muster_outputs::{Class, TMP_FOLDER};
 use muster_shim::record::Launch;
 use rustix::fs::{Mode, OFlags, open};
 use tracing::warn;
@@ -52,24 +53,58 @@ const GENERATED_MODULE: &str = "_remote_module_non_scriptable.py";
 const MAX_DEPTH: usize = 100;
 
 /// Moves the files out of the directory of a replica that has ended. Returns a notice if some are
-/// lost.
+/// lost, or are not where the program has put them.
 pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Option<String> {
     let spec = &launch.spec;
     // A job without logs has been deleted, and nothing would remove its files again.
-    if spec.role.pod.options().origin() != JobOrigin::CommandLine
-        || !data.logs_of(&spec.job_uid).exists()
-    {
+    if !data.logs_of(&spec.job_uid).exists() {
         return None;
     }
 
-    let replica = data.replica(&directory::name(spec));
-    let source = muster_shim::own_tmp(launch);
-    let mut target = Target::new(data.kept_tmp_of(&spec.job_uid), &spec.short_name);
-    let moving = tokio::task::spawn_blocking(move || target.take(&replica, &source));
-    let error = moving.await.map_err(io::Error::other).flatten().err()?;
+    let name = &spec.short_name;
+    match spec.role.pod.options().origin() {
+        JobOrigin::CommandLine => {
+            let error = take(data, launch, muster_shim::own_tmp(launch), name).await.err()?;
+            Some(format!("not all files in the private /tmp of {name} are kept: {error}"))
+        }
+        // Services have no outputs, and isolated jobs have never had the machine's `/var/tmp`.
+        JobOrigin::Manifest if spec.role.pod.service.is_some() || launch.isolation.is_some() => {
+            None
+        }
+        JobOrigin::Manifest => {
+            let folder = format!("{name}-var-tmp");
+            match take(data, launch, muster_shim::own_var_tmp(), &folder).await {
+                Ok(has_files) => has_files.then(|| {
+                    format!(
+                        "{name} has left files in its private /var/tmp. They are kept until the \
+                         job is deleted; `muster cp {}:{TMP_FOLDER}/{folder} .` copies them",
+                        spec.job.name
+                    )
+                }),
+                Err(error) => Some(format!(
+                    "not all files in the private /var/tmp of {name} are kept: {error}"
+                )),
+            }
+        }
+    }
+}
 
-    warn!(replica = %spec.name, %error, "files in the /tmp of a replica are not kept");
-    Some(format!("not all files in the private /tmp of {} are kept: {error}", spec.short_name))
+/// Moves the files from `source` in the replica's directory to `folder` among the job's kept files.
+/// Returns whether there were any.
+async fn take(
+    data: &DataDirectory,
+    launch: &Launch,
+    source: PathBuf,
+    folder: &str,
+) -> io::Result<bool> {
+    let spec = &launch.spec;
+    let replica = data.replica(&directory::name(spec));
+    let mut target = Target::new(data.kept_tmp_of(&spec.job_uid), folder);
+    let moving = tokio::task::spawn_blocking(move || {
+        target.take(&replica, &source).map(|()| target.current.is_some())
+    });
+    let moved = moving.await.map_err(io::Error::other).flatten();
+    moved.inspect_err(|error| warn!(replica = %spec.name, %error, "temporary files are not kept"))
 }
 
 /// The kept files of one replica, over all its generations.
@@ -90,7 +125,7 @@ impl Target {
     fn take(&mut self, parent: &Path, source: &Path) -> io::Result<()> {
         let step = |directory: OwnedFd, name| open_directory(&path_of(&directory).join(name));
         match source.iter().try_fold(open_directory(parent)?, step) {
-            // The replica had the machine's `/tmp`.
+            // The replica had the machine's directory.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             opened => self.take_directory(&opened?, Path::new("")),
         }
