@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use http::HeaderValue;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext, require_own_account};
@@ -16,6 +17,8 @@ use super::subject::{Result, Subject, not_found};
 
 /// The page shows this many files, and only the totals of a longer listing.
 const MAX_FILES_SHOWN: usize = 100;
+/// The response header of a download that has submitted files. Its value is in UTF-8.
+const WARNING_HEADER: &str = "muster-warning";
 /// Limits the listings that are in memory at the same time.
 pub(super) static LISTINGS: Semaphore = Semaphore::const_new(2);
 
@@ -88,7 +91,13 @@ pub(super) async fn open(
         None => nodes.list().await,
     };
     let name = path.and_then(Path::file_name).unwrap_or("outputs".as_ref());
-    respond(listing, Path::new(name))
+    let warning = listing.submitted_warning();
+    let mut response = respond(listing, Path::new(name))?;
+    // The warning quotes its path, so it has no control characters that a header would refuse.
+    if let Some(Ok(warning)) = warning.map(HeaderValue::try_from) {
+        response.headers_mut().insert(WARNING_HEADER, warning);
+    }
+    Ok(response)
 }
 
 /// Serves the one file of a listing, or else an archive with a directory of this name.

@@ -26,6 +26,15 @@ export const isArchive = (answer) => answer.headers.get('content-type') === 'app
 export const sizeOf = (answer) => Number(answer.headers.get('content-length'));
 
 /**
+ * Browsers return each byte of a header as one character.
+ * @param {Response} answer
+ */
+function warningOf(answer) {
+  const header = answer.headers.get('muster-warning') ?? '';
+  return new TextDecoder().decode(Uint8Array.from(header, (byte) => byte.charCodeAt(0)));
+}
+
+/**
  * @param {string} key
  * @param {Download} download
  */
@@ -48,6 +57,8 @@ async function save(key, download) {
     const content = await new Response(answer.body?.pipeThrough(counter)).blob();
     saveBlob(content, download.fileName(answer));
     download.onSaved?.();
+    const message = warningOf(answer);
+    if (message) showError(`"${download.title}" has files that are not outputs`, { message });
   } catch (error) {
     const isRefusal = error instanceof Error && 'status' in error;
     const broken = new Error('The download was interrupted. Is its storage reachable?');

@@ -114,10 +114,14 @@ fn later_jobs_and_versions_get_the_outputs_of_all_nodes() {
     run(&cluster, "run --name typo --volume job://prep/out:/in --image python -- ls /in/part-1");
 
     let mounts = "--volume job://prep:/all --volume job://prep/read.sh:/in";
-    run(&cluster, &format!("run --name stale {mounts} --image python -- true"));
-    let events = run(&cluster, "describe stale").stdout;
-    assert!(events.contains("\"read.sh\" came from the submitted folder"), "{events}");
-    assert!(!events.contains("more came from"), "{events}");
+    // The second job finds both mounts in the cache of its node.
+    for name in ["stale", "cached"] {
+        let node = "--node-selector kubernetes.io/hostname=node-1";
+        run(&cluster, &format!("run --name {name} {node} {mounts} --image python -- true"));
+        let events = run(&cluster, &format!("describe {name}")).stdout;
+        assert!(events.contains("prep/read.sh: \"read.sh\" came from"), "{events}");
+        assert!(events.contains("job://prep: \"./prep.sh\" and 1 more came from"), "{events}");
+    }
 
     run(&cluster, "model add parts prep:out");
     run(&cluster, "cp parts@1 ../version");

@@ -3,6 +3,7 @@
 //! ```text
 //! entries/KEY/files/       a model; the modification time of `users` is its last use
 //! entries/KEY/content      its digest and size
+//! entries/KEY/warnings     what each replica that uses it is told, if anything
 //! entries/KEY/users/NAME   a link to the directory of a replica that uses it
 //! staging/KEY/             a model that is being fetched, locked by the fetching thread
 //! partial/KEY/             the files of a download that has failed, and may be continued
@@ -22,12 +23,14 @@ use std::time::{Duration, SystemTime};
 
 use muster_blobs::Digest;
 use muster_disk::{
-    Cache, Durability, Entry, LockedFile, Trash, sync_file_system, usage, write_atomic_private,
+    Cache, Durability, Entry, LockedFile, Trash, parse_optional, sync_file_system, usage,
+    write_atomic_private,
 };
 
 use crate::content::Content;
 
 const CONTENT_FILE: &str = "content";
+const WARNINGS_FILE: &str = "warnings";
 pub(crate) const FILES_DIR: &str = "files";
 pub(crate) const USERS_DIR: &str = "users";
 /// A revision that has not started a replica for this long asks its source again.
@@ -52,6 +55,12 @@ pub struct CacheLock {
 impl CacheLock {
     pub fn files(&self) -> &Path {
         &self.files
+    }
+
+    /// Returns what was recorded with [`Staging::record_warnings`].
+    pub(crate) fn warnings(&self) -> io::Result<Vec<String>> {
+        let path = self.files.with_file_name(WARNINGS_FILE);
+        Ok(parse_optional(&path, |bytes| serde_json::from_slice(bytes))?.unwrap_or_default())
     }
 }
 
@@ -246,6 +255,14 @@ impl Staging {
         let files = self.entry().join(FILES_DIR);
         fs::create_dir_all(&files)?;
         Ok(files)
+    }
+
+    /// Keeps warnings about the files with them, because later replicas do not fetch them.
+    pub(crate) fn record_warnings(&self, warnings: &[String]) -> io::Result<()> {
+        if warnings.is_empty() {
+            return Ok(());
+        }
+        write(&self.entry().join(WARNINGS_FILE), &serde_json::to_string(warnings)?)
     }
 }
 

@@ -121,6 +121,9 @@ impl Provider<'_> {
             self.pins.push(pin);
         }
 
+        for warning in entry.lease.warnings().map_err(|error| unusable(error.into()))? {
+            self.provided.notices.push(format!("{uri}: {warning}"));
+        }
         self.hold(entry.lease).map_err(|error| unusable(error.into()))
     }
 

@@ -115,7 +115,7 @@ impl Provider<'_> {
                 }
 
                 found.map_err(|error| failed(error.into()))?;
-                Ok(provider.copy(model, &path, rights, key).map_err(failed)?.into())
+                Ok(provider.copy(model, &path, rights, key, &[]).map_err(failed)?.into())
             });
         }
 
@@ -137,9 +137,7 @@ impl Provider<'_> {
         let folder = staging.empty_folder()?;
 
         (self.node.progress)(format!("fetching {}", model.uri));
-        for warning in (self.node.gather)(source, path, &folder)? {
-            self.provided.notices.push(format!("{}: {warning}", model.uri));
-        }
+        let warnings = (self.node.gather)(source, path, &folder)?;
         if self.node.isolates_users {
             ownership::publish(&folder)?;
         }
@@ -147,8 +145,9 @@ impl Provider<'_> {
         if let Some(name) = archive {
             let file = Some(folder.join(name)).filter(|file| file.is_file());
             let rights = self.rights_with(Some(folder.clone()));
-            return self.copy(model, &file.unwrap_or(folder), rights, key);
+            return self.copy(model, &file.unwrap_or(folder), rights, key, &warnings);
         }
+        staging.record_warnings(&warnings)?;
         self.provided.has_grown = true;
         Ok(self.node.store.commit(&staging, key)?)
     }
@@ -159,12 +158,14 @@ impl Provider<'_> {
         path: &Path,
         rights: Option<Confinement>,
         key: Digest,
+        warnings: &[String],
     ) -> Result<CacheLock, TaskError> {
         let staging = self.node.store.stage(key)?;
         let activity = format!("copying the model {}", model.uri);
         self.write(staging.empty_folder()?, rights, activity, |child, to| {
             child.run::<()>(&Task::Copy { path: path.to_owned(), to })
         })?;
+        staging.record_warnings(warnings)?;
         self.provided.has_grown = true;
         Ok(self.node.store.commit(&staging, key)?)
     }

@@ -100,10 +100,7 @@ pub(super) async fn download(
         _ => folder.to_owned(),
     };
     let mut warnings = listing.warnings();
-    // A whole working directory always includes the submitted code.
-    if inside != Path::new(".") {
-        warnings.extend(listing.submitted_warning());
-    }
+    warnings.extend(listing.submitted_warning());
 
     let counted = Mutex::new((0, Instant::now()));
     let on_bytes = Arc::new(move |bytes| {
