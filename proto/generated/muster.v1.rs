@@ -1670,6 +1670,9 @@ pub struct OutputsEntry {
     /// The modification time in nanoseconds of a file that the job is known to have written, or 0.
     #[prost(int64, tag = "10")]
     pub modified: i64,
+    /// The nodes whose copies lacked it when a move joined them. Agents before 0.6 record none.
+    #[prost(string, repeated, tag = "11")]
+    pub absent_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Without any, the path has been deleted.
     #[prost(oneof = "outputs_entry::Kind", tags = "2, 3, 4")]
     pub kind: ::core::option::Option<outputs_entry::Kind>,

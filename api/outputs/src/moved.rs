@@ -76,6 +76,8 @@ impl MainCopy<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use muster_model::{Attempt, Fence, Generation};
 
     use super::*;
@@ -85,7 +87,15 @@ mod tests {
     fn version(kind: Kind, writer: &str, generation: u32) -> Version {
         let fence = Some(Fence { attempt: Attempt(1), generation: Generation(generation) });
         let writer = writer.to_owned();
-        Version { kind, fence, holder: writer.clone(), writer, modified: 0, is_per_node: false }
+        Version {
+            kind,
+            fence,
+            holder: writer.clone(),
+            writer,
+            modified: 0,
+            is_per_node: false,
+            absent_from: BTreeSet::new(),
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides which node's version of each path a gang continues with. No clocks are compared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
@@ -42,6 +42,9 @@ pub struct Version {
     pub modified: i64,
     /// Whether several nodes have written the path in one start. Each may keep its own state there.
     pub is_per_node: bool,
+    /// The nodes whose copies lacked the path when a move joined them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent_from: BTreeSet<String>,
 }
 
 impl Version {
@@ -120,6 +123,7 @@ impl History {
                 holder: self.node.clone(),
                 modified,
                 is_per_node: merged.is_some_and(|merged| merged.is_per_node),
+                absent_from: BTreeSet::new(),
             },
         }
     }

@@ -144,6 +144,12 @@ fn the_outputs_of_a_gang_are_joined_and_rank_0_keeps_its_paths() {
             assert_eq!(cluster.read(&format!("{folder}/log")), format!("{rank}\n"));
             assert_eq!(cluster.read(&format!("{folder}/config")), "same\n");
             assert!(!copied.stderr.contains("may not be this replica's"), "{copied:?}");
+
+            let names = cluster.shell(&format!("cd {folder}; echo part-* written-*")).ok().stdout;
+            let aside = if rank == 0 { "written-*" } else { &format!("written-on-{second}") };
+            assert_eq!(names, format!("part-{rank} {aside}\n"));
+            let foreign = format!("muster cp {name}/worker-{rank}:part-{} ../own", 1 - rank);
+            assert_eq!(cluster.shell(&foreign).code, 3);
         }
 
         let copy = format!("f=$(printf 'caf\\351-1'); muster cp {name}:$f ..; cat ../$f; rm ../$f");

@@ -68,6 +68,8 @@ pub struct Listing {
     /// The files of which several nodes have written a version, each with the node that has
     /// written the listed one.
     writers: Vec<(Location, String)>,
+    /// For each node whose copy a move has joined with another, the entries that it never had.
+    absent: BTreeMap<String, BTreeSet<Location>>,
     /// The path that each node was asked for.
     pub(super) path: Option<PathBuf>,
 }
@@ -271,9 +273,23 @@ impl JobNodes {
             unchecked: Vec::new(),
             removed_nodes,
             writers,
+            absent: absent_entries(&listings),
             path,
         }
     }
+}
+
+/// A start gives all entries to all nodes, so only those of the latest one count.
+fn absent_entries(listings: &[NodeListing]) -> BTreeMap<String, BTreeSet<Location>> {
+    let mut absent: BTreeMap<String, BTreeSet<Location>> = BTreeMap::new();
+    for listing in listings {
+        for held in listing.entries.iter().filter(|held| held.version.fence >= listing.last_start) {
+            for node in &held.version.absent_from {
+                absent.entry(node.clone()).or_default().insert(held.location.clone());
+            }
+        }
+    }
+    absent
 }
 
 impl Answered {
@@ -348,6 +364,30 @@ impl Listing {
             output.location.path.as_os_str().is_empty() && matches!(output.kind, Kind::File { .. })
         };
         self.path.is_some() && self.outputs.iter().all(is_that_file)
+    }
+
+    /// Removes what a move has added to the files of `node`.
+    ///
+    /// # Errors
+    /// If that includes the path that was listed.
+    pub fn retain_files_of(&mut self, node: &str) -> Result<(), Error> {
+        let Some(mut absent) = self.absent.remove(node) else { return Ok(()) };
+        // A running job may have written into such a directory since the move.
+        let kept = self.outputs.iter().filter(|output| !absent.contains(&output.location));
+        for Location { area, path } in kept.map(|it| it.location.clone()).collect::<Vec<_>>() {
+            for parent in path.ancestors() {
+                absent.remove(&Location { area, path: parent.to_owned() });
+            }
+        }
+
+        self.outputs.retain(|output| !absent.contains(&output.location));
+        self.writers.retain(|(location, _)| !absent.contains(location));
+        match &self.path {
+            Some(path) if self.outputs.is_empty() => {
+                Err(Error::NotFound(path.display().to_string()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the paths that several nodes have written, and whose listed version is not from

@@ -78,7 +78,7 @@ pub(super) fn decode_fence(fence: wire::OutputsFence) -> Fence {
 }
 
 pub(super) fn encode_entry(location: &Location, found: Found) -> wire::OutputsEntry {
-    let Version { kind, fence, writer, is_per_node, modified, .. } = found.version;
+    let Version { kind, fence, writer, is_per_node, modified, absent_from, .. } = found.version;
     let kind = match kind {
         Kind::File { size } => Some(WireKind::FileSize(size)),
         Kind::Link(target) => Some(WireKind::Link(target.into_vec())),
@@ -97,6 +97,7 @@ pub(super) fn encode_entry(location: &Location, found: Found) -> wire::OutputsEn
         writer,
         is_per_node,
         modified: if found.is_from_job { modified } else { 0 },
+        absent_from: absent_from.into_iter().collect(),
     }
 }
 
@@ -114,6 +115,7 @@ pub(super) fn decode_entry(entry: wire::OutputsEntry) -> io::Result<Held> {
         holder: String::new(),
         modified: entry.modified,
         is_per_node: entry.is_per_node,
+        absent_from: entry.absent_from.into_iter().collect(),
     };
     let location = decode_location(entry.location.unwrap_or_default())?;
     Ok(Held { location, version, is_sent: entry.is_sent, mode: entry.mode & 0o777 })

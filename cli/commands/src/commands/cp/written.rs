@@ -138,6 +138,7 @@ pub(super) async fn download_path(
 
     let listing = outputs.nodes.list_path(path).await;
     let mut listing = listing.map_err(|error| failure(job, error))?;
+    listing.retain_files_of(&outputs.replica_node).map_err(|error| failure(job, error))?;
     if let Some(warning) = listing.submitted_warning() {
         print_message(format!(
             "warning: {warning}. `muster cp job://{} DIRECTORY` brings only the job's outputs",

@@ -4,7 +4,7 @@
 //! that only the other has. The other one is only read, so an interruption loses nothing.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
@@ -65,6 +65,12 @@ impl Side {
             found.history.node.clone_from(&node);
         }
         Ok(Self { directory: directory.to_owned(), node, starts, records })
+    }
+
+    /// The nodes whose copies of the latest start this one consists of.
+    fn nodes(&self) -> BTreeSet<String> {
+        let starts = self.starts.last.iter();
+        starts.flat_map(|start| start.taken_over.iter().chain([&start.node])).cloned().collect()
     }
 
     /// A later start wins, and within one start the lower rank.
@@ -138,8 +144,9 @@ fn join(shared: &Shared, user: Option<&Uid>, mut main: Side, other: &Side) -> io
         let is_in_use = user.is_some()
             && main.starts.last.is_some()
             && main.starts.last_fence() != other.starts.last_fence();
-        let union =
-            Union { source: &source, target: &target, records, node: &other.node, is_in_use };
+        let nodes = [main.nodes(), other.nodes()];
+        let node = &other.node;
+        let union = Union { source: &source, target: &target, records, nodes, node, is_in_use };
         let versions = access_files(rights.as_ref(), || union.run())??;
         if part == "copy" {
             added = versions;
@@ -175,6 +182,8 @@ struct Union<'a> {
     target: &'a Path,
     /// Those of the target and of the source.
     records: [&'a CopyRecords; 2],
+    /// See [`Side::nodes`], in the same order.
+    nodes: [BTreeSet<String>; 2],
     /// The node that has written the source.
     node: &'a str,
     is_in_use: bool,
@@ -199,15 +208,16 @@ impl Union<'_> {
                 .is_some_and(|found| found.version.kind.is_file_or_link() || found.is_closed)
         };
 
+        let arrived = scan(self.source, moved_records)?;
         let mut changed = Versions::default();
-        for (path, moved) in scan(self.source, moved_records)? {
+        for (path, moved) in &arrived {
             if moved.is_closed {
-                return Err(with_path(&path)(ErrorKind::PermissionDenied.into()));
+                return Err(with_path(path)(ErrorKind::PermissionDenied.into()));
             }
             if moved.is_sent {
                 continue;
             }
-            let found = own.get(&path);
+            let found = own.get(path);
             let existing = found.map(|it| Existing { version: &it.version, is_sent: it.is_sent });
             let mut action = main.decide(&moved.version, moved.class, existing);
             if action == Action::Add
@@ -216,22 +226,67 @@ impl Union<'_> {
                 action = Action::SetAside;
             }
 
-            let action = self.apply(action, &moved, found, &aside).map_err(with_path(&path))?;
+            let action = self.apply(action, moved, found, &aside).map_err(with_path(path))?;
             if !moved.class.is_merged() {
                 continue;
             }
             if matches!(action, Action::Add | Action::Replace) {
                 let holder = own_records.history.node.clone();
-                changed.0.insert(path, Version { holder, ..moved.version });
-            } else if let (Action::SetAside, Some(own)) = (action, found)
-                && !own.is_sent
-                && own.version.is_concurrent_with(&moved.version)
-            {
-                // The next merge sees only one version, and must still warn of the other.
-                changed.0.insert(path, Version { is_per_node: true, ..own.version.clone() });
+                let mut version = Version { holder, ..moved.version.clone() };
+                if found.is_none() {
+                    version.absent_from.extend(self.nodes[0].iter().cloned());
+                }
+                changed.0.insert(path.clone(), version);
+            } else if action == Action::SetAside {
+                self.record_aside(moved, &aside, &mut changed);
+                if let Some(own) = found
+                    && !own.is_sent
+                    && own.version.is_concurrent_with(&moved.version)
+                {
+                    // The next merge sees only one version, and must still warn of the other.
+                    let version = Version { is_per_node: true, ..own.version.clone() };
+                    changed.0.insert(path.clone(), version);
+                }
             }
         }
+        self.record_absences(&own, &arrived, &mut changed);
         Ok(changed)
+    }
+
+    /// Records that a file which was set aside, and its directories, are not the target's own.
+    fn record_aside(&self, moved: &Found, aside: &Path, changed: &mut Versions) {
+        let history = &self.records[0].history;
+        let mut record = |path: &Path, kind, modified| {
+            let absent_from = self.nodes[0].clone();
+            let version = Version { absent_from, ..history.version(path, kind, modified) };
+            changed.0.insert(path.to_owned(), version);
+        };
+
+        let path = self.path_aside(&moved.path, aside);
+        record(&path, moved.version.kind.clone(), moved.version.modified);
+        for parent in path.ancestors().skip(1).take_while(|parent| parent.starts_with(aside)) {
+            record(parent, Kind::Directory, 0);
+        }
+    }
+
+    /// Records which of the source's nodes have lacked each of the target's own entries, so that
+    /// the files of one replica can still be told apart.
+    fn record_absences(&self, own: &Entries, arrived: &Entries, changed: &mut Versions) {
+        for (path, found) in own {
+            let lacking = arrived.get(path).map_or(&self.nodes[1], |it| &it.version.absent_from);
+            let is_written = !found.is_sent && found.version.kind != Kind::Deleted;
+            if is_written && found.class.is_merged() && !lacking.is_empty() {
+                let version = changed.0.entry(path.clone()).or_insert(found.version.clone());
+                version.absent_from.extend(lacking.iter().cloned());
+            }
+        }
+    }
+
+    fn path_aside(&self, path: &Path, aside: &Path) -> PathBuf {
+        match path.strip_prefix(&self.records[1].name) {
+            Ok(inside) => aside.join(inside),
+            Err(_) => aside.join(PARENT_FOLDER).join(path),
+        }
     }
 
     /// Returns what it has done, which differs if the job has just created the path, or if there
@@ -265,11 +320,7 @@ impl Union<'_> {
                 if is_equal || !kind.is_file_or_link() {
                     return Ok(Action::Drop);
                 }
-                let inside = match path.strip_prefix(&self.records[1].name) {
-                    Ok(inside) => inside.to_owned(),
-                    Err(_) => Path::new(PARENT_FOLDER).join(path),
-                };
-                self.add(moved, &aside.join(inside))?;
+                self.add(moved, &self.path_aside(path, aside))?;
             }
         }
         Ok(action)
@@ -320,7 +371,9 @@ impl Union<'_> {
     }
 }
 
-fn scan(root: &Path, records: &CopyRecords) -> io::Result<BTreeMap<PathBuf, Found>> {
+type Entries = BTreeMap<PathBuf, Found>;
+
+fn scan(root: &Path, records: &CopyRecords) -> io::Result<Entries> {
     let mut entries = BTreeMap::new();
     Scan { root, top: Path::new(""), records, is_wanted: Class::is_output }.run(&mut |found| {
         entries.insert(found.path.clone(), found);
