@@ -3,6 +3,7 @@
 mod backups;
 mod bad_input;
 mod beside_kubernetes;
+mod broken_streams;
 mod buckets;
 mod chaos;
 mod checkpoints;

@@ -4,6 +4,7 @@
 //! and an edit there does not compile it again.
 
 pub mod args;
+pub mod broken_streams;
 mod cluster;
 pub mod commands;
 pub mod connect;

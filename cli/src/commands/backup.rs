@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use muster_client::api::BackupPiece;
 use muster_commands::args::{Format, Global, Output};
+use muster_commands::broken_streams::Breaks;
 use muster_commands::connect::{connect, local_data_dir};
 use muster_commands::daemon::{self, Endpoint, Locked};
 use muster_commands::exit::Failure;
@@ -144,31 +145,36 @@ async fn download(
     key: Option<&BackupKey>,
 ) -> Result<BackupPiece, Failure> {
     let to_failure = |error: std::io::Error| write_failure(path, &error);
-    let mut stream = client.backup().await?;
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(to_failure)?;
+    let mut breaks = Breaks::default();
+    // Each stream has another state, so a broken one cannot be continued.
+    loop {
+        let mut stream = client.backup().await?;
+        let mut file = std::fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)
+            .map_err(to_failure)?;
 
-    let mut encryptor = key.map(BackupEncryptor::new);
-    let mut total = 0;
-    while let Some(piece) = stream.next().await? {
-        let encrypted = encryptor.as_mut().map(|encryptor| encryptor.update(&piece.data));
-        file.write_all(encrypted.as_ref().unwrap_or(&piece.data)).map_err(to_failure)?;
-        total += piece.data.len() as u64;
-        if piece.total == Some(total) {
-            let end = encryptor.map(BackupEncryptor::finish).unwrap_or_default();
-            file.write_all(&end).and_then(|()| file.sync_all()).map_err(to_failure)?;
-            return Ok(piece);
+        let mut encryptor = key.map(BackupEncryptor::new);
+        let mut total = 0;
+        loop {
+            let piece = match stream.next().await {
+                Ok(Some(piece)) => piece,
+                Ok(None) => break breaks.after_early_end("the backup").await?,
+                Err(error) => break breaks.after_error(error).await?,
+            };
+            let encrypted = encryptor.as_mut().map(|encryptor| encryptor.update(&piece.data));
+            file.write_all(encrypted.as_ref().unwrap_or(&piece.data)).map_err(to_failure)?;
+            total += piece.data.len() as u64;
+            if piece.total == Some(total) {
+                let end = encryptor.map(BackupEncryptor::finish).unwrap_or_default();
+                file.write_all(&end).and_then(|()| file.sync_all()).map_err(to_failure)?;
+                return Ok(piece);
+            }
         }
     }
-    Err(Failure::unreachable(
-        ErrorCode::NO_COORDINATOR,
-        "the connection to the coordinator broke before the backup was complete",
-    ))
 }
 
 /// How many jobs, services, experiments or runs are listed by name.

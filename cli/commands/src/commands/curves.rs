@@ -1,19 +1,23 @@
 //! `muster curves`
 
+mod reader;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Args;
 use muster_client::api::curves_piece::Piece;
-use muster_client::{CurveStream, api};
+use muster_client::{Client, CurveStream, api};
 use muster_model::ErrorCode;
 use muster_model::curves::{Axis, Curve, Point, Source};
 use muster_web::{CURVE_CSV_HEADER, curve_csv_rows};
 use serde_json::{Value, json};
 
+use self::reader::PointReader;
 use super::experiment::summary::sparkline;
 use crate::args::{Format, Global, Output};
+use crate::broken_streams::Breaks;
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::{TextTable, line, print_message, print_rows, print_value, printable, rounded};
@@ -64,8 +68,7 @@ pub(super) async fn run(global: &Global, args: &CurvesArgs) -> Result<ExitCode, 
         ..api::GetCurvesRequest::default()
     };
 
-    let mut gaps = BTreeSet::new();
-    let summaries = read_summaries(client.curves(request.clone()).await?, &mut gaps).await?;
+    let (summaries, mut gaps) = fetch_summaries(&client, &request).await?;
     if gaps.is_empty() {
         require_curves(&job.name, &args.names, &summaries)?;
     }
@@ -73,7 +76,7 @@ pub(super) async fn run(global: &Global, args: &CurvesArgs) -> Result<ExitCode, 
     if args.csv {
         let request =
             api::GetCurvesRequest { summary: false, from: args.from, to: args.to, ..request };
-        print_csv(&job.name, client.curves(request).await?, &mut gaps).await?;
+        print_csv(&job.name, PointReader::open(&client, request).await?, &mut gaps).await?;
     } else {
         print_summaries(&summaries, args.output.output)?;
     }
@@ -84,10 +87,25 @@ pub(super) async fn run(global: &Global, args: &CurvesArgs) -> Result<ExitCode, 
     Ok(if gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_JOB_FAILED) })
 }
 
+/// Returns the summaries, and the messages about what they lack.
+async fn fetch_summaries(
+    client: &Client,
+    request: &api::GetCurvesRequest,
+) -> Result<(BTreeMap<String, Summary>, BTreeSet<String>), Failure> {
+    let mut breaks = Breaks::default();
+    loop {
+        let mut gaps = BTreeSet::new();
+        match read_summaries(client.curves(request.clone()).await?, &mut gaps).await {
+            Ok(summaries) => return Ok((summaries, gaps)),
+            Err(error) => breaks.after_error(error).await?,
+        }
+    }
+}
+
 async fn read_summaries(
     mut pieces: CurveStream,
     gaps: &mut BTreeSet<String>,
-) -> Result<BTreeMap<String, Summary>, Failure> {
+) -> Result<BTreeMap<String, Summary>, muster_client::Error> {
     let mut summaries = BTreeMap::new();
     while let Some(api::CurvesPiece { piece }) = pieces.next().await? {
         match piece {
@@ -129,7 +147,7 @@ fn require_curves(
 
 async fn print_csv(
     job: &str,
-    mut pieces: CurveStream,
+    mut pieces: PointReader<'_>,
     gaps: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
     let mut written = writeln!(io::stdout(), "{CURVE_CSV_HEADER}");

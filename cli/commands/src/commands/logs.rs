@@ -46,10 +46,11 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         None => resolve(&client, global, target, Intent::Show, &[Family::Experiment]).await?,
     };
     if Family::Experiment.includes(&target) {
-        return Box::pin(trials::logs(&client, global, &target.name, args)).await;
+        return until_interrupted(Box::pin(trials::logs(&client, global, &target.name, args)))
+            .await;
     }
     if Family::Service.includes(&target) {
-        return service::logs(&client, global, &target, args).await;
+        return until_interrupted(Box::pin(service::logs(&client, global, &target, args))).await;
     }
     if Family::Run.includes(&target) {
         return pipeline::logs::run(global, &args.for_run(target.name)?).await;
@@ -71,6 +72,17 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
     let Target { kind, name } = target;
     let job = api::Ref { kind, namespace: global.namespace.clone(), name, ..api::Ref::default() };
     print_job(&client, args, job, replicas, generation).await
+}
+
+/// Once one log is being printed, Ctrl-C no longer ends the process, so it must be awaited during
+/// every other request too.
+async fn until_interrupted(
+    printing: impl Future<Output = Result<ExitCode, Failure>>,
+) -> Result<ExitCode, Failure> {
+    tokio::select! {
+        printed = printing => printed,
+        _ = tokio::signal::ctrl_c() => Ok(ExitCode::SUCCESS),
+    }
 }
 
 async fn print_job(

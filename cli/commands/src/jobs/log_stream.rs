@@ -1,8 +1,11 @@
 //! Prints the logs of a job, and reconnects if the stream breaks.
 
+use std::collections::BTreeSet;
+
 use muster_client::{Client, Error, GangStage, JobPhases, api};
 
 use super::printed::PrintedLines;
+use crate::broken_streams::Breaks;
 use crate::connect::RECONNECT_PAUSE;
 use crate::exit::Failure;
 use crate::output::{LogFormatter, print_message, write_stdout};
@@ -33,42 +36,27 @@ pub(crate) async fn print(
 
 async fn print_to_end(
     client: &Client,
-    mut request: api::LogsRequest,
+    request: api::LogsRequest,
     formatter: LogFormatter,
 ) -> Result<Printed, Failure> {
     let mut reader = LogReader {
+        job: request.name.clone(),
         formatter,
         has_output: false,
         generation: None,
         printed: PrintedLines::default(),
     };
-    let mut last_error = String::new();
-    loop {
-        match reader.read(client, &request).await {
-            Ok(End::Reader) => return Ok(Printed::Interrupted),
-            // A coordinator that shuts down also ends its streams.
-            Ok(End::Logs) if !request.follow || is_over(client, &request).await? => break,
-            Ok(End::Logs) => {
-                request.tail = None;
-                reader.printed.rewind();
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-            Err(error) if request.follow && error.is_transient() => {
-                let text = format!("{error}; the ranks keep running, retrying");
-                if text != last_error {
-                    print_message(&text);
-                    last_error = text;
-                }
-                // Read everything again; lines that were printed are skipped.
-                request.tail = None;
-                reader.printed.rewind();
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let end = if request.follow {
+        reader.follow(client, request).await?
+    } else {
+        reader.read_once(client, &request).await?
+    };
 
-    Ok(if reader.has_output { Printed::All } else { Printed::Nothing })
+    Ok(match end {
+        End::Reader => Printed::Interrupted,
+        End::Logs if reader.has_output => Printed::All,
+        End::Logs => Printed::Nothing,
+    })
 }
 
 /// Why reading ended.
@@ -97,6 +85,7 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
 }
 
 struct LogReader {
+    job: String,
     formatter: LogFormatter,
     has_output: bool,
     /// The latest one that a chunk has had.
@@ -105,23 +94,105 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Prints until the logs end, or until standard output is closed.
-    async fn read(&mut self, client: &Client, request: &api::LogsRequest) -> Result<End, Error> {
-        let mut stream = client.logs(request.clone()).await?;
+    async fn follow(
+        &mut self,
+        client: &Client,
+        mut request: api::LogsRequest,
+    ) -> Result<End, Failure> {
+        let mut last_error = String::new();
         loop {
-            let Some(mut chunk) = stream.next().await? else { return Ok(End::Logs) };
-            // The indexes of an array start independently of each other.
-            if chunk.index.is_none() && self.generation.is_some_and(|it| it < chunk.generation) {
-                print_message(format!("job \"{}\" has restarted", request.name));
+            match self.print_stream(client, &request).await {
+                Ok(End::Reader) => return Ok(End::Reader),
+                // A coordinator that shuts down also ends its streams.
+                Ok(End::Logs) if is_over(client, &request).await? => return Ok(End::Logs),
+                Ok(End::Logs) => {}
+                Err(error) if error.is_transient() => {
+                    let text = format!("{error}; the ranks keep running, retrying");
+                    if text != last_error {
+                        print_message(&text);
+                        last_error = text;
+                    }
+                }
+                Err(error) => return Err(error.into()),
             }
-            self.generation = self.generation.max(Some(chunk.generation));
+            // Read everything again; lines that were printed are skipped.
+            request.tail = None;
+            self.printed.rewind();
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
 
-            self.printed.skip_printed(&mut chunk);
-            self.has_output |= !chunk.lines.is_empty();
-            if !write_stdout(&self.formatter.format_chunk(&chunk)) {
+    /// Prints until the stream ends, or until standard output is closed.
+    async fn print_stream(
+        &mut self,
+        client: &Client,
+        request: &api::LogsRequest,
+    ) -> Result<End, Error> {
+        let mut stream = client.logs(request.clone()).await?;
+        while let Some(chunk) = stream.next().await? {
+            if !self.print_chunk(chunk) {
                 return Ok(End::Reader);
             }
         }
+        Ok(End::Logs)
+    }
+
+    /// Prints what the logs have now.
+    async fn read_once(
+        &mut self,
+        client: &Client,
+        request: &api::LogsRequest,
+    ) -> Result<End, Failure> {
+        let mut breaks = Breaks::default();
+        loop {
+            let mut stream = client.logs(request.clone()).await?;
+            let mut unfinished = BTreeSet::new();
+            // The next stream may begin at later lines, so a tail is printed only once it is whole.
+            let mut tail = Vec::new();
+            let error = loop {
+                let chunk = match stream.next().await {
+                    Ok(Some(chunk)) => chunk,
+                    end => break end.err(),
+                };
+                let log = (chunk.replica.clone(), chunk.generation);
+                if chunk.ended {
+                    unfinished.remove(&log);
+                } else {
+                    unfinished.insert(log);
+                }
+
+                if request.tail.is_some() {
+                    tail.push(chunk);
+                } else if !self.print_chunk(chunk) {
+                    return Ok(End::Reader);
+                }
+            };
+
+            match error {
+                Some(error) if error.is_transient() => breaks.after_error(error).await?,
+                None if !unfinished.is_empty() => breaks.after_early_end("the log").await?,
+                _ => {
+                    if !tail.into_iter().all(|chunk| self.print_chunk(chunk)) {
+                        return Ok(End::Reader);
+                    }
+                    return error.map_or(Ok(End::Logs), |error| Err(error.into()));
+                }
+            }
+            self.printed.rewind();
+        }
+    }
+
+    /// Returns false if standard output is closed.
+    fn print_chunk(&mut self, mut chunk: api::LogChunk) -> bool {
+        // The indexes of an array start independently of each other.
+        if chunk.index.is_none() && self.generation.is_some_and(|it| it < chunk.generation) {
+            print_message(format!("job \"{}\" has restarted", self.job));
+        }
+        self.generation = self.generation.max(Some(chunk.generation));
+
+        self.printed.skip_printed(&mut chunk);
+        self.has_output |= !chunk.lines.is_empty();
+        write_stdout(&self.formatter.format_chunk(&chunk))
     }
 }
 

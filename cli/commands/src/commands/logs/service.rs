@@ -80,7 +80,6 @@ pub(super) async fn logs(
             Some(Ok(Ok(Printed::Interrupted))) = readers.join_next() => {
                 return Ok(ExitCode::SUCCESS);
             }
-            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         }
     }
 

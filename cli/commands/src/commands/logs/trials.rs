@@ -71,7 +71,6 @@ pub(super) async fn logs(
         tokio::select! {
             () = next_poll => {}
             () = readers.interrupted() => return Ok(ExitCode::SUCCESS),
-            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         }
     }
     if readers.wait().await == Printed::Interrupted {
