@@ -297,6 +297,8 @@ struct WatchPrinter {
     /// The initial objects, buffered until the watch is synced so that they print as one table.
     initial: Option<Vec<api::Object>>,
     initial_bytes: usize,
+    /// The columns so far. Which ones a table has depends on its objects.
+    header: Vec<&'static str>,
     widths: Vec<u16>,
     /// The printed rows by object, without their age columns. A reopened watch sends every object
     /// again.
@@ -310,6 +312,7 @@ impl WatchPrinter {
             options: TableOptions { format, namespaces: args.all_namespaces, is_mixed: false },
             initial: matches!(format, Format::Table | Format::Wide).then(Vec::new),
             initial_bytes: 0,
+            header: Vec::new(),
             widths: Vec::new(),
             rows: BTreeMap::new(),
         }
@@ -357,6 +360,7 @@ impl WatchPrinter {
             return objects.iter().try_for_each(|object| print_one(object, format));
         }
         let mut table = table_of(objects, self.options)?;
+        table.align_with(&self.header);
         let ages: Vec<usize> = table.ages().collect();
         let mut keys = objects.iter().map(key);
         table.rows.retain_mut(|row| {
@@ -370,6 +374,11 @@ impl WatchPrinter {
             self.rows.insert(key, cells.clone()).is_none_or(|old| old != cells)
         });
         if !table.rows.is_empty() {
+            if table.header != self.header {
+                // Without widths, the header is printed again.
+                self.widths.clear();
+                self.header.clone_from(&table.header);
+            }
             print_table(&table, &mut self.widths);
         }
         Ok(())

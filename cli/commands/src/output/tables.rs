@@ -38,6 +38,18 @@ impl TextTable {
         let ages = self.header.iter().enumerate().filter(|(_, name)| is_age(name));
         ages.map(|(index, _)| index).collect::<Vec<_>>().into_iter()
     }
+
+    /// Arranges the cells under the columns of `header`, to which it adds any others that it has.
+    pub(crate) fn align_with(&mut self, header: &[&'static str]) {
+        let added = self.header.iter().filter(|name| !header.contains(name));
+        let header: Vec<&'static str> = header.iter().chain(added).copied().collect();
+        for row in &mut self.rows {
+            let cell =
+                |name| self.header.iter().position(|own| own == name).map(|at| row[at].clone());
+            *row = header.iter().map(|name| cell(name).unwrap_or_else(|| "-".to_owned())).collect();
+        }
+        self.header = header;
+    }
 }
 
 /// Prints a table as kubectl does: no lines, columns three spaces apart.

@@ -88,3 +88,13 @@ fn invalid_json_is_an_error_and_not_an_empty_object() {
         }
     }
 }
+
+#[test]
+fn later_rows_stay_under_the_columns_of_the_first() {
+    let row = |cells: &[&str]| cells.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let mut table =
+        TextTable { header: vec!["NAME", "TIME LEFT", "AGE"], rows: vec![row(&["a", "1h", "5s"])] };
+    table.align_with(&["NAME", "READY", "AGE"]);
+    assert_eq!(table.header, ["NAME", "READY", "AGE", "TIME LEFT"]);
+    assert_eq!(table.rows, [row(&["a", "-", "5s", "1h"])]);
+}
