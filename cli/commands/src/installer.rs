@@ -53,6 +53,9 @@ pub(crate) struct Report {
     pub(crate) manager: Manager,
     /// The command that prints the agent's log on the node.
     pub(crate) log_command: String,
+    /// What the owner should change on the node.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,8 +178,9 @@ fn install(request: &Request) -> Result<Report, Error> {
     let marker = layout.settings.with_file_name(RESTART_MARKER);
     let was_running = has_agent(&layout.data);
     let log_command = manager.log_command(&layout);
+    let warnings = manager.warnings();
     if was_running && changes.is_empty() && !marker.exists() {
-        return Ok(Report { node, outcome: Outcome::Unchanged, manager, log_command });
+        return Ok(Report { node, outcome: Outcome::Unchanged, manager, log_command, warnings });
     }
 
     manager.check_restart()?;
@@ -198,7 +202,7 @@ fn install(request: &Request) -> Result<Report, Error> {
     fs::remove_file(marker)?;
 
     let outcome = if is_new { Outcome::Joined } else { Outcome::Updated };
-    Ok(Report { node, outcome, manager, log_command })
+    Ok(Report { node, outcome, manager, log_command, warnings })
 }
 
 /// Lets the agent check the machine and get its certificate.

@@ -4,6 +4,7 @@ mod devices;
 mod gpus;
 mod limits;
 mod network;
+mod shutdown;
 
 use std::path::Path;
 
@@ -64,5 +65,12 @@ pub fn diagnose(environments: &Path) -> Vec<Finding> {
     let ports = network::rdma_ports(sysfs);
     findings.extend(network::check_rdma(&ports));
     findings.extend(limits::check(ports.iter().any(network::RdmaPort::is_active)));
+    findings.push(shutdown::check());
     findings
+}
+
+/// Returns a warning with its fix, if a shutdown leaves the jobs of a user unit too little time.
+pub fn shutdown_warning() -> Option<String> {
+    let Finding { message, fix, .. } = shutdown::check();
+    Some(format!("{message}. {}", fix?))
 }

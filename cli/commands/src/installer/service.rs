@@ -150,6 +150,13 @@ impl Manager {
         }
     }
 
+    pub(super) fn warnings(self) -> Vec<String> {
+        match self {
+            Self::UserUnit => muster_machine::doctor::shutdown_warning().into_iter().collect(),
+            Self::SystemUnit | Self::None => Vec::new(),
+        }
+    }
+
     pub(super) fn log_command(self, layout: &Layout) -> String {
         match self {
             Self::SystemUnit => "journalctl -u muster-agent".to_owned(),

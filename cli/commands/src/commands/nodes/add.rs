@@ -22,7 +22,7 @@ use crate::cluster::nodes;
 use crate::commands::Daemons;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_REFUSED, Failure};
 use crate::installer::{self, Manager, Outcome, Report, Request};
-use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
+use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value, printable};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAX_PARALLEL_HOSTS: usize = 8;
@@ -266,7 +266,10 @@ fn print_results(args: &Add, results: &[Result<Report, HostError>]) -> Result<()
     let mut items = Vec::new();
     for (host, result) in args.hosts.iter().zip(results) {
         match result {
-            Ok(Report { node, outcome, manager, .. }) => {
+            Ok(Report { node, outcome, manager, warnings, .. }) => {
+                for warning in warnings {
+                    print_message(format!("warning: {host}: {}", printable(warning)));
+                }
                 if *manager == Manager::None {
                     print_message(format!(
                         "warning: {host}: after a reboot, repeat this command to start the agent. \
