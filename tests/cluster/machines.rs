@@ -228,6 +228,29 @@ fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_
 }
 
 #[test]
+#[ignore = "long: a training without any coordinator"]
+fn a_node_with_a_shorter_cut_off_than_its_gang_keeps_running_in_an_outage() {
+    let long = ["--cut-off-after", "10m"];
+    let Some(mut machines) = Machines::start_with(1, &["--lease", "60"], 2, &long) else { return };
+    let hasty = machines.agents().start;
+    machines.kill(hasty);
+    machines.agent_flags = vec!["--cut-off-after=16s".to_owned()];
+    machines.launch(hasty);
+    until("the agent warns of the short time, and has registered it", || {
+        let is_warned = machines.log(hasty).contains("--cut-off-after");
+        (is_warned && machines.status(0)?["sessions"] == 2).then_some(())
+    });
+    let counting = CountingJob::submit(&machines, 1);
+
+    // The member is silent, so only the other node can confirm the outage.
+    let agents: Vec<usize> = machines.agents().collect();
+    machines.net.partition(&[0], &agents);
+    // Two ranks count ten times a second, for longer than the shorter time.
+    counting.wait_for_ticks(20 * 2 * 10);
+    assert!(!machines.replica_processes(hasty).is_empty());
+}
+
+#[test]
 #[ignore = "long: a training with packet loss"]
 fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
     let Some(mut machines) = Machines::start(3, 4) else { return };

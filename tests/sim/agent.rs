@@ -300,6 +300,7 @@ impl Agent {
         if leader.is_some() {
             self.backoff = RECONNECT_BACKOFF.0;
         }
+        self.lease_tracker.end_session();
         self.link =
             Link::Down { retry_at: now + self.rng.span(Span(self.backoff.0 / 2), self.backoff) };
         self.backoff = Span((self.backoff.0 * 2).min(RECONNECT_BACKOFF.1.0));

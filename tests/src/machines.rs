@@ -37,7 +37,8 @@ pub struct Machines {
     daemons: Vec<Option<Child>>,
     /// Extra flags for coordinators started later.
     pub coordinator_flags: Vec<String>,
-    agent_flags: Vec<String>,
+    /// Extra flags for agents started later.
+    pub agent_flags: Vec<String>,
     /// The binary of the daemons that are started later.
     pub binary: PathBuf,
 }

@@ -41,6 +41,7 @@ pub(crate) fn agent_config(
         None => Overrides::default(),
     };
 
+    warn_of_short_times(node);
     Ok(Config {
         data: data.join(AGENT_DIRECTORY),
         coordinator: membership.coordinator,
@@ -65,6 +66,25 @@ pub(crate) fn agent_config(
         witness_port: node.witness_port,
         variables: variables(),
     })
+}
+
+fn warn_of_short_times(node: &Node) {
+    if let Some(CutOff::After(after)) = node.cut_off_after
+        && after < CutOff::MIN_ADVISED_TIMEOUT
+    {
+        tracing::warn!(
+            "with --cut-off-after below {} s, a busy machine may stop its ranks while the \
+             coordinator is down",
+            CutOff::MIN_ADVISED_TIMEOUT.as_secs()
+        );
+    }
+
+    let groups = std::fs::read_to_string("/proc/self/cgroup");
+    if groups.is_ok_and(|groups| groups.contains("/user@"))
+        && let Some(warning) = muster_machine::doctor::shutdown_warning()
+    {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Returns the caches as the agent of this data directory last configured them, or else the

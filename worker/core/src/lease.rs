@@ -47,7 +47,7 @@ pub enum Deadline {
 pub struct Heartbeat {
     /// The sequence number.
     pub number: u64,
-    /// Whether the lease is valid.
+    /// Whether the lease is valid, in a session that the leader has accepted.
     pub hearing: bool,
     /// How many times the lease has expired.
     pub lapses: u64,
@@ -100,6 +100,7 @@ pub struct LeaseTracker {
     alive_at: Option<Millis>,
     lapses: u64,
     lapsed: bool,
+    has_session: bool,
     rounds: u64,
     round: Option<Round>,
     /// The start of the last round in which no member knew a leader.
@@ -130,6 +131,7 @@ impl LeaseTracker {
             lapses: 0,
             // Starting without a lease does not count as a lapse.
             lapsed: true,
+            has_session: false,
             rounds: 0,
             round: None,
             outage_at: None,
@@ -174,8 +176,14 @@ impl LeaseTracker {
         self.check_lease(now);
         self.offered_lease = lease;
         self.promise = promise;
+        self.has_session = true;
         self.sent.clear();
         self.renew(sent);
+    }
+
+    /// Records that the session has ended. No further heartbeat may be sent in it.
+    pub fn end_session(&mut self) {
+        self.has_session = false;
     }
 
     /// Replaces the member list, which invalidates the current query round.
@@ -194,7 +202,7 @@ impl LeaseTracker {
         self.sent.insert(self.beats, now);
         Heartbeat {
             number: self.beats,
-            hearing: !self.lapsed,
+            hearing: !self.lapsed && self.has_session,
             lapses: self.lapses,
             heard: self.heard,
         }
@@ -259,18 +267,23 @@ impl LeaseTracker {
         }
     }
 
-    /// Returns when the lease expires. Until then, this agent reports to other agents that there is
-    /// a leader.
+    /// Returns when the lease expires.
     pub fn lease_expiry(&self) -> Option<Millis> {
         self.alive_at.map(|at| Millis(at.0 + self.lease().0))
     }
 
     /// Returns this agent's answer as a witness. An agent that does not fence cannot rule out a
     /// leader.
+    ///
+    /// An agent with a shorter timeout cannot wait until this one's lease has expired. So the end
+    /// of the session counts too, which is safe because a leader relies on a witness only within
+    /// one session.
     pub fn witness(&self, now: Millis) -> LeaderStatus {
         let is_expired = self.lease_expiry().is_none_or(|until| until <= now);
         match self.promise {
-            FencingPromise::StopAfter(_) if is_expired => LeaderStatus::NoLeader,
+            FencingPromise::StopAfter(_) if is_expired || !self.has_session => {
+                LeaderStatus::NoLeader
+            }
             _ => LeaderStatus::Leader,
         }
     }

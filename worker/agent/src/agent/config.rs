@@ -79,6 +79,8 @@ impl CutOff {
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
     /// The minimum timeout. A shorter one would not cover electing a leader and reconnecting to it.
     pub const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+    /// Below this, a busy machine may not notice an outage before its ranks get SIGTERM.
+    pub const MIN_ADVISED_TIMEOUT: Duration = Duration::from_secs(30);
 }
 
 /// Configuration of the agent.

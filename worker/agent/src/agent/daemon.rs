@@ -286,6 +286,7 @@ impl Agent {
             }
             LinkEvent::Down => {
                 self.session = None;
+                self.lease_tracker().end_session();
                 self.pending_orders = wire::Orders::default();
                 self.calls.close_uploads();
             }

@@ -102,6 +102,21 @@ fn witnesses_speak_for_their_own_gang_and_all_of_them_must() {
 }
 
 #[test]
+fn a_witness_knows_no_leader_from_the_end_of_its_session_until_the_next_is_accepted() {
+    let mut tracker = tracker();
+    assert_eq!(tracker.witness(Millis(2000)), LeaderStatus::Leader);
+
+    tracker.end_session();
+    assert_eq!(tracker.witness(Millis(2000)), LeaderStatus::NoLeader);
+    assert!(!tracker.next_heartbeat(Millis(2500)).hearing);
+    assert_eq!(poll_at(&mut tracker, 3, &[]), None, "its own lease still holds");
+
+    tracker.open_session(LEASE_DURATION, FENCING_PROMISE, Millis(3000), Millis(3100));
+    assert_eq!(tracker.witness(Millis(3100)), LeaderStatus::Leader);
+    assert!(tracker.next_heartbeat(Millis(3200)).hearing);
+}
+
+#[test]
 fn a_witness_that_cannot_be_asked_never_agrees() {
     let mut tracker = tracker();
     let witnesses = names(&["w1", ""]);
