@@ -2,6 +2,7 @@
 //! upgraded one member at a time.
 
 mod data_of_0_4;
+mod data_of_0_5;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -140,7 +141,16 @@ fn in_team(instance: &Instance, arguments: &[&str]) -> Outcome {
     instance.muster(&[&["-n", "team-a"], arguments].concat()).ok()
 }
 
-/// Opens the data of 0.2 or later on a node like the one that wrote it.
+/// Compares the output of a command with the file that `version` wrote.
+fn changed_output(instance: &Instance, version: &str, command: &str, file: &str) -> Vec<String> {
+    let arguments: Vec<&str> = command.split(' ').chain(["-o", "json"]).collect();
+    let shown = in_team(instance, &arguments).json();
+    let mut found = Vec::new();
+    differences(file, &read_json(&released_file(version, file)), &shown, &mut found);
+    found
+}
+
+/// Opens the data of 0.2 to 0.4 on a node like the one that wrote it.
 fn open_team_data_of(version: &str) -> Instance {
     open_data_of(version, &["--node-name", "vm", "--capacity", "cpu=8,nvidia.com/gpu=2"])
 }
@@ -315,6 +325,11 @@ fn commands_flags_defaults_and_metrics_of_0_3_still_exist() {
 #[test]
 fn commands_flags_defaults_and_metrics_of_0_4_still_exist() {
     check_commands_and_metrics("0.4");
+}
+
+#[test]
+fn commands_flags_defaults_and_metrics_of_0_5_still_exist() {
+    check_commands_and_metrics("0.5");
 }
 
 fn check_commands_and_metrics(version: &str) {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use muster_tests::{Instance, Outcome, Role, skip};
 
 use super::{
-    changed_objects, changed_team_data, continue_queues_and_pipelines, differences, in_team,
+    changed_objects, changed_output, changed_team_data, continue_queues_and_pipelines, in_team,
     is_of_another_place, open_team_data_of, read_json, released_file, unpack,
 };
 
@@ -21,19 +21,10 @@ fn credential(instance: &Instance, name: &str) -> String {
     path.display().to_string()
 }
 
-/// Compares the output of a command with the file that 0.4 wrote.
-fn changed_output(instance: &Instance, command: &str, file: &str) -> Vec<String> {
-    let arguments: Vec<&str> = command.split(' ').chain(["-o", "json"]).collect();
-    let shown = in_team(instance, &arguments).json();
-    let mut found = Vec::new();
-    differences(file, &read_json(&released_file(VERSION, file)), &shown, &mut found);
-    found
-}
-
 #[test]
 fn it_opens_whole_and_its_work_continues() {
     let instance = open_team_data_of(VERSION);
-    let mut found = changed_output(&instance, "disk list --cluster", "disk.json");
+    let mut found = changed_output(&instance, VERSION, "disk list --cluster", "disk.json");
     // Sizes depend on the file system.
     found.retain(|difference| difference.contains(".data") && !difference.contains(".size:"));
     found.extend(changed_team_data(&instance, VERSION));
@@ -44,7 +35,7 @@ fn it_opens_whole_and_its_work_continues() {
         ("checkpoints ls stages", "stages.json"),
         ("pipeline artifacts first", "artifacts.json"),
     ] {
-        found.extend(changed_output(&instance, command, file));
+        found.extend(changed_output(&instance, VERSION, command, file));
     }
     found.retain(|difference| !is_of_another_place(&instance, difference));
     assert_eq!(found, [""; 0], "{found:#?}");
@@ -95,7 +86,7 @@ fn its_encrypted_backup_has_the_same_objects_people_and_secrets() {
     instance.wait_until_ready();
 
     let mut found = changed_objects(&instance, VERSION);
-    found.extend(changed_output(&instance, "user list --removed", "people.json"));
+    found.extend(changed_output(&instance, VERSION, "user list --removed", "people.json"));
     // The restored cluster has no node yet, and its controllers have judged these anew.
     found.retain(|difference| {
         let is_judged = difference.starts_with("inference") || difference.starts_with("workloads");
