@@ -85,6 +85,14 @@ def pipelines(client, package):
     assert found.pipeline_spec["pipelineInfo"]["name"] == "says"
     client.delete_pipeline_version(uploaded.pipeline_id, third.pipeline_version_id)
     refused(400, "versions", client.delete_pipeline, uploaded.pipeline_id)
+
+    # The two calls of the SDK's PipelinesClient that kfp.Client lacks.
+    api = client._pipelines_api
+    other = client.upload_pipeline(str(package), pipeline_name="other").pipeline_id
+    (first,) = client.list_pipeline_versions(other).pipeline_versions
+    api.pipeline_service_update_pipeline_version(other, first.pipeline_version_id, {"display_name": "v1"})
+    assert client.get_pipeline_version(other, first.pipeline_version_id).display_name == "v1"
+    api.pipeline_service_delete_pipeline(other, cascade=True)
     return uploaded.pipeline_id, second.pipeline_version_id
 
 

@@ -52,6 +52,14 @@ impl<'r> Request<'r> {
         }
     }
 
+    /// Returns a boolean parameter of the query, which is false if it is missing.
+    pub(super) fn flag(&self, name: &str) -> Result<bool> {
+        let Some(text) = self.query.get(name) else { return Ok(false) };
+        parse_bool(text).ok_or_else(|| {
+            ApiStatus::bad_request(format!("{name} must be true or false, not {text:?}"))
+        })
+    }
+
     /// Requires permission for an operation.
     pub(super) fn require(
         &self,
@@ -72,6 +80,15 @@ impl<'r> Request<'r> {
         }
         serde_json::from_slice(&self.bytes)
             .map_err(|error| ApiStatus::bad_request(format!("the body is not valid JSON: {error}")))
+    }
+}
+
+/// Parses a boolean as upstream does, with Go's `strconv.ParseBool`. Python clients send `True`.
+fn parse_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
     }
 }
 

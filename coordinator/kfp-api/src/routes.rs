@@ -131,6 +131,9 @@ async fn handle(context: &RestContext, received: ReceivedRequest) -> Result {
         ("GET", ["pipelines", id, "versions", version], "") => {
             uploads::version(&request, id, version).await
         }
+        ("PATCH", ["pipelines", id, "versions", version], "") => {
+            uploads::update_version(&request, id, version).await
+        }
         ("DELETE", ["pipelines", _, "versions", version], "") => {
             uploads::delete_version(&request, version).await
         }

@@ -90,21 +90,12 @@ impl RequestedInfo {
     }
 
     fn validate(self) -> Result<Self> {
-        for (field, text) in [("name", &self.name), ("display_name", &self.display_name)] {
-            if text.chars().count() > MAX_NAME_CHARS || (field == "name" && text.is_empty()) {
-                return Err(ApiStatus::bad_request(format!(
-                    "{field} must have 1 to {MAX_NAME_CHARS} characters"
-                )));
-            }
+        if self.name.is_empty() {
+            return Err(length_error("name"));
         }
-        let tags = self.tags.as_object();
-        let are_tags_valid =
-            tags.is_none_or(|tags| tags.len() <= 20 && tags.values().all(Value::is_string));
-        if !are_tags_valid || !(self.tags.is_null() || self.tags.is_object()) {
-            return Err(ApiStatus::bad_request(
-                "tags must be an object with at most 20 string values",
-            ));
-        }
+        check_length("name", &self.name)?;
+        check_length("display_name", &self.display_name)?;
+        check_tags(&self.tags)?;
         Ok(self)
     }
 
@@ -117,6 +108,22 @@ impl RequestedInfo {
             spec["tags"] = self.tags.clone();
         }
         spec
+    }
+}
+
+fn check_length(field: &str, text: &str) -> Result<()> {
+    if text.chars().count() > MAX_NAME_CHARS { Err(length_error(field)) } else { Ok(()) }
+}
+
+fn length_error(field: &str) -> ApiStatus {
+    ApiStatus::bad_request(format!("{field} must have 1 to {MAX_NAME_CHARS} characters"))
+}
+
+fn check_tags(tags: &Value) -> Result<()> {
+    match tags {
+        Value::Null => Ok(()),
+        Value::Object(tags) if tags.len() <= 20 && tags.values().all(Value::is_string) => Ok(()),
+        _ => Err(ApiStatus::bad_request("tags must be an object with at most 20 string values")),
     }
 }
 
@@ -208,10 +215,27 @@ async fn add_version(
     info: &RequestedInfo,
     package: Package,
 ) -> Result<String> {
+    // A renamed version keeps the name of its object, so that name does not reveal a duplicate.
+    if info.display_name.is_empty() {
+        check_version_name(request, pipeline, &info.name).await?;
+    }
     let mut spec = info.spec();
     set_version_contents(&mut spec, &pipeline.key.name, package);
     let name = version_object_name(&pipeline.key.name, &info.name);
     request.create_owned(VERSION, &name, &spec, PIPELINE, pipeline).await
+}
+
+/// Refuses a name that a version of the pipeline already shows.
+async fn check_version_name(
+    request: &Request<'_>,
+    pipeline: &StoredObject<PipelineInfo>,
+    name: &str,
+) -> Result<()> {
+    if versions_of(request, pipeline).await?.iter().all(|it| it.spec.display_name != name) {
+        return Ok(());
+    }
+    let message = format!("a version with the name {name:?} already exists; choose another name");
+    Err(ApiStatus::new(StatusReason::AlreadyExists, message))
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
@@ -245,7 +269,7 @@ pub(super) async fn get_by_name(request: &Request<'_>, name: &str) -> Result {
 pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
     let found = request.find::<IgnoredSpec>(PIPELINE, "delete", id).await?;
     let versions = versions_of(request, &found).await?;
-    let cascades = request.query.get("cascade").is_some_and(|value| value == "true");
+    let cascades = request.flag("cascade")?;
     if !versions.is_empty() && !cascades {
         let message = format!(
             "the pipeline has {} versions; delete them first, or ask for cascade=true",
@@ -314,6 +338,36 @@ pub(super) async fn create_version(request: &Request<'_>, id: &str) -> Result {
     };
     let id = add_version(request, &pipeline, &RequestedInfo::from_body(&body)?, package).await?;
     version(request, &pipeline.uid, &id).await
+}
+
+/// Changes the display name or the tags of a version. A field that is missing keeps its value.
+pub(super) async fn update_version(request: &Request<'_>, pipeline: &str, id: &str) -> Result {
+    let found = request.find::<PipelineInfo>(VERSION, "patch", id).await?;
+    let pipeline = request.find::<PipelineInfo>(PIPELINE, "get", pipeline).await?;
+    if found.key.namespace != pipeline.key.namespace
+        || found.spec.pipeline_name != pipeline.key.name
+    {
+        let message = format!("the pipeline {} has no version with the id {id}", pipeline.uid);
+        return Err(ApiStatus::new(StatusReason::NotFound, message));
+    }
+
+    let body = request.body()?;
+    let display_name = text(&body, "display_name");
+    check_length("display_name", &display_name)?;
+    check_tags(&body["tags"])?;
+
+    let mut spec = json!({});
+    if !display_name.is_empty() && display_name != found.spec.display_name {
+        check_version_name(request, &pipeline, &display_name).await?;
+        spec["displayName"] = display_name.into();
+    }
+    if let Some(tags) = body["tags"].as_object() {
+        // A merge patch removes only the keys that it sets to null.
+        let removed = found.spec.tags.keys().map(|key| (key.clone(), Value::Null));
+        spec["tags"] = Value::Object(removed.chain(tags.clone()).collect());
+    }
+    request.patch(VERSION, &found.key, spec).await?;
+    version(request, &pipeline.uid, id).await
 }
 
 pub(super) async fn delete_version(request: &Request<'_>, id: &str) -> Result {
