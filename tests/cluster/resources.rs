@@ -141,3 +141,32 @@ fn finalizers_and_owners_of_jobs_hold_at_every_api() {
     instance.muster(&["wait", "configmap/of-two", "--for=delete", "--timeout", "60"]).ok();
     assert_eq!(instance.muster(&["get", "cm", "-o", "name"]).ok().stdout, "configmap/of-one\n");
 }
+
+#[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
+fn a_manifest_applied_over_a_deleted_job_runs_after_the_old_ranks_have_stopped() {
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let instance = &clients.instance;
+    let log = instance.data().join("order");
+    let gate = instance.data().join("gate");
+    let stop = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
+    let script = format!(
+        "trap '{stop}; echo stop >>{log}; exit' TERM; echo start >>{log}; sleep 600 & wait",
+        log = log.display()
+    );
+    let file = clients.write(Job::shell("again", 0, &script));
+    let order = || std::fs::read_to_string(&log).unwrap_or_default();
+    let uid = || clients.json(&["get", "pytorchjob", "again"])["metadata"]["uid"].clone();
+
+    clients.run(&["apply", "-f", &file]).ok();
+    let first = uid();
+    until("the first job runs", || (order() == "start\n").then_some(()));
+    clients.run(&["delete", "-f", &file, "--wait=false"]).ok();
+    clients.run(&["apply", "-f", &file]).ok();
+    assert_ne!(uid(), first);
+
+    std::fs::write(&gate, "").expect("the data directory is writable");
+    until("the second job runs", || (order() == "start\nstop\nstart\n").then_some(()));
+    clients.run(&["delete", "-f", &file]).ok();
+    assert_eq!(order(), "start\nstop\nstart\nstop\n", "kubectl waits for the ranks");
+}

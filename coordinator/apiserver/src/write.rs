@@ -17,6 +17,7 @@ mod plan;
 mod queues;
 mod refusal;
 mod request;
+mod resubmission;
 mod teams;
 mod time_limit;
 mod uploads;

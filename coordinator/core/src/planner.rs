@@ -137,6 +137,9 @@ impl Planner {
         let old = previous.tables();
         let new = state.tables();
         let mut jobs: BTreeSet<JobId> = new.jobs.changed_since(&old.jobs).copied().collect();
+        for id in new.jobs.changed_since(&old.jobs) {
+            jobs.extend(self.dependents.get(&ViewInput::Predecessor(*id)).into_iter().flatten());
+        }
         jobs.extend(new.statuses.changed_since(&old.statuses));
         jobs.extend(new.gangs.changed_since(&old.gangs));
         jobs.extend(new.trainings.changed_since(&old.trainings));

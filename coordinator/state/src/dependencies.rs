@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_model::annotations::AFTER;
 use muster_model::{
     Dependency, DependencyState, FieldError, FieldPath, GangPhase, JobId, JobKey, JobKind, JobName,
-    JobPhase, Namespace, Problem, Reason, UnmetDependency, Wait,
+    JobPhase, Namespace, Problem, Reason, RequiredOutcome, UnmetDependency, Wait,
 };
 
 use crate::draft::Draft;
@@ -20,13 +20,19 @@ use crate::record::{Job, JobStatus};
 use crate::state::State;
 
 impl State {
-    /// The scheduling gates or the dependency that keep a waiting job from being scheduled.
+    /// The scheduling gates or the other job that keep a waiting job from being scheduled.
     pub(crate) fn blocker(&self, id: JobId) -> Option<Wait> {
         let job = self.job(id)?;
         let status = self.status(id)?;
         let gates = &job.gang.scheduling.gates;
         if !gates.is_empty() {
             return Some(Wait::Gated { gates: gates.clone() });
+        }
+        if let Some(predecessor) = self.stopping_predecessor(job) {
+            let name = predecessor.key.name.clone();
+            let dependency = Dependency { kind: None, name, outcome: RequiredOutcome::Any };
+            let state = DependencyState::Unfinished;
+            return Some(Wait::Dependency(UnmetDependency { dependency, state }));
         }
         // A dependency that needs the user's attention comes first.
         let unmet =

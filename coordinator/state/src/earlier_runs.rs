@@ -3,6 +3,9 @@
 //! Such a job keeps its id and its uid, and with them its logs, curves, checkpoints and outputs. It
 //! is stored under a name like `train@2`, has ended for good, and counts in no quota. See
 //! `docs/development/adr/0080-earlier-runs.md`.
+//!
+//! A deleted job whose ranks are still stopping gives up its name in the same way, but only when a
+//! new job needs it: clients wait for the name to disappear to learn that the ranks have stopped.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -153,6 +156,22 @@ impl State {
             && self.owners_of(&Owned::Job(job.id)).is_empty()
     }
 
+    /// Whether a job is being deleted, and a new one may take its name before it is gone.
+    pub fn can_yield_name(&self, job: &Job) -> bool {
+        job.deleting.is_some()
+            && self.meta().level.supports(Feature::NameReuse)
+            && self.can_keep_run(job)
+    }
+
+    /// Returns the deleted job whose name `job` has taken, while its ranks stop. The two may use
+    /// the same files and ports.
+    pub(crate) fn stopping_predecessor(&self, job: &Job) -> Option<&Job> {
+        let name = (job.key.namespace.clone(), job.key.name.clone());
+        let runs = self.indexes().earlier_runs.get(&name)?;
+        let mut runs = runs.iter().filter_map(|(_, id)| self.tables().jobs.get(id));
+        runs.find(|run| run.key.kind == job.key.kind && run.deleting.is_some())
+    }
+
     /// Returns the job that still has the plain name, if it is the run that `key` selects.
     pub(crate) fn current_run(&self, key: &JobKey) -> Option<JobId> {
         let number = key.name.run()?;
@@ -161,7 +180,7 @@ impl State {
     }
 
     /// Returns the number of a new job, or `None` if its name has no earlier runs.
-    pub(crate) fn next_run(&self, key: &JobKey) -> Option<RunNumber> {
+    fn next_run(&self, key: &JobKey) -> Option<RunNumber> {
         let runs = self.indexes().earlier_runs.get(&(key.namespace.clone(), key.name.clone()))?;
         runs.get_max().map(|(last, _)| RunNumber(last.0 + 1))
     }
@@ -172,7 +191,7 @@ impl State {
 pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason> {
     draft.require(Feature::EarlierRuns)?;
     let stale = |reason| Reason::StalePlan { reason };
-    let mut job = draft.job(id).ok_or_else(|| stale(format!("job {id} is gone")))?.clone();
+    let job = draft.job(id).ok_or_else(|| stale(format!("job {id} is gone")))?.clone();
     if job.key.is_earlier_run() {
         return Ok(Accepted::Done);
     }
@@ -188,7 +207,35 @@ pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason>
 
     draft.set_job(id, Some(Job { deleting: Some(draft.now), ..job.clone() }));
     dependencies::notify_dependents(draft, id);
+    release_name(draft, job);
 
+    if draft.expect_status(id).phase == JobPhase::Suspended {
+        lifecycle::abandon(draft, id);
+    }
+    Ok(Accepted::Done)
+}
+
+/// Frees the name for a new job, and returns the number of that job as in [`State::next_run`].
+///
+/// # Errors
+/// If another job has the name and cannot give it up.
+pub(crate) fn claim_name(draft: &mut Draft<'_>, key: &JobKey) -> Result<Option<RunNumber>, Reason> {
+    let next = draft.base.next_run(key);
+    let Some(id) = draft.job_id(key) else { return Ok(next) };
+    let old = draft.expect_job(id).clone();
+    if old.deleting.is_none() {
+        return Err(Reason::AlreadyExists { job: old.key });
+    }
+    if !draft.base.can_yield_name(&old) {
+        return Err(Reason::BeingDeleted { job: old.key });
+    }
+    let after_old = RunNumber(old.run_number().0 + 1);
+    release_name(draft, old);
+    Ok(next.max(Some(after_old)))
+}
+
+/// Stores a job under the name of its run, and deletes the objects that only it owns.
+fn release_name(draft: &mut Draft<'_>, mut job: Job) {
     // These include the Secret with the variables of `muster run --secret`.
     let base = draft.base;
     let dependents = base.owned(&job.uid).chain(base.owned_by_replicas(&job.uid));
@@ -200,10 +247,5 @@ pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason>
         manifest["metadata"]["name"] = job.key.name.as_str().into();
         job.manifest = manifest.to_string();
     }
-    draft.set_job(id, Some(job));
-
-    if draft.expect_status(id).phase == JobPhase::Suspended {
-        lifecycle::abandon(draft, id);
-    }
-    Ok(Accepted::Done)
+    draft.set_job(job.id, Some(job));
 }

@@ -113,6 +113,10 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
 
     for job in gone.into_iter().filter_map(|id| before.job(id)) {
         effects.insert(Effect::JobGone(job.id, job.key.clone(), job.uid.clone()));
+        // The job that has taken its name may have waited for it.
+        if job.key.is_earlier_run() {
+            effects.insert(Effect::Plan);
+        }
     }
 
     // A gang's transition changes the orders of all its replicas, including those whose records are

@@ -194,6 +194,8 @@ pub enum Feature {
     ModelPins,
     /// Models with their versions, and replicas that mount one.
     ModelVersions,
+    /// Jobs that take the name of a deleted job, and wait until its ranks have stopped.
+    NameReuse,
     /// The faults of nodes, and the moves of gangs away from them.
     NodeFaults,
     /// The topology and the measured bandwidth of nodes.
@@ -328,6 +330,7 @@ impl Feature {
             | Self::SignInTimes
             | Self::EarlierRuns
             | Self::Downloads => Level::V0_5,
+            Self::NameReuse => Level::V0_6,
         }
     }
 
@@ -391,6 +394,7 @@ impl fmt::Display for Feature {
             Self::Metrics => "metrics",
             Self::ModelPins => "pinned models",
             Self::ModelVersions => "versions of models",
+            Self::NameReuse => "the name of a job that is being deleted",
             Self::NodeFaults => "the faults of nodes",
             Self::NodeHardware => "the topology and bandwidth of nodes",
             Self::NodeHistory => "a history of its nodes",

@@ -172,7 +172,10 @@ pub fn limit_of(resource: &ResourceName) -> ResourceName {
 
 /// Whether a job's gang counts against quotas.
 fn counts_gang(job: &Job, status: &JobStatus) -> bool {
-    !status.phase.is_final() && !job.gang.run_policy.suspend && !job.external
+    !status.phase.is_final()
+        && !job.gang.run_policy.suspend
+        && !job.external
+        && !job.key.is_earlier_run()
 }
 
 /// The name of the class that gives a gang its priority.

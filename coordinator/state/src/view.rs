@@ -26,6 +26,8 @@ pub enum ViewInput {
     Object(ObjectKey),
     /// The copies of a claim, and their nodes. See [`State::claims_affected_by`].
     Claim { namespace: String, name: String },
+    /// The deleted job whose name the job has taken.
+    Predecessor(JobId),
     /// Any node.
     Nodes,
 }
@@ -93,7 +95,8 @@ impl State {
             [copies, ViewInput::Object(data::claim_object(namespace, name))]
         });
         let nodes = depends_on_nodes.then_some(ViewInput::Nodes);
-        objects.map(ViewInput::Object).chain(claims).chain(nodes).collect()
+        let predecessor = self.stopping_predecessor(job).map(|old| ViewInput::Predecessor(old.id));
+        objects.map(ViewInput::Object).chain(claims).chain(nodes).chain(predecessor).collect()
     }
 
     /// Whether a replica is stopping and will then release its slot.

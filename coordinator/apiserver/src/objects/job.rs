@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 use super::pod::{is_ready, pod_object};
 use super::version::version_of;
 
+/// The annotation in which client-side `kubectl apply` records the manifest.
+pub(crate) const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
 /// Returns the wire reference to a job.
 pub fn job_ref(key: &JobKey, uid: &Uid) -> wire::Ref {
     wire::Ref {
@@ -32,6 +35,9 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
     let job = state.job(id)?;
     let ready = (job.gang.size() == 1).then(|| first_replica_ready(state, id)).flatten();
     let mut object = shown_job(state, id, version_of(state.job_version(id)), ready)?;
+    if job.deleting.is_some() {
+        make_kubectl_apply_again(&mut object);
+    }
     match &*job.key.kind.0 {
         "Job" => {
             object["spec"]["selector"] = job_selector(job.key.name.as_str());
@@ -45,6 +51,17 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
         _ => {}
     }
     Some(object)
+}
+
+/// `kubectl apply` reports success without sending a request if its annotation is unchanged.
+/// Without the final line break, the annotation means the same, but kubectl sends the manifest.
+fn make_kubectl_apply_again(job: &mut Value) {
+    let annotations = job["metadata"].get_mut("annotations");
+    if let Some(Value::String(text)) =
+        annotations.and_then(|it| it.get_mut(LAST_APPLIED_ANNOTATION))
+    {
+        text.truncate(text.trim_end().len());
+    }
 }
 
 /// Renders a job including `metadata.managedFields`.

@@ -14,8 +14,7 @@ mod version;
 
 pub use array::{IndexError, IndexNumbers, array_summary};
 pub use event::{job_event, object_event, waiting_event};
-pub(crate) use job::job_selector;
-pub(crate) use job::managed_object;
+pub(crate) use job::{LAST_APPLIED_ANNOTATION, job_selector, managed_object};
 pub use job::{job_object, job_ref};
 pub use names::jobs_behind_name;
 pub use node::{node_object, node_ref};

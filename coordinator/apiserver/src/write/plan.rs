@@ -19,6 +19,7 @@ use super::managers::{Managers, take_managers};
 use super::mounts;
 use super::refusal::Refusal;
 use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
+use super::resubmission::submitted_manifest;
 use super::virtual_environment;
 use crate::nesting::{MAX_TEXT_DEPTH, depth};
 use crate::objects::{index_of_version, job_selector, unreadable_reason};
@@ -51,6 +52,12 @@ impl Planner<'_> {
         let (namespace, name) = write.namespace_and_name();
         let old = name
             .and_then(|name| existing::find(self.state, self.cluster, resource, namespace, name));
+        if let Some(old) = old.as_ref().filter(|old| old.is_deleting && old.job.is_some())
+            && let Some(manifest) = submitted_manifest(write)
+        {
+            return self.resubmit(write, &manifest, old, context);
+        }
+
         // A stored object can override a built-in object of the same name.
         let is_builtin =
             |old: &Existing| old.version.is_none() && resource.source() == Source::Stored;
@@ -86,7 +93,7 @@ impl Planner<'_> {
         }
     }
 
-    fn create(
+    pub(super) fn create(
         &self,
         write: &Write,
         object: &Value,
@@ -146,7 +153,7 @@ impl Planner<'_> {
         Ok(planned)
     }
 
-    fn update(
+    pub(super) fn update(
         &self,
         resource: Resource,
         change: &Change,

@@ -9,6 +9,7 @@ use crate::accounts;
 use crate::command::CreateJob;
 use crate::dependencies;
 use crate::draft::Draft;
+use crate::earlier_runs;
 use crate::health::GangHealth;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -34,6 +35,7 @@ impl State {
 }
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
+    let run = earlier_runs::claim_name(draft, &create.key)?;
     check_allowed(draft, create)?;
     notifications::check(draft, &create.key, &create.manifest, "")?;
 
@@ -73,7 +75,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             owner,
             runs_as_owner,
             finished_steps: Vec::new(),
-            run: draft.base.next_run(&create.key),
+            run,
         }),
     );
 
@@ -119,17 +121,8 @@ fn adapt_to_agents(draft: &Draft<'_>, gang: &mut GangSpec) -> Option<String> {
     Some(format!("{obstacle}, so the initializers run in every node at each start"))
 }
 
-/// Checks the job's name, its namespace and quotas, and the features that it needs.
+/// Checks the job's namespace and quotas, and the features that it needs.
 fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
-    if let Some(old) = draft.job_id(&create.key) {
-        let job = create.key.clone();
-        return Err(if draft.expect_job(old).deleting.is_some() {
-            Reason::BeingDeleted { job }
-        } else {
-            Reason::AlreadyExists { job }
-        });
-    }
-
     draft.check_namespace_active(create.key.namespace.as_str())?;
     let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
     if !create.external && !create.gang.run_policy.suspend {

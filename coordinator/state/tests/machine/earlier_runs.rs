@@ -61,3 +61,35 @@ fn no_run_is_kept_while_a_member_could_not_read_it() {
     finish(&mut world, "train", &Shape::ddp(0));
     assert!(matches!(keep(&mut world, "train"), Err(Reason::MembersTooOld { .. })));
 }
+
+#[test]
+fn a_new_job_takes_the_name_of_a_deleted_one_and_starts_after_its_ranks_have_stopped() {
+    let mut world = World::with_scheduler(&[8], "0.6.0");
+    let old = world.submit("train", &Shape::ddp(1));
+    world.settle();
+    world.delete("train").unwrap();
+    assert_eq!(find(&world, "train"), Some(old), "clients wait until the name is gone");
+
+    // A successor that is deleted while it waits leaves the wait to the next one.
+    world.submit("train", &Shape::ddp(0));
+    world.delete("train").unwrap();
+    let new = world.submit("train", &Shape::ddp(0));
+    assert_eq!([find(&world, "train@1"), find(&world, "train")], [Some(old), Some(new)]);
+    assert_eq!(world.state.usage(&key("train").namespace).unwrap().replicas, 1);
+    world.plan();
+    assert_eq!(world.phase(new), Some(JobPhase::Queued));
+
+    world.settle();
+    assert_eq!([world.phase(old), world.phase(new)], [None, Some(JobPhase::Running)]);
+    assert_eq!(world.state.earlier_run_count(), 0);
+}
+
+#[test]
+fn a_deleted_job_keeps_its_name_while_a_member_would_not_let_the_new_one_wait() {
+    let mut world = World::with_scheduler(&[8], "0.5.0");
+    world.submit("train", &Shape::ddp(0));
+    world.settle();
+    world.delete("train").unwrap();
+    let refused = world.try_submit("train", &Shape::ddp(0));
+    assert_eq!(refused, Err(Reason::BeingDeleted { job: key("train") }));
+}
