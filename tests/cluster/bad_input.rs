@@ -99,29 +99,6 @@ fn manifests_are_refused_with_place_and_advice() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
-fn hostile_documents_are_refused_quickly() {
-    let instance = Instance::up();
-    let large = format!("{VALID_JOB}# {}", "x".repeat(3 << 20));
-    assert_refused(&instance, &large, &["M1003", "1.5 MiB"]);
-    let mut bomb = "a: &a [x, x, x, x, x, x, x, x, x]\n".to_owned();
-    for (name, inner) in
-        [('b', 'a'), ('c', 'b'), ('d', 'c'), ('e', 'd'), ('f', 'e'), ('g', 'f'), ('h', 'g')]
-    {
-        let all = format!("*{inner}, ").repeat(9);
-        bomb.push_str(&format!("{name}: &{name} [{all}]\n"));
-    }
-    assert_refused(&instance, &bomb, &["M1003"]);
-    assert_refused(&instance, "a: [1, 2", &["M1003", "line"]);
-    assert_refused(&instance, &"[".repeat(5000), &["M1003"]);
-    assert_refused(&instance, "", &["M1003", "empty"]);
-    let anchored = VALID_JOB.replace("metadata: {name: good}", "metadata: &m {name: good}\nx: *m");
-    let path = write(&instance, &anchored);
-    let outcome = instance.muster(&["apply", "-f", &path]).ok();
-    assert!(outcome.stderr.contains("unknown field"), "anchors work: {outcome:#?}");
-}
-
-#[test]
-#[ignore = "verify: starts daemons"]
 fn a_variable_that_linux_does_not_take_is_named() {
     let instance = Instance::up();
     let job = Job::shell("long", 0, "true").env("LONG_ONE", &"x".repeat(200_000));

@@ -224,35 +224,6 @@ fn the_algorithms_are_there_for_experiments_elsewhere() {
 }
 
 #[test]
-fn what_is_wrong_with_an_experiment_is_said_at_once() {
-    let instance = Instance::up();
-    let wrong = EXPERIMENT
-        .replace("type: minimize", "type: less")
-        .replace("random", "rondom")
-        .replace("max: \"0.05\"", "max: \"0.005\"")
-        .replace("reference: lr", "reference: rate")
-        .replace("restartPolicy: Never", "restartPolicy: Sometimes")
-        .replace("maxFailedTrialCount: 3", "maxFailedTrialCount: 30");
-    let refused = instance.muster(&["apply", "-f", &write(&instance, &wrong)]);
-    assert_eq!(refused.code, 3, "{refused:#?}");
-    for field in [
-        "spec.objective.type",
-        "spec.algorithm.algorithmName",
-        "spec.parameters[0].feasibleSpace.max",
-        "spec.trialTemplate.trialParameters[0].reference",
-        "spec.trialTemplate.trialSpec.spec.template.spec.restartPolicy",
-        "spec.maxFailedTrialCount",
-    ] {
-        assert!(refused.stderr.contains(field), "{field} is missing in {refused:#?}");
-    }
-    let (without, _) = EXPERIMENT.split_once("  trialTemplate:").expect("it has one");
-    let refused = instance.muster(&["apply", "-f", &write(&instance, without)]);
-    assert!(refused.stderr.contains("trialTemplate:\n"), "it shows one: {refused:#?}");
-    let left = instance.muster(&["get", "experiments", "-o", "name"]).ok().stdout;
-    assert_eq!(left, "");
-}
-
-#[test]
 #[ignore = "verify: starts daemons"]
 fn a_coordinator_that_is_killed_on_the_way_loses_no_trial_and_runs_none_twice() {
     let mut instance = Instance::up_separately();

@@ -614,14 +614,6 @@ fn the_client_of_kubernetes_watches_pages_and_hears_what_is_wrong() {
 
 #[test]
 #[ignore = "verify: needs kubectl and the SDKs"]
-fn broken_requests_are_refused_with_a_status_and_nothing_is_kept() {
-    let Some(clients) = Clients::of(Instance::up()) else { return };
-    clients.python("raw");
-    clients.python("many");
-}
-
-#[test]
-#[ignore = "verify: needs kubectl and the SDKs"]
 fn users_may_do_with_kubectl_what_they_were_granted() {
     let mut instance = Instance::new();
     instance.flags = vec!["--tls".into()];

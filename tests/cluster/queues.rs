@@ -160,47 +160,6 @@ fn kubectl_applies_and_lists_the_objects_of_kueue() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
-fn a_class_is_reserved_by_an_annotation_or_limited_by_a_quota() {
-    let instance = Instance::up_with(&["--capacity", "cpu=8"]);
-    let in_class = |name: &str, class: &str| {
-        holder(name, 1)
-            .each_template(|template| template["spec"]["priorityClassName"] = class.into())
-    };
-
-    let objects = "
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata: {name: reserved, annotations: {muster.dev/allowed-namespaces: production}}
-value: 100
----
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata: {name: high}
-value: 10
----
-apiVersion: v1
-kind: ResourceQuota
-metadata: {name: one-high}
-spec:
-  hard: {pods: 1}
-  scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [high]}]}
-";
-    instance.muster(&["apply", "-f", &write(&instance, objects)]).ok();
-
-    instance.submit(in_class("reserved", "reserved")).ok();
-    instance.submit(in_class("typo", "hihg")).ok();
-    instance.submit(in_class("first", "high")).ok();
-    let second = instance.submit(in_class("second", "high"));
-    assert!(second.stderr.contains("one-high"), "{second:?}");
-
-    wait_for_cause(&instance, "reserved", "is reserved for other users");
-    wait_for_cause(&instance, "typo", "the classes are: high");
-    let quota = instance.muster(&["get", "quota", "one-high", "-o", "json"]).ok().json();
-    assert_eq!(quota["status"]["used"]["pods"], "1");
-}
-
-#[test]
-#[ignore = "verify: starts daemons"]
 fn a_trace_is_replayed_with_and_without_quotas() {
     let instance = Instance::up();
     let trace = instance.data().join("trace.csv");

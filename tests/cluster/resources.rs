@@ -72,37 +72,6 @@ fn every_resource_is_applied_listed_described_and_deleted() {
 
 #[test]
 #[ignore = "verify: needs kubectl and the SDKs"]
-fn what_others_have_set_stays_when_a_manifest_is_applied() {
-    let Some(clients) = Clients::of(Instance::up()) else { return };
-    let instance = &clients.instance;
-    let apply = |object: &Value| {
-        let file = write(instance, "object.json", object);
-        instance.muster(&["apply", "-f", &file]).ok().stdout
-    };
-    apply(&config_map("map", &json!({"a": "1", "b": "2"})));
-    clients.run(&["label", "configmap", "map", "team=red"]).ok();
-    clients.run(&["patch", "configmap", "map", "-p", r#"{"data":{"a":"other"}}"#]).ok();
-    // Fields in the manifest win, fields removed from it are deleted, and other fields are kept.
-    assert!(apply(&config_map("map", &json!({"a": "3"}))).contains("configured"));
-    let map = clients.json(&["get", "configmap", "map"]);
-    assert_eq!(map["data"], json!({"a": "3"}));
-    assert_eq!(map["metadata"]["labels"], json!({"team": "red"}));
-    let file = write(instance, "object.json", &config_map("map", &json!({"a": "4"})));
-    clients.assert_refused(&["apply", "--server-side", "-f", &file], "conflict with \"muster\"");
-
-    let job = Job::shell("labelled", 0, "sleep 600").with("/metadata/labels", json!({"mine": "1"}));
-    let file = clients.write(job);
-    instance.muster(&["apply", "-f", &file]).ok();
-    clients.run(&["label", "pytorchjob", "labelled", "team=red"]).ok();
-    clients.write(Job::shell("labelled", 0, "sleep 600"));
-    instance.muster(&["apply", "-f", &file]).ok();
-    let labels = clients.json(&["get", "pytorchjob", "labelled"])["metadata"]["labels"].clone();
-    assert_eq!(labels, json!({"team": "red"}));
-    instance.muster(&["delete", "labelled"]).ok();
-}
-
-#[test]
-#[ignore = "verify: needs kubectl and the SDKs"]
 fn finalizers_and_owners_of_jobs_hold_at_every_api() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let instance = &clients.instance;

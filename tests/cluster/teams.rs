@@ -141,6 +141,11 @@ fn a_team_gets_its_namespace_roles_and_queue_and_loses_them_again() {
     until("the queue is gone", || {
         (admin(&["get", "clusterqueue", "vision"]).code != 0).then_some(())
     });
+
+    let older = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "older"}});
+    admin(&["apply", "-f", &write(&instance, &older)]).ok();
+    admin(&["team", "create", "older", "--owner", "ada"]).ok();
+    assert!(admin(&["team", "delete", "older"]).ok().stderr.contains("stays"));
 }
 
 #[test]
@@ -158,79 +163,6 @@ fn members_get_gpus_within_the_quota_without_asking() {
     assert!(plain.stdout.contains("gpus=0."), "{plain:#?}");
     let two = run(&["--nproc-per-node", "2"]);
     assert!(two.stdout.contains("gpus=0,1."), "{two:#?}");
-}
-
-#[test]
-#[ignore = "verify: starts daemons"]
-fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
-    let instance = cluster(&["bob"]);
-    let admin = |arguments: &[&str]| instance.muster(&[arguments, &["-n", "vision"]].concat());
-    let binding = json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "bob"},
-        "roleRef": {"kind": "ClusterRole", "name": "kubeflow-edit"},
-        "subjects": [{"kind": "User", "name": "bob"}],
-    });
-    admin(&["apply", "-f", &write(&instance, &binding)]).ok();
-    let profile = json!({
-        "apiVersion": "kubeflow.org/v1beta1", "kind": "Profile", "metadata": {"name": "vision"},
-        "spec": {
-            "owner": {"kind": "User", "name": "Ada Lovelace"},
-            "resourceQuotaSpec": {"hard": {"cpu": "2", "persistentvolumeclaims": "1"}},
-        },
-    });
-    let warnings = admin(&["apply", "-f", &write(&instance, &profile)]).ok().stderr;
-    assert!(warnings.contains("nobody can log in") && warnings.contains("no effect"), "{warnings}");
-    let quota = || {
-        let found = admin(&["get", "quota", "kf-resource-quota", "-o", "json"]);
-        (found.code == 0).then(|| found.json())
-    };
-    let first = until("the quota exists", quota);
-    assert_eq!(first["spec"]["hard"], json!({"cpu": "2"}));
-    admin(&["delete", "quota/kf-resource-quota"]).ok();
-    assert_ne!(until("the quota is back", quota)["metadata"]["uid"], first["metadata"]["uid"]);
-    wait_for_role(&instance, "bob", "editor");
-
-    assert!(admin(&["team", "delete", "vision"]).ok().stderr.contains("stays"));
-    until("the quota is gone", || quota().is_none().then_some(()));
-    admin(&["get", "rolebinding", "bob"]).ok();
-}
-
-#[test]
-#[ignore = "verify: needs kubectl and the SDKs"]
-fn only_admins_of_the_cluster_change_limits_and_accounts() {
-    let Some(clients) = Clients::of(cluster(&["ada"])) else { return };
-    let instance = &clients.instance;
-    instance.muster(&["team", "create", "vision", "--owner", "ada", "--gpus", "1"]).ok();
-    wait_for_role(instance, "ada", "admin");
-    // Ada gives herself everything that a namespace has to give.
-    let ada =
-        |arguments: &[&str]| clients.run(&[&["--as", "ada", "-n", "vision"], arguments].concat());
-    let role = json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "all"},
-        "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}],
-    });
-    ada(&["create", "-f", &write(instance, &role)]).ok();
-    ada(&["create", "rolebinding", "rules", "--role=all", "--user=ada"]).ok();
-    ada(&["create", "rolebinding", "role", "--clusterrole=cluster-admin", "--user=ada"]).ok();
-    clients.run(&["create", "clusterrolebinding", "edit", "--clusterrole=edit", "--user=ada"]).ok();
-    wait_for_role(instance, "ada", "editor");
-
-    for object in
-        ["quota/kf-resource-quota", "localqueue/default", "clusterqueue/vision", "namespace/vision"]
-    {
-        ada(&["get", object]).ok();
-        assert_fails(&ada(&["label", object, "a=b"]), "forbidden");
-        assert_fails(&as_user(instance, "ada", &["delete", object]), "in the whole cluster");
-    }
-    assert_fails(&ada(&["create", "priorityclass", "mine", "--value=9"]), "forbidden");
-    for arguments in [
-        &["account", "map", "ada", "--to", "bob", "--uid", "1002"][..],
-        &["account", "allow", "vision", "root"],
-        &["account", "require-isolation", "--off"],
-        &["team", "create", "other", "--owner", "ada"],
-    ] {
-        assert_fails(&as_user(instance, "ada", arguments), "in the whole cluster");
-    }
 }
 
 #[test]
@@ -268,24 +200,6 @@ fn a_teammate_cannot_use_a_personal_account_and_isolation_can_be_required() {
     let exec = ["--as", "ada", "-n", "vision", "exec", "personal-master-0", "--", "true"];
     clients.assert_refused(&exec, refusal);
     as_user(instance, "ada", &["suspend", "personal"]).ok();
-}
-
-#[test]
-#[ignore = "verify: needs kubectl"]
-fn private_metrics_are_for_viewers_of_the_whole_cluster() {
-    let Some(clients) = Clients::of(Instance::up_with(&["--metrics-require-token"])) else {
-        return;
-    };
-    let instance = &clients.instance;
-    let scrape = |user: &str, grant: &str| {
-        let token = instance.muster(&["token", "create", "--user", user, "--grant", grant]).ok();
-        let (bearer, _fingerprint) = token.stdout.rsplit_once('.').unwrap();
-        clients.run_with(&clients.with_token(bearer), &["get", "--raw", "/metrics"])
-    };
-
-    assert!(!instance.get_http("/metrics").unwrap_or_default().contains("muster_"));
-    assert_fails(&scrape("ada", "admin:default"), "Forbidden");
-    assert!(scrape("prometheus", "viewer").ok().stdout.contains("muster_is_leader 1"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Which objects a watch starts with, and what `muster get --watch` reports after a broken stream.
+//! What `muster get --watch` reports after a broken stream.
 
 use std::process::Child;
 use std::time::Duration;
@@ -39,20 +39,6 @@ impl Drop for KillOnDrop {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-#[test]
-#[ignore = "verify: starts daemons"]
-fn a_watch_of_nodes_sends_only_the_node_that_it_names() {
-    let instance = Instance::up_with(&["--node-name", "first"]);
-    until("the node has registered", || {
-        instance.muster(&["nodes"]).ok().stdout.contains("first").then_some(())
-    });
-
-    // The command line filters nodes itself, so it would hide a coordinator that does not.
-    assert_eq!(initial_names(&instance, "nodes", ""), ["first"]);
-    assert_eq!(initial_names(&instance, "nodes", "first"), ["first"]);
-    assert_eq!(initial_names(&instance, "nodes", "unknown"), Vec::<String>::new());
 }
 
 #[test]

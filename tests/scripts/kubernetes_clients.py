@@ -13,8 +13,6 @@ import ssl
 import sys
 import threading
 import time
-import urllib.error
-import urllib.request
 
 from kubernetes import client, config, watch
 
@@ -202,81 +200,6 @@ def expect(code, reason, call):
         raise AssertionError(f"{code} was expected")
 
 
-def raw():
-    """Sends malformed requests."""
-    config.load_kube_config(KUBECONFIG)
-    settings = client.Configuration.get_default_copy()
-    trusted = ssl.create_default_context(cafile=settings.ssl_ca_cert)
-    trusted.check_hostname = False
-    token = settings.api_key["authorization"]
-
-    def ask(path, body=None, kind="application/json", method=None, token=token, host=settings.host):
-        headers = {"Content-Type": kind}
-        if token:
-            headers["Authorization"] = token if token.startswith("Bearer ") else f"Bearer {token}"
-        request = urllib.request.Request(host + path, data=body, headers=headers, method=method)
-        try:
-            with urllib.request.urlopen(request, context=trusted if host.startswith("https") else None, timeout=30) as answer:
-                return answer.status, json.loads(answer.read())
-        except urllib.error.HTTPError as error:
-            return error.code, json.loads(error.read())
-
-    jobs = f"/apis/{GROUP}/{VERSION}/namespaces/{NAMESPACE}/{PLURAL}"
-    good = json.dumps(manifest("raw")).encode()
-    cases = [
-        ((jobs, b"{"), 400, "BadRequest"),
-        ((jobs, b"[]"), 400, "BadRequest"),
-        ((jobs, b"a: [", "application/yaml"), 400, "BadRequest"),
-        ((jobs, b"k8s\0\x0a\xff", "application/vnd.kubernetes.protobuf"), 400, "BadRequest"),
-        ((jobs, good, "text/csv"), 415, "UnsupportedMediaType"),
-        ((jobs, b" " * 10_000_000), 413, "RequestEntityTooLarge"),
-        ((f"/apis/{GROUP}/{VERSION}/namespaces/{NAMESPACE}/tfjobs", good), 400, "BadRequest"),
-        ((f"/apis/{GROUP}/{VERSION}/namespaces/other/{PLURAL}?dryRun=Some", good), 422, "Invalid"),
-        ((f"{jobs}/nope", b"{}", "application/merge-patch+json", "PATCH"), 404, "NotFound"),
-        (("/apis/apps/v1/namespaces/default/deployments",), 404, "NotFound"),
-        (("/apis",  None, "application/json", "DELETE"), 404, "NotFound"),
-        ((jobs + "?watch=1&resourceVersion=999999999999999",), 504, "Timeout"),
-        ((jobs + "?resourceVersion=x&watch=1",), 400, "BadRequest"),
-        ((jobs + "?labelSelector=a%20in%20b",), 400, "BadRequest"),
-        ((jobs + "?limit=1&continue=zzz",), 400, "BadRequest"),
-        ((jobs + "?limit=%zz",), 400, "BadRequest"),
-    ]
-    for arguments, code, reason in cases:
-        found, answer = ask(*arguments)
-        assert (found, answer.get("reason")) == (code, reason), (arguments[0], found, answer)
-    assert ask(jobs)[1]["items"] == [], "nothing of it was kept"
-    suspended = manifest("raw")
-    suspended["spec"]["runPolicy"] = {"suspend": True}
-    assert ask(jobs, json.dumps(suspended).encode())[0] == 201
-    patches = [
-        (b"{}", "application/strategic-merge-patch+json", 415),
-        (b"[]", "application/merge-patch+json", 400),
-        (b"{}", "application/json-patch+json", 400),
-        (b'[{"op": "test", "path": "/kind", "value": "x"}]', "application/json-patch+json", 422),
-        (b'{"metadata": {"name": "other"}}', "application/merge-patch+json", 400),
-        (b'{"metadata": {"uid": "other"}}', "application/merge-patch+json", 409),
-        (b'{"metadata": {"resourceVersion": "1"}}', "application/merge-patch+json", 409),
-        (b'{"spec": {"pytorchReplicaSpecs": {"Worker": {"replicas": -9}}}}', "application/merge-patch+json", 422),
-        (b'{"metadata": {"labels": {"a": "b"}}}', "application/merge-patch+json", 200),
-    ]
-    for patch, kind, code in patches:
-        found, answer = ask(f"{jobs}/raw", patch, kind, "PATCH")
-        assert found == code, (patch, found, answer)
-    before = ask(f"{jobs}/raw")[1]["metadata"]["resourceVersion"]
-    same = ask(f"{jobs}/raw", b'{"metadata": {"labels": {"a": "b"}}}', "application/merge-patch+json", "PATCH")[1]
-    assert same["metadata"]["resourceVersion"] == before, "what changes nothing keeps the version"
-    dry = ask(f"{jobs}/raw?dryRun=All", b'{"metadata": {"labels": {"a": "c"}}}', "application/merge-patch+json", "PATCH")[1]
-    assert dry["metadata"]["labels"]["a"] == "c", dry
-    assert ask(f"{jobs}/raw")[1]["metadata"]["labels"]["a"] == "b"
-    assert ask(f"{jobs}/raw?propagationPolicy=Orphan&dryRun=All", method="DELETE")[0] == 200
-    assert ask(f"{jobs}/raw", method="DELETE")[0] == 200
-    assert ask(jobs, token=None)[0] == 401
-    assert ask(jobs, token="Bearer wrong")[0] == 401
-    clear = settings.host.replace("https://", "http://")
-    assert ask(jobs, host=clear)[0] == 403
-    assert ask(jobs + "?watch=1&resourceVersion=1")[1]["object"]["code"] == 410
-
-
 def watching(count):
     """Opens watches on ConfigMaps, each on its own connection."""
     config.load_kube_config(KUBECONFIG)
@@ -309,14 +232,6 @@ def read_until(connection, word):
     connection.close()
 
 
-def many():
-    """Checks that a thousand concurrent watches all receive a change."""
-    watches = watching(1000)
-    client.CoreV1Api().create_namespaced_config_map(NAMESPACE, {"metadata": {"name": "told"}})
-    for connection in watches:
-        read_until(connection, b'"ADDED"')
-
-
 def slow():
     """Leaves all watches but one unread during more changes than the coordinator retains."""
     *silent, heard = watching(51)
@@ -334,4 +249,4 @@ def slow():
         read_until(connection, b'"code":410')
 
 
-{"many": many, "slow": slow, "training": training, "trainer": trainer, "plain": plain, "raw": raw}[sys.argv[2]]()
+{"slow": slow, "training": training, "trainer": trainer, "plain": plain}[sys.argv[2]]()

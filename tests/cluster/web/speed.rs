@@ -1,8 +1,7 @@
 //! Page sizes and timings. Each measurement is printed beside its goal, and only fails at a
 //! multiple of it, to allow for busy machines.
 
-use std::io::{BufRead as _, Read as _, Write as _};
-use std::process::{Command, Stdio};
+use std::io::{BufRead as _, Read as _};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use muster_tests::{Browser, Instance, Job, Role, ShellPipeline, Tab};
@@ -272,38 +271,4 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
     });
     check("100 idle pages, % of a core", (ticks() - before) / began.elapsed().as_secs_f64(), 5.0);
     check("a command that commits with 100 pages, ms", commit(), alone);
-}
-
-#[test]
-fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
-    let instance = Instance::up();
-    let mut run = large_run();
-    run["spec"]["description"] = "words ".repeat(20_000).into();
-    run["spec"]["terminate"] = true.into();
-    apply(&instance, &run.to_string());
-
-    let get = |path: &str, accepted: &str| {
-        let head = request(&format!("GET /apis/v2beta1/{path}"), "");
-        let (status, mut answer) =
-            send(&instance, &format!("{head}Accept-Encoding: {accepted}\r\n"));
-        assert_eq!(status, 200);
-        let headers =
-            answer.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-        let is_compressed = headers.filter(|line| line == "content-encoding: gzip").count() == 1;
-        let mut body = Vec::new();
-        answer.read_to_end(&mut body).expect("it ends");
-        is_compressed.then_some(body)
-    };
-    assert!(get("healthz", "gzip").is_none() && get("runs", "br, gzip;q=0").is_none());
-
-    let compressed = get("runs", "br, gzip").expect("it is compressed");
-    assert!(compressed.len() < 30_000);
-    let mut gunzip = Command::new("gunzip")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("gunzip");
-    gunzip.stdin.take().expect("a pipe").write_all(&compressed).expect("it reads");
-    let listed = muster_tests::Outcome::of(gunzip.wait_with_output().expect("it ends")).ok().json();
-    assert_eq!(listed["runs"][0]["description"], run["spec"]["description"]);
 }

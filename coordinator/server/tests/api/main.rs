@@ -1,0 +1,12 @@
+//! Tests of the coordinator's APIs, against a coordinator in the test's process.
+
+mod access;
+mod connections;
+mod deletion;
+mod fixture;
+mod manifests;
+mod nodes;
+mod pipelines;
+mod quotas;
+mod requests;
+mod teams;
