@@ -20,13 +20,13 @@ use muster_launch::error::Error as LaunchError;
 use muster_model::ErrorCode;
 
 /// The job failed.
-pub(crate) const EXIT_JOB_FAILED: u8 = 1;
+pub const EXIT_JOB_FAILED: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 /// The request was refused: it is invalid, in conflict, or for something that does not exist.
 pub const EXIT_REFUSED: u8 = 3;
-pub(crate) const EXIT_UNREACHABLE: u8 = 4;
+pub const EXIT_UNREACHABLE: u8 = 4;
 /// A wait timed out.
-pub(crate) const EXIT_TIMED_OUT: u8 = 5;
+pub const EXIT_TIMED_OUT: u8 = 5;
 /// The member's data directory has no place in the cluster. The systemd units name this code.
 pub const EXIT_EXCLUDED: u8 = 6;
 /// Interrupted by Ctrl-C.
