@@ -1,6 +1,7 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
 mod earlier_runs;
+mod idle;
 pub(crate) mod private_tmp;
 mod records;
 mod threads;

@@ -13,7 +13,7 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use muster_client::{Client, Credentials, Error};
+use muster_client::{Client, Credentials, Error, RetryPolicy};
 use muster_model::ErrorCode;
 use muster_trust::{Identity, JoinToken, UserToken, exists, read_private};
 
@@ -54,19 +54,52 @@ fn default_data_dir() -> Result<PathBuf, Failure> {
     })
 }
 
-/// Returns a client of the coordinator. Does not start a coordinator.
+/// Returns a client of the coordinator. Starts Muster on this machine only if it has stopped by
+/// itself.
 pub fn connect(global: &Global) -> Result<Client, Failure> {
     if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
-    match Endpoint::find_running(&data_dir(global)?) {
-        Some(endpoint) => local_client(global, &endpoint),
-        None => Err(Failure::unreachable(
-            ErrorCode::NO_COORDINATOR,
-            "no coordinator is configured and none runs here; start one with `muster up`, set one \
-             with --server, or log in with `muster login`",
-        )),
+    local_client(global, &local_endpoint(global)?.ok_or_else(no_coordinator)?)
+}
+
+/// Like [`connect`], for a command that reports whether Muster runs.
+pub(crate) fn connect_if_running(global: &Global) -> Result<Client, Failure> {
+    if let Some(client) = configured_client(global)? {
+        return Ok(client);
     }
+    let data = data_dir(global)?;
+    match Endpoint::find_running(&data) {
+        Some(endpoint) => local_client(global, &endpoint),
+        None if daemon::idle::arguments(&data).is_some() => Err(Failure::unreachable(
+            ErrorCode::NO_COORDINATOR,
+            "Muster has stopped for lack of work; a command such as `muster get` starts it again",
+        )),
+        None => Err(no_coordinator()),
+    }
+}
+
+fn no_coordinator() -> Failure {
+    Failure::unreachable(
+        ErrorCode::NO_COORDINATOR,
+        "no coordinator is configured and none runs here; start one with `muster up`, set one with \
+         --server, or log in with `muster login`",
+    )
+}
+
+/// Returns the endpoint of the data directory's daemon, which is started if it has stopped by
+/// itself.
+pub(crate) fn local_endpoint(global: &Global) -> Result<Option<Endpoint>, Failure> {
+    let data = data_dir(global)?;
+    // A daemon that starts removes the note, and one that stops leaves it, so it is read twice.
+    let is_idle = || daemon::idle::arguments(&data).is_some();
+    if !is_idle() {
+        let endpoint = Endpoint::find_running(&data);
+        if endpoint.is_some() || !is_idle() {
+            return Ok(endpoint);
+        }
+    }
+    find_or_start(global).map(Some)
 }
 
 /// As [`connect`], but starts a coordinator and an agent on this machine if necessary.
@@ -74,15 +107,34 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
     if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
-    let find_or_start = |data: &Path| {
+    local_client(global, &find_or_start(global)?)
+}
+
+fn find_or_start(global: &Global) -> Result<Endpoint, Failure> {
+    let in_directory = |data: &Path| {
         // The daemon of another machine can be neither probed on loopback nor started.
         let is_local = host::require_local(data).is_ok();
         let found =
             if is_local { Endpoint::find_responding(data) } else { Endpoint::find_running(data) };
         found.map_or_else(|| daemon::start(global, data), Ok)
     };
-    let endpoint = host::start_in_directory(|| data_dir(global), find_or_start)?;
-    local_client(global, &endpoint)
+    host::start_in_directory(|| data_dir(global), in_directory)
+}
+
+/// Asks the coordinator for a command that also works without it. Returns `None` if it does not
+/// answer in time.
+pub(crate) async fn ask_briefly<T>(
+    client: Client,
+    ask: impl AsyncFnOnce(&Client) -> T,
+) -> Option<T> {
+    /// How long to look for a member of the coordinator that answers.
+    const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+    /// The limit for a coordinator that accepts the connection and does not answer.
+    const TIMEOUT: Duration = Duration::from_secs(15);
+
+    let retry = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
+    let client = client.with_retry(retry).with_retry_callback(|_| ());
+    tokio::time::timeout(TIMEOUT, ask(&client)).await.ok()
 }
 
 /// The pause before a broken stream is opened again.

@@ -3,6 +3,7 @@
 
 pub mod drain;
 pub mod host;
+pub mod idle;
 pub(crate) mod systemd;
 
 use std::fs::{self, File, OpenOptions};
@@ -136,7 +137,8 @@ impl Endpoint {
 
     /// Writes the endpoint file.
     pub fn publish(&self, data: &Path) -> io::Result<()> {
-        write_reserved(&Self::path(data), &serde_json::to_vec_pretty(self)?, Durability::Buffered)
+        write_reserved(&Self::path(data), &serde_json::to_vec_pretty(self)?, Durability::Buffered)?;
+        idle::forget(data)
     }
 
     /// Removes the endpoint file when the daemon stops.
@@ -235,6 +237,25 @@ pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     let arguments = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
     let arguments = [&arguments[..], &["--exit-when-idle", IDLE_TIMEOUT]].concat();
     let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
+    if let Some(previous) = idle::arguments(data) {
+        match background(global, data, &previous) {
+            Ok(endpoint) => {
+                spinner.finish(&format!(
+                    "started Muster on this machine again (pid {}); it had stopped for lack of \
+                     work",
+                    endpoint.pid
+                ));
+                return Ok(endpoint);
+            }
+            // Another program may have taken its ports meanwhile.
+            Err(error) if previous != arguments => spinner.println(&format!(
+                "warning: `muster up {}` has failed, so its options are left out: {error}",
+                previous.join(" ")
+            )),
+            Err(error) => return Err(error),
+        }
+    }
+
     let crashed = Endpoint::read(data).map(|last| last.arguments);
     if let Some(previous) =
         crashed.filter(|previous| !previous.is_empty() && *previous != arguments)
@@ -351,6 +372,14 @@ fn notify(message: &str) -> io::Result<()> {
 
 /// Stops the daemon of a data directory, and waits until it has exited.
 pub(crate) fn stop(data: &Path) -> Result<Option<u32>, Failure> {
+    let pid = terminate(data)?;
+    if idle::arguments(data).is_some() {
+        idle::forget(data)?;
+    }
+    Ok(pid)
+}
+
+fn terminate(data: &Path) -> Result<Option<u32>, Failure> {
     let Some(endpoint) = Endpoint::find_running(data) else { return Ok(None) };
     let pid = i32::try_from(endpoint.pid).ok().and_then(Pid::from_raw);
     let Some(pid) = pid.filter(|pid| test_kill_process(*pid).is_ok()) else { return Ok(None) };

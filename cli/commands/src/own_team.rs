@@ -1,18 +1,12 @@
 //! The default namespace of a user: the one chosen at login, or their only team.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use muster_client::{RetryPolicy, api};
+use muster_client::api;
 
 use crate::args::Global;
-use crate::connect::{active_login, connect};
+use crate::connect::{active_login, ask_briefly, connect};
 use crate::login::Login;
-
-/// How long to look for a member of the coordinator that answers.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit for a coordinator that accepts the connection and does not answer.
-const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Selects the namespace of `muster login -n`, or else the only one in which the user has roles.
 ///
@@ -40,9 +34,7 @@ pub(crate) fn select(global: &mut Global) {
 fn fetch_grants(global: &Global) -> Option<Vec<api::Grant>> {
     let runtime = muster_service::current_thread_runtime().ok()?;
     let reply = runtime.block_on(async {
-        let retry = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
-        let client = connect(global).ok()?.with_retry(retry).with_retry_callback(|_| ());
-        tokio::time::timeout(TIMEOUT, client.who_am_i()).await.ok()?.ok()
+        ask_briefly(connect(global).ok()?, async |client| client.who_am_i().await).await?.ok()
     });
     runtime.shutdown_background();
     Some(reply?.grants)

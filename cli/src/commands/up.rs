@@ -31,6 +31,7 @@ pub(crate) struct Up {
     #[arg(long, short)]
     pub(crate) detach: bool,
     /// Stop after this time without requests and running jobs: seconds, or with units, such as 15m.
+    /// The next command starts Muster again.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) exit_when_idle: Option<Duration>,
     /// Set when another muster process starts this one and waits for a message on standard output.
@@ -133,7 +134,11 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
                 return;
             }
             tokio::select! {
-                () = started.idle(args.exit_when_idle) => {}
+                () = started.idle(args.exit_when_idle) => {
+                    if let Err(error) = daemon::idle::record(&data, &endpoint.arguments) {
+                        warn!(%error, "only commands that submit work will start Muster again");
+                    }
+                }
                 () = drained => {}
             }
         };

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
 use crate::cluster::objects::parse_all;
-use crate::connect::{connect, data_dir};
+use crate::connect::{connect_if_running, data_dir};
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_value};
 
@@ -62,7 +62,7 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
     let mut bundle = Bundle { directory: directory.clone(), files: Vec::new() };
     let spinner = Spinner::start("collecting");
     bundle.add_json("version.json", Ok(version()))?;
-    match connect(global) {
+    match connect_if_running(global) {
         Ok(client) => bundle.add_cluster_state(&client, &spinner).await?,
         Err(error) => bundle.add_json("coordinator.json", Err(error.to_string()))?,
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::args::{Format, Global};
-use crate::connect::connect;
+use crate::connect::connect_if_running;
 use crate::exit::Failure;
 use crate::output::{counted, line, print_value};
 
@@ -20,7 +20,7 @@ const NO_LEADER: &str = "none, so nothing can be read or changed: more than half
                          directory";
 
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
-    let client = connect(global)?;
+    let client = connect_if_running(global)?;
     let status = client.status().await?;
     // Agents only connect to the leader.
     let sessions = (status.member == status.leader).then_some(status.sessions);

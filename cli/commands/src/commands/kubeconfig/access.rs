@@ -8,7 +8,9 @@ use muster_model::ErrorCode;
 use muster_trust::{CaCertificate, ClusterInfo, Fingerprint, ServerTrust, UserToken};
 
 use crate::args::Global;
-use crate::connect::{active_login, address_of, data_dir, read_token, unauthenticated};
+use crate::connect::{
+    active_login, address_of, data_dir, local_endpoint, read_token, unauthenticated,
+};
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
 use crate::known_members::working_addresses;
@@ -102,7 +104,7 @@ impl Access {
 
     fn of_data_dir(global: &Global, address: Option<&str>) -> Result<Self, Failure> {
         let data = data_dir(global)?;
-        let Some(endpoint) = Endpoint::find_running(&data) else {
+        let Some(endpoint) = local_endpoint(global)? else {
             return Err(Failure::unreachable(
                 ErrorCode::NO_COORDINATOR,
                 format!(
