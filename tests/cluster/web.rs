@@ -76,3 +76,24 @@ fn send(instance: &Instance, head: &str) -> (u16, BufReader<TcpStream>) {
     response.read_line(&mut line).expect("it answers");
     (line.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status"), response)
 }
+
+#[test]
+fn the_pages_hide_a_key_in_a_command() {
+    let instance = Instance::up();
+    submit(&instance, Job::shell("fit", 0, "true --api-key sesame"));
+    let link = link(&instance, &[]);
+    let code = link.split("/login/").nth(1).and_then(|rest| rest.split('/').next()).unwrap();
+    let line_with = |line: &str, bearer: &str, text: &str| {
+        let (status, response) = send(&instance, &request(line, bearer));
+        assert_eq!(status, 200, "{line}");
+        response.lines().map(Result::unwrap).find(|line| line.contains(text)).unwrap()
+    };
+    let login: serde_json::Value =
+        line_with("POST /web/login", code, "\"session\"").parse().unwrap();
+
+    for page in ["cluster", "jobs", "job&kind=PyTorchJob&namespace=default&name=fit"] {
+        let line = format!("GET /web/stream?page={page}");
+        let view = line_with(&line, login["session"].as_str().unwrap(), "\"command\"");
+        assert!(view.contains("--api-key ***") && !view.contains("sesame"), "{view}");
+    }
+}

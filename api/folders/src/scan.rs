@@ -93,8 +93,12 @@ pub struct Scan {
     pub links_out: Vec<String>,
     /// The files that are sent although their names suggest that they hold credentials.
     pub credentials: Vec<String>,
+    /// The files whose secrets have been replaced.
+    pub redacted: Vec<String>,
     /// The location of each part.
     locations: HashMap<Digest, PartLocation>,
+    /// The parts that differ from their files.
+    texts: HashMap<Digest, Arc<[u8]>>,
 }
 
 /// The file that contains a part, and the position in it.
@@ -179,7 +183,18 @@ impl Scan {
         }
         let list: Arc<[u8]> = List::new(entries)?.encode().into();
         let digest = Digest::of(&list);
-        Ok(Self { digest, list, bytes, files: count, left_out, links_out, credentials, locations })
+        Ok(Self {
+            digest,
+            list,
+            bytes,
+            files: count,
+            left_out,
+            links_out,
+            credentials,
+            redacted: Vec::new(),
+            locations,
+            texts: HashMap::new(),
+        })
     }
 
     /// Returns the relative paths of the files and links that a scan would find, without reading
@@ -211,7 +226,10 @@ impl Scan {
         for part in parts {
             let mut sender = match self.locations.get(part) {
                 Some(location) => PartSender::new(&location.path, location.part)?,
-                None => PartSender::from_bytes(*part, Arc::clone(&self.list)),
+                None => {
+                    let bytes = self.texts.get(part).unwrap_or(&self.list);
+                    PartSender::from_bytes(*part, Arc::clone(bytes))
+                }
             };
             while let Some(message) = sender.next()? {
                 let length = message.data.len();

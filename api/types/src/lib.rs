@@ -64,6 +64,7 @@ pub mod routes;
 pub mod run_record;
 mod scheduling;
 mod secret_name;
+pub mod secrets;
 mod security;
 mod seeded;
 pub mod sequence;
@@ -163,7 +164,7 @@ pub use resources::{
 };
 pub use restart::{RestartArguments, SetAside, UnfinishedQuote};
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
-pub use secret_name::{matches_any_pattern, may_be_secret, names_a_secret, without_secrets};
+pub use secret_name::{matches_any_pattern, may_be_secret, names_a_secret};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;

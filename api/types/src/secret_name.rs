@@ -21,37 +21,6 @@ pub fn may_be_secret(name: &str, value: &str) -> bool {
         || !is_switch && name.split('_').any(|word| matches_any_pattern(VARIABLE_WORDS, word))
 }
 
-/// Replaces the values of options such as `--hf-token`, and URLs with a login, by the result of
-/// `hidden`. This also works within the script of a shell.
-pub fn without_secrets<'c>(
-    command: impl Iterator<Item = &'c String>,
-    hidden: impl Fn(&str) -> String,
-) -> Vec<String> {
-    let mut is_value_of_secret = false;
-    let mut hide = |word: &str| {
-        let is_option = word.starts_with('-');
-        let follows = std::mem::replace(
-            &mut is_value_of_secret,
-            is_option && !word.contains('=') && names_a_secret(word),
-        );
-        match word.split_once('=') {
-            _ if follows && !word.starts_with("--") => hidden(word),
-            Some((name, value)) if names_a_secret(name) || may_be_secret("", value) => {
-                format!("{name}={}", hidden(value))
-            }
-            _ if may_be_secret("", word) => hidden(word),
-            _ => word.to_owned(),
-        }
-    };
-    let mut hide_word = |piece: &str| match piece.trim_end() {
-        "" | "\\" => piece.to_owned(),
-        word => hide(word) + &piece[word.len()..],
-    };
-    command
-        .map(|it| it.split_inclusive(char::is_whitespace).map(&mut hide_word).collect())
-        .collect()
-}
-
 /// Matches a name against patterns that are separated by blanks. One `*` stands for any text.
 pub fn matches_any_pattern(patterns: &str, name: &str) -> bool {
     patterns.split_whitespace().any(|pattern| match pattern.split_once('*') {

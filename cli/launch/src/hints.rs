@@ -53,6 +53,16 @@ pub(crate) fn about_rank_variables(
     }
 }
 
+/// Warns of a secret in the command of a job or a service.
+pub(crate) fn about_secrets(subject: &str, command: &[String], notify: &dyn Fn(&str)) {
+    if let Some(word) = muster_model::secrets::word_before_secret(command) {
+        notify(&format!(
+            "warning: everyone who may read the {subject} sees the value after {word} in its \
+             manifest; if it is secret, export it as a variable and use --secret NAME"
+        ));
+    }
+}
+
 /// Warns a user who may not list nodes that none of them can provide the `gpus`.
 pub(crate) fn about_missing_gpus(known: &KnownNames, gpus: u64, notify: &dyn Fn(&str)) {
     if known.has_no_gpus && gpus > 0 {

@@ -110,6 +110,7 @@ pub fn build(
     }
     processes::announce(flags, &size, &program.command, &directory, notify);
     hints::about_rank_variables(flags, &given, notify);
+    hints::about_secrets("job", &program.command, notify);
 
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };

@@ -5,6 +5,8 @@ mod job;
 pub(super) mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::driver_status;
@@ -207,6 +209,13 @@ pub(super) async fn of_jobs(
         Ok(json!(compare(state, &caller, &runs, Some(&store))?))
     });
     rendered.await.map_err(|error| driver_status(&error))?
+}
+
+/// Stands for a value that may be secret. Its tag differs if the value does, and has a random key,
+/// so that a shared comparison does not help to guess the value.
+pub(crate) fn hidden(value: &str) -> String {
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    format!("(hidden:{:08x})", KEY.hash_one(value) >> 32)
 }
 
 fn internal(error: impl ToString) -> ApiStatus {

@@ -7,6 +7,7 @@ use muster_apiserver::queues::Overview;
 use muster_apiserver::{Reader, job_summary, objects_of, wait_text};
 use muster_driver::Clock;
 use muster_kinds::queues::QueueRow;
+use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{
     ContainerSpec, GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, ObjectKey, Timestamp,
     Uid,
@@ -129,13 +130,15 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     })
 }
 
-/// Returns a container's command, with the words quoted that a shell would split or expand.
+/// Returns a container's command without its secrets, with the words quoted that a shell would
+/// split or expand.
 pub(super) fn command_line(container: &ContainerSpec) -> String {
     let is_plain =
         |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
-    let words = container.command.iter().chain(&container.args).map(|word| {
+    let words = without_secrets(container.command.iter().chain(&container.args), asterisks);
+    let words = words.into_iter().map(|word| {
         if !word.is_empty() && word.chars().all(is_plain) {
-            word.clone()
+            word
         } else {
             format!("'{}'", word.replace('\'', r"'\''"))
         }

@@ -6,12 +6,14 @@ use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
+use muster_model::secrets::value_without_secrets;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
 use muster_state::{Job, Object, Owned};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::comparison::hidden;
 use super::comparison::pipeline::{PLOTTED_METADATA, side_by_side};
 use super::lineage::type_name;
 use super::results;
@@ -317,7 +319,7 @@ fn input_rows(origins: &Origins<'_>, task: &TaskProgress) -> Vec<Value> {
                 "producer": origins.producer(&task.path, name),
             });
             if group == "parameters" {
-                row["value"] = display_value(value);
+                row["value"] = display_named_value(name, value);
             } else {
                 let list = value.as_array().into_iter().flatten();
                 let uris: Vec<&str> = list.filter_map(|input| input["uri"].as_str()).collect();
@@ -365,11 +367,16 @@ pub(super) fn display_value(value: &Value) -> Value {
     value.as_str().map_or_else(|| truncate_text(&value.to_string()), truncate_text).into()
 }
 
+fn display_named_value(name: &str, value: &Value) -> Value {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    truncate_text(&value_without_secrets(name, &text, hidden)).into()
+}
+
 fn display_values<'d>(
     values: impl IntoIterator<Item = (&'d String, &'d Value)>,
 ) -> Map<String, Value> {
     let values = values.into_iter().take(PAGE_ROWS);
-    values.map(|(name, value)| (truncate_text(name), display_value(value))).collect()
+    values.map(|(name, value)| (truncate_text(name), display_named_value(name, value))).collect()
 }
 
 /// Shortens a step's error to its first and last lines: how it ended, and its last output. The rest

@@ -56,15 +56,18 @@ fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
     assert!(!compared.contains("private"), "{compared}");
 
     let again = project.instance.muster(&["run", "--from", "fit@1"]).ok();
-    assert_has(&again.stdout, &["loss 3", "has config.yaml fit.sh 7 unset"]);
+    assert_has(&again.stdout, &["loss 3", "has config.yaml db.yaml fit.sh 7 unset"]);
     assert_has(
         &again.stderr,
-        &["--secret", ".env, big.json, checkpoints", "data, db.yaml, model.pt, secrets.py"],
+        &[
+            "--secret",
+            "secrets in db.yaml, .env, big.json, checkpoints, data, model.pt, secrets.py",
+        ],
     );
     assert!(!project.folder.join("out").exists());
 
     let changed = muster(&project, "run --from fit@1 --share data -e SEED=8 --secret HUB_TOKEN");
-    assert_has(&changed.ok().stdout, &["has config.yaml data fit.sh 8 private"]);
+    assert_has(&changed.ok().stdout, &["has config.yaml data db.yaml fit.sh 8 private"]);
     let refused = muster(&project, "run --from fit@1 -dN2 --workspace shared -- true");
     assert_has(&refused.stderr, &["--nodes", "--workspace shared", "a program"]);
 }
@@ -243,4 +246,33 @@ fn a_comparison_hides_the_secrets_of_a_script_and_shows_that_they_differ() {
     let compared = muster(&project, "diff fit@1 fit").ok().stdout;
     assert!(!compared.contains("swordfish"), "{compared}");
     assert_has(&compared, &["command", "(hidden:"]);
+}
+
+#[test]
+fn a_key_is_in_no_view_and_its_files_keep_their_other_lines() {
+    const KEY: &str = "0123456789abcdef0123456789abcdef01234567";
+    let project = Project::new("fit.sh", &format!(": wandb login {KEY}\ncat config.yaml"));
+    for rate in ["0.1", "0.2"] {
+        project.write("config.yaml", &format!("lr: {rate}\nwandb:\n  api_key: {KEY}\n"));
+        let run = muster(&project, &format!("run {FIT} --wandb_api_key {KEY}")).ok();
+        assert_has(&run.stderr, &["--wandb_api_key", "config.yaml, fit.sh"]);
+        assert!(!run.stderr.contains(KEY), "{run:#?}");
+    }
+    muster(&project, "model add net job://fit/config.yaml").ok();
+    // A sent folder has to keep its keys.
+    project.write("config.yaml", &format!("lr: 0.3\nwandb:\n  api_key: {KEY}\n"));
+    muster(&project, &format!("run --workspace private {FIT} --wandb_api_key {KEY}")).ok();
+
+    let views = "get runs -o wide, get runs -o json, describe fit -o json, model show net, \
+        diff fit@1 fit@2 -o wide, diff fit@2 fit@3 -o wide";
+    for view in views.split(", ") {
+        let shown = muster(&project, view).ok().stdout;
+        assert!(shown.contains("--wandb_api_key") && !shown.contains(KEY), "{view}: {shown}");
+    }
+    let compared = muster(&project, "diff fit@1 fit@2 -o json").ok().json();
+    assert_has(compared["code"][0]["files"][0]["diff"].as_str().unwrap(), &["-lr: 0.1 +lr: 0.2"]);
+
+    let repeated = muster(&project, "run --from fit@1").ok();
+    assert_has(&repeated.stdout, &["lr: 0.1", "api_key: REDACTED"]);
+    assert_has(&repeated.stderr, &["secrets in config.yaml"]);
 }

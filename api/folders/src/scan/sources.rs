@@ -11,8 +11,9 @@ use ignore::DirEntry;
 use muster_blobs::Digest;
 use muster_model::matches_any_pattern;
 
-use super::secrets::{has_secret_content, has_secret_name};
+use super::secrets::{REDACTED, file_without_secrets, has_secret_name};
 use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
+use crate::content::Content;
 use crate::digest_cache::DigestCache;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
@@ -47,7 +48,8 @@ const MAX_ENTRIES: usize = 20_000;
 const DATA_FOLDER_ENTRIES: usize = 200;
 
 impl Scan {
-    /// Scans the sources of a project. `cache_file` must not be that of another kind of scan.
+    /// Scans the sources of a project, and replaces the secrets in them. `cache_file` must not be
+    /// that of another kind of scan.
     ///
     /// # Errors
     /// If there are too many.
@@ -60,14 +62,37 @@ impl Scan {
             return Err(too_large(root, &format!("{} MB of sources", MAX_TOTAL_BYTES / 1_000_000)));
         }
 
-        // A file in the cache has passed this test before.
-        walked.files.retain(|File { path, source, metadata }| {
-            let is_program = has_extension(path, &["py"]);
-            cache.content(path, metadata).is_some()
-                || fs::read_to_string(source).is_ok_and(|it| !has_secret_content(&it, is_program))
-        });
+        let mut redacted = Vec::new();
+        let mut texts = HashMap::new();
+        for file in std::mem::take(&mut walked.files) {
+            // Only files without secrets get into the cache.
+            if cache.content(&file.path, &file.metadata).is_some() {
+                walked.files.push(file);
+                continue;
+            }
+            let Ok(text) = fs::read_to_string(&file.source) else { continue };
+            match file_without_secrets(&file.path, &text, |_| REDACTED.to_owned()) {
+                Some(kept) if kept == text => walked.files.push(file),
+                Some(kept) => {
+                    let digest = Digest::of(kept.as_bytes());
+                    // A source has one part, unless it has grown since the walk.
+                    let Some(content) = Content::new(vec![digest], kept.len() as u64) else {
+                        continue;
+                    };
+                    let mode = file.metadata.permissions().mode() & 0o777;
+                    redacted.push(file.path.display().to_string());
+                    texts.insert(digest, Arc::from(kept.into_bytes()));
+                    let kind = EntryKind::File { content, mode };
+                    walked.entries.push(Entry { path: file.path, kind });
+                }
+                None => {}
+            }
+        }
+        redacted.sort();
+
         walked.left_out = left_out(root, &walked);
-        Self::of_walked(root, walked, &Additions::default(), &cache, cache_file, since)
+        let scan = Self::of_walked(root, walked, &Additions::default(), &cache, cache_file, since)?;
+        Ok(Self { files: scan.files + redacted.len(), redacted, texts, ..scan })
     }
 
     /// Returns the paths that a snapshot of a project may lack, without walking its data.
@@ -104,7 +129,9 @@ impl Scan {
             left_out: Vec::new(),
             links_out: Vec::new(),
             credentials: Vec::new(),
+            redacted: Vec::new(),
             locations: HashMap::new(),
+            texts: HashMap::new(),
         })
     }
 }

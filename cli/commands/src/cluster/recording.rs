@@ -22,7 +22,7 @@ use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{Spinner, print_message};
+use crate::output::{Spinner, print_message, printable};
 use crate::target::is_job;
 
 const SWITCH: &str = "MUSTER_RECORD";
@@ -193,12 +193,15 @@ impl Project {
             paths.unwrap_or_else(|_| vec![UNKNOWN_PATHS.into()])
         } else {
             let name = Digest::of(root.as_os_str().as_encoded_bytes()).digits();
-            let cache = data_dir(global)?.join("folders").join(format!("{name}.sources"));
+            let cache = data_dir(global)?.join("folders").join(format!("{name}.code"));
             let scan = Arc::new(in_background(move || Scan::read_sources(&root, &cache)).await?);
             let namespace = &self.request.namespace;
             self.request.code =
                 folder::send_record(client, namespace, &scan, &self.directory).await?;
-            scan.left_out.clone()
+            warn_of_secrets(&scan.redacted);
+            // Comparisons and repetitions name these among what the record lacks.
+            let secrets = scan.redacted.iter().map(|path| format!("secrets in {path}"));
+            secrets.chain(scan.left_out.iter().cloned()).collect()
         };
 
         self.request.more_left_out = left_out.len().saturating_sub(MAX_PATHS) as u64;
@@ -208,6 +211,16 @@ impl Project {
         self.request.left_out = left_out;
         self.request.commit = commit.await.map_err(std::io::Error::other)?.unwrap_or_default();
         Ok(())
+    }
+}
+
+fn warn_of_secrets(files: &[String]) {
+    if !files.is_empty() {
+        print_message(format!(
+            "warning: what seems to be a secret is left out of the record of {}; export it, and \
+             use --secret NAME",
+            printable(&folder::first_names(files))
+        ));
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use muster_model::copies::Durability;
+use muster_model::secrets::{Syntax, asterisks, text_without_secrets};
 use serde_json::{Value, json};
 
 use self::args::{CheckpointSelection, CheckpointsCommand, NamedPin};
@@ -156,7 +157,7 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
                 other.checkpoints.iter().map(|checkpoint| checkpoint.step.to_string()).collect();
             print_message(format!(
                 "the job's training `{}` has the steps {} in {}",
-                other.command,
+                text_without_secrets(&other.command, Syntax::Command, asterisks),
                 steps.join(", "),
                 other.folder.display()
             ));

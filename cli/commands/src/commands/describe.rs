@@ -24,6 +24,7 @@ use crate::jobs::outputs::{self, Known};
 use crate::jobs::{indexes, time_limit, training};
 use crate::json::decode;
 use crate::output::age;
+use crate::output::secrets::hide_in_object;
 use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_message, print_rows, print_value,
     printable, table_of,
@@ -67,6 +68,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
         let mut description = json!({"object": object, "events": events});
+        hide_in_object(&mut description["object"]);
         if let Some(training) = training {
             description["training"] = training;
         }
@@ -294,7 +296,9 @@ fn print_remaining_fields(object: &Value) -> Result<(), Failure> {
         }
     }
     line("");
-    print_value(&shown.into(), Format::Yaml)
+    let mut shown = shown.into();
+    hide_in_object(&mut shown);
+    print_value(&shown, Format::Yaml)
 }
 
 fn print_conditions(object: &Value) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ use muster_client::{JobPhase, JobPhases, api};
 use muster_launch::shell::shell_line;
 use muster_model::RunNumber;
 use muster_model::annotations::JobOptions;
+use muster_model::secrets::{asterisks, without_secrets};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -99,9 +100,14 @@ impl Record {
         Some(end.saturating_sub(Duration::from_millis(self.started_ms?)))
     }
 
-    /// Returns the command, quoted for a shell on one line.
+    /// Returns the command without its secrets.
+    pub(super) fn shown_command(&self) -> Vec<String> {
+        without_secrets(&self.command, asterisks)
+    }
+
+    /// Returns the command without its secrets, quoted for a shell on one line.
     pub(crate) fn command_line(&self) -> String {
-        shell_line(&self.command)
+        shell_line(&self.shown_command())
     }
 }
 

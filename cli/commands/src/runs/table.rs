@@ -140,6 +140,7 @@ fn to_json(run: &Run) -> Result<Value, Failure> {
     let record = &run.record;
     let mut item = serde_json::to_value(record).map_err(std::io::Error::other)?;
     let duration = record.duration().and_then(|span| u64::try_from(span.as_millis()).ok());
+    item["command"] = record.shown_command().into();
     item["durationMs"] = duration.into();
     item["output"] = run.log.as_ref().map(|file| file.to_string_lossy()).into();
     item["run"] = run.id().into();

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
 use muster_model::curves::{Axis, Source};
+use muster_model::secrets::{asterisks, value_without_secrets, without_secrets};
 use muster_model::{
     COMMIT_VARIABLE, CheckpointId, DIRTY_VARIABLE, EnvSource, GangSpec, Generation, JobId,
-    ModelLocation, Namespace, Shards, StorageUri, TrainingStep, Uid, VolumeSource, names_a_secret,
-    without_secrets,
+    ModelLocation, Namespace, Shards, StorageUri, TrainingStep, Uid, VolumeSource,
 };
 use muster_pipelines::{Artifact, TaskArtifacts, TaskProgress};
 use muster_state::{GangInputs, Job, Span, State};
-use serde_json::Value;
 
 use super::{ModelError, Scope, outputs};
 
@@ -283,7 +282,7 @@ fn volumes_read(read: &GangInputs) -> BTreeMap<String, String> {
 
 /// Joins the words of a command, with `***` for the values of options such as `--token`.
 fn command_line<'a>(arguments: impl Iterator<Item = &'a String>) -> String {
-    let arguments = without_secrets(arguments, |_| "***".to_owned());
+    let arguments = without_secrets(arguments, asterisks);
     let shown: Vec<&str> = arguments.iter().flat_map(|it| it.split_whitespace()).collect();
     shown.join(" ")
 }
@@ -322,12 +321,8 @@ fn reported_until(
 fn task_inputs(task: &TaskProgress) -> BTreeMap<String, String> {
     let mut inputs = BTreeMap::new();
     for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
-        let text = match value {
-            _ if names_a_secret(name) => "***".to_owned(),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
-        };
-        inputs.insert(format!("parameter:{name}"), text);
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        inputs.insert(format!("parameter:{name}"), value_without_secrets(name, &text, asterisks));
     }
     for (name, artifacts) in TaskArtifacts::from(task).inputs {
         let uris: Vec<String> = artifacts.into_iter().map(|artifact| artifact.uri).collect();
@@ -398,7 +393,7 @@ mod tests {
             ["sh", "-c", "HF_TOKEN=a train --api-key b --password=c --max-tokens 5 db://d:e@f"];
         assert_eq!(
             command_line(command.map(str::to_owned).iter()),
-            "sh -c HF_TOKEN=*** train --api-key *** --password=*** --max-tokens 5 ***"
+            "sh -c HF_TOKEN=*** train --api-key *** --password=*** --max-tokens 5 db://d:***@f"
         );
     }
 }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use muster_apiserver::Caller;
 use muster_controllers::run_record::code_of;
-use muster_folders::{EntryKind, List, Store, has_secret_content, has_secret_name};
+use muster_folders::{EntryKind, List, Store, file_without_secrets, has_secret_name};
 use muster_model::run_record::Code;
 use muster_state::{Job, State};
 use serde::{Deserialize, Serialize};
 use similar::TextDiff;
 
-use super::{Facts, internal};
+use super::{Facts, hidden, internal};
 use crate::outputs::require_access;
 use crate::subject::Result;
 
@@ -175,10 +175,8 @@ impl Differ<'_> {
         }
         let bytes = self.store.read(content).map_err(|_| "the coordinator cannot read it")?;
         let text = String::from_utf8(bytes).ok().filter(|it| !it.contains('\0')).ok_or("binary")?;
-        let is_python = path.extension().is_some_and(|extension| extension == "py");
-        if path.ancestors().any(has_secret_name) || has_secret_content(&text, is_python) {
-            return Err("may hold secrets");
-        }
-        Ok(text)
+        let has_secret_name = path.ancestors().any(has_secret_name);
+        let shown = if has_secret_name { None } else { file_without_secrets(path, &text, hidden) };
+        shown.ok_or("may hold secrets")
     }
 }

@@ -1,18 +1,16 @@
 //! The values by which jobs are compared.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::LazyLock;
-
 use muster_apiserver::Caller;
 use muster_controllers::run_record::{self, measured_role};
 use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
+use muster_model::secrets::{value_without_secrets, without_secrets};
 use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RoleSpec, VolumeSource,
-    may_be_secret, without_query, without_secrets,
+    may_be_secret, without_query,
 };
 use muster_state::State;
 
-use super::{Facts, Section, internal, readable_code};
+use super::{Facts, Section, hidden, internal, readable_code};
 use crate::results::parameters_of_command;
 use crate::subject::{Result, Subject};
 
@@ -84,7 +82,8 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
         let name = variable.name.as_str();
         let value = match &variable.source {
             EnvSource::Value(value) if may_be_secret(name, value) => hidden(value),
-            EnvSource::Value(value) | EnvSource::Field(value) => value.clone(),
+            EnvSource::Value(value) => value_without_secrets(name, value, hidden),
+            EnvSource::Field(value) => value.clone(),
             EnvSource::Key { source, key, .. } => format!("{key} of {}", source.name),
             EnvSource::Capacity { resource, .. } => format!("the node's {resource}"),
         };
@@ -96,13 +95,6 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
             _ => facts.add(Section::Variables, format!("{prefix}{name}"), value),
         }
     }
-}
-
-/// Stands for a value that may be secret. Its tag differs if the value does, and has a random key,
-/// so that a shared comparison does not help to guess the value.
-fn hidden(value: &str) -> String {
-    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    format!("(hidden:{:08x})", KEY.hash_one(value) >> 32)
 }
 
 fn add_software(facts: &mut Facts, software: Option<&Software>) {
@@ -152,7 +144,8 @@ mod tests {
     fn secrets_in_a_command_are_hidden() {
         let command = ["--hf-token", "a", "API_KEY=b fit --lr 1", "db://c:d@e"].map(String::from);
         let script = format!("API_KEY={} fit --lr 1", hidden("b"));
-        let expected = ["--hf-token".to_owned(), hidden("a"), script, hidden("db://c:d@e")];
+        let url = format!("db://c:{}@e", hidden("d"));
+        let expected = ["--hf-token".to_owned(), hidden("a"), script, url];
         assert!(!hidden("sesame").contains("sesame") && hidden("a") != hidden("b"));
         assert_eq!(without_secrets(command.iter(), hidden), expected);
     }

@@ -6,11 +6,12 @@ use muster_apiserver::Caller;
 use muster_controllers::{RunProgress, run_progress};
 use muster_model::Uid;
 use muster_model::run_record::Code;
+use muster_model::secrets::value_without_secrets;
 use muster_pipelines::{TaskProgress, TaskState};
 use muster_state::State;
 use serde_json::{Map, Value, json};
 
-use super::{Facts, MAX_COMPARED_RUNS, Section, compare, readable_code};
+use super::{Facts, MAX_COMPARED_RUNS, Section, compare, hidden, readable_code};
 use crate::run::{self, task_label};
 use crate::subject::{Result, Subject};
 use crate::view::View;
@@ -85,7 +86,8 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
 /// Artifact URIs are left out, because they differ between any two runs.
 fn add_task(facts: &mut Facts, task: &TaskProgress, label: &str) {
     for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
-        facts.add(Section::Inputs, format!("{label}: input {name}"), text(value));
+        let value = value_without_secrets(name, &text(value), hidden);
+        facts.add(Section::Inputs, format!("{label}: input {name}"), value);
     }
 
     // A reused result is no difference.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use muster_controllers::{run_progress, run_spec};
 use muster_kinds::pipelines::RunStatus;
+use muster_model::secrets::{asterisks, value_without_secrets};
 use muster_model::{JobId, ObjectKey, Timestamp, Uid, names_a_secret};
 use muster_state::{Index, Job, Object, Owned, State};
 use parking_lot::{Mutex, MutexGuard};
@@ -216,6 +217,7 @@ fn run_values(state: &State, key: &ObjectKey, object: &Object) -> Option<Values>
         for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             if !used.contains_key(name) && !names_a_secret(name) {
+                let text = value_without_secrets(name, &text, asterisks);
                 inputs.push((format!("{label}.{name}"), text));
             }
         }

@@ -1,6 +1,7 @@
 //! Reads the parameters of a job from its command line.
 
 use muster_model::names_a_secret;
+use muster_model::secrets::{asterisks, value_without_secrets};
 
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
 /// With one of these, only a shell can tell what the arguments are.
@@ -31,7 +32,7 @@ pub fn of_command<'c>(command: &[&'c str]) -> Vec<(&'c str, String)> {
             _ => continue,
         };
         if is_name(name) && !names_a_secret(name) {
-            parameters.push((name, value));
+            parameters.push((name, value_without_secrets(name, &value, asterisks)));
         }
     }
     parameters

@@ -20,6 +20,7 @@ use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::json::decode;
+use crate::output::secrets::hide_in_parameter;
 use crate::output::{
     TextTable, elapsed, line, print_field, print_message, print_table, print_value, printable,
 };
@@ -55,6 +56,11 @@ impl Summary {
         let created = text("creationTimestamp");
         let given = spec.expanded_parameters(&text("uid"), timestamp(&created).unwrap_or_default());
         let pipeline = Pipeline::read(&spec.pipeline_spec).ok();
+        let parameters = pipeline.as_ref().and_then(|found| found.parameters(&given).ok());
+        let mut parameters: Values = parameters.unwrap_or_default();
+        for (name, value) in &mut parameters {
+            hide_in_parameter(name, value);
+        }
         let outputs: Value = decode(&progress.outputs)?;
         let lineage = lineage_of(progress)?;
         let metrics = lineage.metrics().into_iter().map(|(name, value)| (name, value.clone()));
@@ -65,9 +71,7 @@ impl Summary {
             state: progress.state.clone(),
             created,
             seconds: status.running_seconds(jiff::Timestamp::now().as_second().unsigned_abs()),
-            parameters: pipeline
-                .and_then(|found| found.parameters(&given).ok())
-                .unwrap_or_default(),
+            parameters,
             outputs: Values::deserialize(&outputs["parameters"]).unwrap_or_default(),
             metrics: metrics.collect(),
             inputs: Values::new(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_folders::Digest;
 use muster_launch::shell::shell_line;
+use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::threads::RESUME_THREADS_VARIABLE;
 use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE, MOUNTS_VARIABLE};
 use serde_json::Value;
@@ -120,15 +121,17 @@ impl Configuration {
 
     /// Describes the part of the command between the common start and the common end.
     fn changed_words(&self, new: &Self) -> String {
-        let before: Vec<String> = self.commands.iter().flatten().cloned().collect();
-        let after: Vec<String> = new.commands.iter().flatten().cloned().collect();
+        let before = without_secrets(self.commands.iter().flatten(), asterisks);
+        let after = without_secrets(new.commands.iter().flatten(), asterisks);
         let start = before.iter().zip(&after).take_while(|(one, other)| one == other).count();
         let ends = before[start..].iter().rev().zip(after[start..].iter().rev());
         let end = ends.take_while(|(one, other)| one == other).count();
 
         let removed = shell_line(&before[start..before.len() - end]);
         let added = shell_line(&after[start..after.len() - end]);
-        if removed.is_empty() {
+        if before == after {
+            "a hidden value differs".to_owned()
+        } else if removed.is_empty() {
             format!("`{added}` is new")
         } else if added.is_empty() {
             format!("`{removed}` is left out")
@@ -137,13 +140,13 @@ impl Configuration {
         }
     }
 
-    /// Returns the command, quoted for a shell.
+    /// Returns the command without its secrets, quoted for a shell.
     pub(super) fn command_line(&self) -> String {
         if !self.is_known() {
             return "an unknown command".into();
         }
-        let lines: Vec<String> = self.commands.iter().map(|words| shell_line(words)).collect();
-        lines.join("; ")
+        let line = |words| shell_line(&without_secrets(words, asterisks));
+        self.commands.iter().map(line).collect::<Vec<_>>().join("; ")
     }
 
     /// Names the variables that differ, if any. Their values are left out, because they may be
