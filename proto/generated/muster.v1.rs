@@ -2002,6 +2002,18 @@ pub struct ListReply {
     pub omitted: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewRetentionRequest {
+    /// The `spec` of the policy, as JSON.
+    #[prost(string, tag = "1")]
+    pub spec: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreviewRetentionReply {
+    /// Steps and trials are not listed; they go with their owners.
+    #[prost(message, repeated, tag = "1")]
+    pub expired: ::prost::alloc::vec::Vec<Ref>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
@@ -2623,7 +2635,8 @@ pub struct CapacityReply {
     /// Every member of the coordinator understands the annotation muster.dev/gpu-model.
     #[prost(bool, tag = "4")]
     pub matches_gpu_models: bool,
-    /// The nodes that are ready and not cordoned, those with the most GPUs first.
+    /// The nodes that are ready and not cordoned, those with the most GPUs first. If the namespace
+    /// requires isolation, only those that isolate users.
     #[prost(message, repeated, tag = "5")]
     pub node_sizes: ::prost::alloc::vec::Vec<NodeSize>,
 }
@@ -4062,6 +4075,31 @@ pub mod muster_client {
                 .insert(GrpcMethod::new("muster.v1.Muster", "LocateArtifacts"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists what a RetentionPolicy would delete now. For admins of the cluster. Since version 0.6.
+        pub async fn preview_retention(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PreviewRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PreviewRetentionReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Muster/PreviewRetention",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Muster", "PreviewRetention"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4357,6 +4395,20 @@ pub mod muster_server {
             request: tonic::Request<super::LocateArtifactsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::LocateArtifactsReply>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the PreviewRetention method.
+        type PreviewRetentionStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::PreviewRetentionReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Lists what a RetentionPolicy would delete now. For admins of the cluster. Since version 0.6.
+        async fn preview_retention(
+            &self,
+            request: tonic::Request<super::PreviewRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::PreviewRetentionStream>,
             tonic::Status,
         >;
     }
@@ -6113,6 +6165,53 @@ pub mod muster_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Muster/PreviewRetention" => {
+                    #[allow(non_camel_case_types)]
+                    struct PreviewRetentionSvc<T: Muster>(pub Arc<T>);
+                    impl<
+                        T: Muster,
+                    > tonic::server::ServerStreamingService<
+                        super::PreviewRetentionRequest,
+                    > for PreviewRetentionSvc<T> {
+                        type Response = super::PreviewRetentionReply;
+                        type ResponseStream = T::PreviewRetentionStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PreviewRetentionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Muster>::preview_retention(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PreviewRetentionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

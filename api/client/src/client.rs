@@ -411,6 +411,23 @@ impl Client {
         })
     }
 
+    /// Lists what a RetentionPolicy with this `spec`, given as JSON, would delete now.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn preview_retention(&self, spec: &str) -> Result<Vec<api::Ref>, Error> {
+        with_retries!(self, |address, service: muster| async {
+            let mut service = service;
+            let request = api::PreviewRetentionRequest { spec: spec.to_owned() };
+            let mut chunks = service.preview_retention(request).await?.into_inner();
+            let mut expired = Vec::new();
+            while let Some(chunk) = chunks.message().await? {
+                expired.extend(chunk.expired);
+            }
+            Ok(expired)
+        })
+    }
+
     /// Lists the data on the nodes' disks.
     ///
     /// # Errors

@@ -46,8 +46,12 @@ impl JobsWithCopies {
     /// nodes can tell.
     pub fn expired(&mut self, state: &State, now: Timestamp) -> Vec<JobId> {
         self.forget_deleted(state);
+        self.expired_by(state, policy(state), now)
+    }
+
+    fn expired_by(&mut self, state: &State, policy: Retention, now: Timestamp) -> Vec<JobId> {
         let mut jobs = Vec::new();
-        let policy = Retention { jobs: policy(state).jobs, ..Retention::default() };
+        let policy = Retention { jobs: policy.jobs, ..Retention::default() };
         for (target, expiry) in expiries(state, policy) {
             if let Owned::Job(job) = target
                 && expiry <= now
@@ -94,19 +98,9 @@ fn policy(state: &State) -> Retention {
 
 pub(crate) fn pass(state: &State, with_copies: &mut JobsWithCopies, now: Timestamp) -> Pass {
     with_copies.forget_deleted(state);
-    let policy = policy(state);
     let mut targets = Vec::new();
     let mut next_expiry = None;
-    for (target, mut expiry) in expiries(state, policy) {
-        if let Owned::Job(job) = target
-            && expiry <= now
-            && !is_exempt(state, &target)
-            && with_copies.contains(state, job)
-        {
-            let Some((jobs, outputs)) = policy.jobs.zip(policy.outputs) else { continue };
-            expiry = expiry.plus(Millis(outputs.0.saturating_sub(jobs.0)));
-        }
-
+    for (target, expiry) in unconditional_expiries(state, policy(state), with_copies, now) {
         if expiry > now {
             next_expiry = Some(expiry.min(next_expiry.unwrap_or(expiry)));
         } else if !is_exempt(state, &target) {
@@ -122,6 +116,48 @@ pub(crate) fn pass(state: &State, with_copies: &mut JobsWithCopies, now: Timesta
         Some(Body::Expire(Expire { targets, unchanged_since: state.applied() }))
     };
     Pass { command, next_expiry }
+}
+
+/// What a policy deletes at one time.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Expired {
+    pub targets: Vec<Owned>,
+    /// Further jobs, which are deleted only if their nodes have no files that they wrote.
+    pub unless_with_outputs: Vec<JobId>,
+}
+
+impl Expired {
+    /// Applies a policy that need not be the cluster's.
+    pub fn find(state: &State, policy: Retention, now: Timestamp) -> Self {
+        let mut with_copies = JobsWithCopies::default();
+        let targets: BTreeSet<Owned> = unconditional_expiries(state, policy, &mut with_copies, now)
+            .filter(|(target, expiry)| *expiry <= now && !is_exempt(state, target))
+            .map(|(target, _)| target)
+            .collect();
+        let mut unless_with_outputs = with_copies.expired_by(state, policy, now);
+        unless_with_outputs.retain(|job| !targets.contains(&Owned::Job(*job)));
+        Self { targets: targets.into_iter().collect(), unless_with_outputs }
+    }
+}
+
+/// Like [`expiries`], but an expired job that may have outputs gets the period for those.
+fn unconditional_expiries(
+    state: &State,
+    policy: Retention,
+    with_copies: &mut JobsWithCopies,
+    now: Timestamp,
+) -> impl Iterator<Item = (Owned, Timestamp)> {
+    expiries(state, policy).filter_map(move |(target, mut expiry)| {
+        if let Owned::Job(job) = target
+            && expiry <= now
+            && !is_exempt(state, &target)
+            && with_copies.contains(state, job)
+        {
+            let (jobs, outputs) = policy.jobs.zip(policy.outputs)?;
+            expiry = expiry.plus(Millis(outputs.0.saturating_sub(jobs.0)));
+        }
+        Some((target, expiry))
+    })
 }
 
 /// Returns when an object ended, or `None` if it has not, or is of a kind that never does.

@@ -7,7 +7,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_controllers::JobsWithCopies;
+use futures_util::{StreamExt as _, stream};
+use muster_controllers::{Expired, JobsWithCopies};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_kinds::retention::Retention;
 use muster_model::{JobId, Millis, Timestamp};
@@ -22,6 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Millis = Millis(600_000);
 /// How long a job is left alone after its nodes had files.
 const RECHECK_INTERVAL: Millis = Millis(86_400_000);
+/// How many jobs a preview inspects at once.
+const MAX_INSPECTIONS: usize = 16;
 
 /// Whether a job has written files into the copies of its folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +67,29 @@ pub(crate) async fn expire_jobs_without_outputs(
             }
         }
     }
+}
+
+/// Returns what a policy would delete now. It asks the nodes as the deletion does.
+pub(crate) async fn preview(
+    state: &State,
+    agents: &Arc<AgentCalls>,
+    expired: Expired,
+) -> Vec<Owned> {
+    let Expired { mut targets, unless_with_outputs } = expired;
+    let inspections = unless_with_outputs.into_iter().map(|job| {
+        // An archived job stays unpacked for as long as the copy of the state exists.
+        let state = state.clone();
+        let agents = Arc::clone(agents);
+        async move { (job, outputs(&state, &agents, job).await) }
+    });
+    let mut inspections = stream::iter(inspections).buffered(MAX_INSPECTIONS);
+    while let Some((job, outputs)) = inspections.next().await {
+        if outputs == Outputs::Absent {
+            targets.push(Owned::Job(job));
+        }
+    }
+    targets.sort();
+    targets
 }
 
 async fn expire(driver: &Driver, inspected: &State, job: JobId) {

@@ -136,3 +136,42 @@ fn a_run_in_place_is_not_given_the_files_of_one_beside_it() {
     assert!(project.instance.muster(&["get", "runs", "fit"]).ok().stdout.contains("fit-2@1"));
     project.instance.muster(&["delete", "fit"]).ok();
 }
+
+#[test]
+fn previews_and_bulk_deletions_account_for_earlier_runs() {
+    let project = Project::new("fit.sh", "test $1 = empty || echo weights > model");
+    for (name, workspace, result) in [
+        ("fit", "shared", "empty"),
+        ("fit", "private", "empty"),
+        ("net", "private", "model"),
+        ("net", "private", "model"),
+    ] {
+        let line =
+            format!("--name {name} --workspace {workspace} --no-install -- sh fit.sh {result}");
+        project.run(&line.split(' ').collect::<Vec<_>>()).ok();
+    }
+    let muster = |line: &str| project.instance.muster(&line.split(' ').collect::<Vec<_>>()).ok();
+    let names = |line: &str, field: &str| -> Vec<String> {
+        let list = muster(&format!("{line} -o json")).json();
+        let items = list["items"].as_array().unwrap().iter();
+        items.filter_map(|item| Some(item[field].as_str()?.to_owned())).collect()
+    };
+
+    until("all runs have expired", || {
+        (names("retention 1s --outputs 1s --dry-run", "name").len() == 4).then_some(())
+    });
+    assert_eq!(names("retention 1s --dry-run", "name"), ["fit@1", "fit"]);
+    assert!(names("retention 1h --dry-run", "name").is_empty());
+    assert!(muster("retention -o json").json()["jobs"].is_null());
+    muster("retention 1s");
+    until("the listed runs are gone", || {
+        (names("get runs", "run") == ["net@2", "net@1"]).then_some(())
+    });
+
+    let deleted = muster("delete --all");
+    assert_eq!(deleted.stdout, "pytorchjob/net deleted\n");
+    assert!(deleted.stderr.contains("--earlier-runs"), "{deleted:#?}");
+    assert_eq!(muster("delete --phase Failed --earlier-runs").stdout, "");
+    assert_eq!(muster("delete --all --earlier-runs").stdout, "pytorchjob/net@1 deleted\n");
+    assert!(names("get runs", "run").is_empty());
+}

@@ -3,16 +3,18 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_kinds::retention::NAME;
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::duration::{Period, period};
 use crate::args::{Format, Global, Output};
 use crate::cluster::objects;
+use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TextTable, print_message, print_rows, print_value};
+use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
 
 /// `muster retention`
 #[derive(Debug, Args)]
@@ -37,6 +39,9 @@ pub(crate) struct Retention {
     /// How long later runs may reuse the result of a step.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) cached_results: Option<Period>,
+    /// Change nothing, and list what these periods would delete now.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) output: Output,
 }
@@ -79,11 +84,16 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         }
         policy["spec"] = spec.into();
         let policies = std::slice::from_ref(&policy);
-        objects::write(&client, "the retention policy", policies, Default::default()).await?;
+        let options = ApplyOptions { dry_run: args.dry_run, ..ApplyOptions::default() };
+        objects::write(&client, "the retention policy", policies, options).await?;
     }
 
     let spec = &policy["spec"];
     let format = args.output.output;
+    if args.dry_run {
+        preview(&client, spec, format).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
     if matches!(format, Format::Json | Format::Yaml) {
         let periods = settings.iter().map(|Setting { field, .. }| (*field, spec[*field].clone()));
         print_value(&periods.collect::<Value>(), format)?;
@@ -98,7 +108,8 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
     print_rows(&TextTable { header: vec!["FINISHED", "KEPT FOR"], rows });
     if settings.iter().all(|setting| spec[setting.field].is_null()) {
         print_message(
-            "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago",
+            "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago, and \
+             --dry-run lists it",
         );
     } else if !spec["jobs"].is_null() && spec["outputs"].is_null() {
         print_message(
@@ -108,6 +119,37 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
     }
 
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lists what a policy would delete. The coordinator decides that as it does for the deletion.
+async fn preview(client: &Client, spec: &Value, format: Format) -> Result<(), Failure> {
+    let spec = spec.to_string();
+    let expired = match Spinner::show_during("selecting", client.preview_retention(&spec)).await {
+        Err(error) if error.is_unimplemented() => {
+            let message = "this coordinator cannot preview a retention; upgrade it to 0.6";
+            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
+        }
+        expired => expired?,
+    };
+
+    if matches!(format, Format::Json | Format::Yaml) {
+        let mut items = Vec::new();
+        for api::Ref { kind, namespace, name, .. } in expired {
+            items.push(json!({"kind": kind, "namespace": namespace, "name": name}));
+        }
+        return print_value(&json!({"kind": "List", "items": items}), format);
+    }
+    if expired.is_empty() {
+        print_message("nothing would be deleted now");
+    }
+    for api::Ref { kind, namespace, name, .. } in expired {
+        let object = format!("{}/{name}", kind.to_lowercase());
+        line(match format {
+            Format::Name => object,
+            _ => format!("{object} in {namespace} would be deleted"),
+        });
+    }
+    Ok(())
 }
 
 /// Returns the cluster's policy, or an empty one.

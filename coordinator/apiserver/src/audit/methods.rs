@@ -76,6 +76,7 @@ const READ_ONLY: &[&str] = &[
     "Muster/ListGangs",
     "Muster/LocateArtifacts",
     "Muster/Logs",
+    "Muster/PreviewRetention",
     "Muster/Status",
     "Muster/Watch",
     "SignIn/BeginLogin",

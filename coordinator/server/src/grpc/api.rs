@@ -19,7 +19,7 @@ use super::changes::Changes;
 use super::objects::ObjectType;
 use super::{
     apply, check_nodes, curves, data, delete, explain, files, job_changes, ledger, logs, metrics,
-    nodes, pipelines, programs, stacks, training, usage, watch,
+    nodes, pipelines, programs, retention, stacks, training, usage, watch,
 };
 use crate::data::DataContext;
 use crate::peers::DiskStatus;
@@ -76,6 +76,7 @@ impl wire::muster_server::Muster for Api {
     type CheckNodesStream = check_nodes::Replies;
     type ListDataStream = data::Replies;
     type GetLedgerStream = ledger::Replies;
+    type PreviewRetentionStream = retention::Replies;
     type GetFilesStream = files::Chunks;
     type AskOutputsStream = files::Chunks;
     type GetCurvesStream = curves::Pieces;
@@ -388,6 +389,14 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<Self::GetLedgerStream>, Status> {
         let caller = caller(&request)?;
         ledger::ledger(&self.context, caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn preview_retention(
+        &self,
+        request: Request<wire::PreviewRetentionRequest>,
+    ) -> Result<Response<Self::PreviewRetentionStream>, Status> {
+        require_admin(&request, "preview the retention")?;
+        retention::preview(&self.context, &request.get_ref().spec).await.map(Response::new)
     }
 
     async fn get_training(

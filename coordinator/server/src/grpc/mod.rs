@@ -24,6 +24,7 @@ mod outputs;
 mod pipelines;
 mod pod_list;
 mod programs;
+mod retention;
 mod run_records;
 mod selection;
 mod stacks;

@@ -35,6 +35,9 @@ pub(crate) struct Delete {
     /// Apply --all or the filters to all namespaces.
     #[arg(long, short = 'A', requires = "filter")]
     pub(crate) all_namespaces: bool,
+    /// Apply --all or the filters also to earlier runs, such as train@1, with their outputs.
+    #[arg(long, requires = "filter")]
+    pub(crate) earlier_runs: bool,
     /// Only list what --all or the filters select.
     #[arg(long, requires = "filter")]
     pub(crate) dry_run: bool,

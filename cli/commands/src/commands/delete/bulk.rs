@@ -14,7 +14,9 @@ use crate::args::Global;
 use crate::cluster::deletion::{DeleteOptions, wait_until_gone};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Spinner, line, print_message};
+use crate::output::{Spinner, counted, line, print_message};
+use crate::runs::history::RunHistory;
+use crate::runs::is_earlier_run;
 use crate::target::{Selection, is_job};
 
 /// How many deletions are requested at once. The coordinator commits them together.
@@ -27,12 +29,34 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let requests = list_requests(global, args)?;
     let client = connect(global)?;
-    let selected = Spinner::show_during("selecting", select(&client, &requests)).await?;
-    if selected.is_empty() {
-        print_message("nothing found");
-        return Ok(ExitCode::SUCCESS);
+    let mut selected = Spinner::show_during("selecting", select(&client, &requests)).await?;
+    let mut kept_runs = 0;
+    if !args.earlier_runs {
+        kept_runs = selected.extract_if(.., |object| is_earlier_run(object)).count();
     }
 
+    if selected.is_empty() {
+        print_message("nothing found");
+    } else {
+        Box::pin(delete_all(&client, global, args, options, requests, &selected)).await?;
+    }
+    if kept_runs > 0 {
+        print_message(format!(
+            "kept {} that the selection also matches; --earlier-runs deletes those",
+            counted(kept_runs, "earlier run")
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn delete_all(
+    client: &Client,
+    global: &Global,
+    args: &Delete,
+    options: DeleteOptions,
+    requests: Vec<api::ListRequest>,
+    selected: &[api::Ref],
+) -> Result<(), Failure> {
     let report = |object: &api::Ref, outcome: &str| {
         let has_namespace = args.all_namespaces && !object.namespace.is_empty();
         let place = if has_namespace { format!(" in {}", object.namespace) } else { String::new() };
@@ -40,11 +64,11 @@ pub(super) async fn run(
     };
 
     if args.dry_run {
-        for object in selected.iter() {
-            super::warn_of_outputs(&client, object).await;
+        for object in selected {
+            super::warn_of_outputs(client, object).await;
             report(object, "would be deleted");
         }
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
 
     let mut pending = selected.iter().cloned();
@@ -55,7 +79,10 @@ pub(super) async fn run(
         }
         let Some(finished) = deletions.join_next().await else { break };
         match finished.map_err(std::io::Error::other)? {
-            Ok(object) => report(&object, "deleted"),
+            Ok(object) => {
+                RunHistory::forget(global, &object)?;
+                report(&object, "deleted");
+            }
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error.into()),
         }
@@ -67,14 +94,14 @@ pub(super) async fn run(
         let in_any_phase = |request| api::ListRequest { phase: String::new(), ..request };
         let requests: Vec<_> = requests.into_iter().map(in_any_phase).collect();
         let deleted: BTreeSet<&str> = selected.iter().map(|object| object.uid.as_str()).collect();
-        for object in select(&client, &requests).await? {
+        for object in select(client, &requests).await? {
             if deleted.contains(object.uid.as_str()) {
-                wait_until_gone(&client, &object).await?;
+                wait_until_gone(client, &object).await?;
             }
         }
     }
 
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Returns a request for each type on the command line.
@@ -110,6 +137,7 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
         }
 
         Ok(api::ListRequest {
+            as_runs: is_job(&kind),
             kind,
             namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
             selector: args.selector.clone().unwrap_or_default(),
@@ -121,7 +149,11 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
         })
     };
 
-    Selection::parse_all(&args.jobs)?.into_iter().map(request).collect()
+    let selections = Selection::parse_all(&args.jobs)?;
+    if args.earlier_runs && !selections.iter().any(|selection| is_job(&selection.kind)) {
+        return Err(Failure::usage("--earlier-runs applies only to jobs"));
+    }
+    selections.into_iter().map(request).collect()
 }
 
 async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<api::Ref>, Failure> {
