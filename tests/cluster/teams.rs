@@ -218,13 +218,27 @@ fn without_a_quota_a_member_gets_a_gpu_for_each_process_as_an_admin_does() {
         parts.into_iter().flat_map(str::split_whitespace).collect()
     };
 
-    for (flags, expected) in
-        [("--nproc-per-node 4", "4"), ("--nproc-per-node 2", "2"), ("--nproc-per-node gpu", "4")]
-    {
+    for (flags, expected) in [
+        ("", "4"),
+        ("--nproc-per-node 4", "4"),
+        ("--nproc-per-node 2", "2"),
+        ("--nproc-per-node gpu", "4"),
+        ("--nproc-per-node 8 --gpus 0", "null"),
+    ] {
         assert_eq!(gpus(as_user(&instance, "ada", &run(flags))), expected, "{flags}");
         assert_eq!(gpus(instance.muster(&run(flags))), expected, "{flags}");
     }
-    for flags in ["", "--nproc-per-node 8", "--nproc-per-node 2 --node-selector pool=cpu"] {
-        assert_eq!(gpus(as_user(&instance, "ada", &run(flags))), "null", "{flags}");
-    }
+    assert_eq!(as_user(&instance, "ada", &run("--nproc-per-node 8")).code, 2);
+    assert_eq!(instance.muster(&run("--nproc-per-node 8")).code, 2);
+    let elsewhere = run("--nproc-per-node 2 --node-selector pool=cpu");
+    assert_eq!(gpus(as_user(&instance, "ada", &elsewhere)), "null");
+
+    // With a quota below a whole node and no default, a job that took the node would never start.
+    instance.muster(&["team", "update", "vision", "--gpus", "2"]).ok();
+    let queue = json!({
+        "apiVersion": "kueue.x-k8s.io/v1beta1", "kind": "LocalQueue",
+        "metadata": {"name": "plain", "namespace": "vision"}, "spec": {"clusterQueue": "vision"},
+    });
+    instance.apply("queue.json", &queue.to_string()).ok();
+    assert_eq!(gpus(as_user(&instance, "ada", &run("--queue plain"))), "null");
 }

@@ -27,6 +27,7 @@ pub mod output;
 mod own_team;
 mod program;
 mod project;
+mod prompt;
 mod resolve;
 mod runs;
 pub mod runtime;

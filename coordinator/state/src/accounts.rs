@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Whether the jobs of a namespace may run only on nodes that isolate users.
-    pub(crate) fn requires_isolation(&self, namespace: &Namespace) -> bool {
+    pub fn requires_isolation(&self, namespace: &Namespace) -> bool {
         let key = isolation_policy_key();
         let Some(object) = self.tables().objects.get(&key) else { return false };
         // An unreadable policy may cover any namespace.

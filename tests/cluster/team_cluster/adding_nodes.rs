@@ -68,6 +68,7 @@ fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
         assert!(added.json()[position].to_string().contains(text), "{text}: {added:#?}");
     }
     assert!(added.stderr.contains("all-reduce"), "{added:#?}");
+    assert!(added.stderr.contains("muster account require-isolation"), "{added:#?}");
     assert_eq!(cluster.shell_on(1, "find /home/cut/.local -type f").ok().stdout, "");
 
     owner("token create --user bob --grant editor:vision >~/bob; chmod 600 ~/bob").ok();

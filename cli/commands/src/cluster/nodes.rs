@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_launch::nodes::{LabelledNode, Node};
-use muster_model::{GpuVendor, NodeFaultKind, Quantity};
+use muster_model::{GpuVendor, NodeFaultKind, Quantity, ResourceName};
 use serde_json::Value;
 
 use super::objects::parse_all;
@@ -43,6 +43,8 @@ pub(crate) struct Outline {
     pub(crate) has_no_gpus: bool,
     /// The selected nodes, with only the selector's labels and their GPU model.
     pub(crate) nodes: Vec<LabelledNode>,
+    /// The GPUs of the namespace's queues, if they have a quota for them.
+    pub(crate) gpu_quota: Option<f64>,
 }
 
 impl Outline {
@@ -82,10 +84,21 @@ pub(crate) fn selectors_in(value: &Value) -> BTreeSet<Vec<String>> {
 /// Asks for the sizes of the nodes with some `KEY=VALUE` labels. A coordinator that is too old, or
 /// refuses the user, says nothing.
 pub(crate) async fn outline(client: &Client, selector: &[String]) -> Result<Outline, Failure> {
+    outline_for(client, "", selector).await
+}
+
+/// Like [`outline`], for the nodes and the quota that the jobs of a namespace can use.
+pub(crate) async fn outline_for(
+    client: &Client,
+    namespace: &str,
+    selector: &[String],
+) -> Result<Outline, Failure> {
     let pairs = selector.iter().filter_map(|text| text.split_once('='));
     let pairs = pairs.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let request =
-        api::CapacityRequest { node_selector: pairs.clone().collect(), ..Default::default() };
+    let request = api::CapacityRequest {
+        namespace: namespace.into(),
+        node_selector: pairs.clone().collect(),
+    };
     let selector: BTreeMap<String, String> = pairs.collect();
     let reply = match client.capacity_with(request).await {
         Err(error) if error.is_unimplemented() => return Ok(Outline::default()),
@@ -105,7 +118,13 @@ pub(crate) async fn outline(client: &Client, selector: &[String]) -> Result<Outl
         let node = LabelledNode { size: Node { gpus, cores }, gpu_vendor, labels, gpu_fault: None };
         nodes.extend(std::iter::repeat_n(node, count as usize));
     }
-    Ok(Outline { has_no_gpus: reply.gpu_models.iter().all(|model| model.total == 0), nodes })
+    let quotas = reply.queues.into_iter().flat_map(|queue| queue.quotas);
+    let of_gpus = quotas.filter(|quota| ResourceName(quota.resource.clone()).is_gpu());
+    Ok(Outline {
+        has_no_gpus: reply.gpu_models.iter().all(|model| model.total == 0),
+        nodes,
+        gpu_quota: of_gpus.filter_map(|quota| quota.nominal).reduce(|sum, gpus| sum + gpus),
+    })
 }
 
 fn vendor_of(resource: &str) -> GpuVendor {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
 use crate::cluster::deletion::{DeleteOptions, delete};
+use crate::cluster::isolation::{POLICIES, POLICY};
 use crate::cluster::objects::{self, find, parse, report, request};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
@@ -20,9 +21,6 @@ use crate::output::{TableOptions, line, print_list, print_message};
 use crate::target::Target;
 
 const MAPPINGS: &str = "unixaccounts";
-const POLICIES: &str = "isolationpolicies";
-/// The name of the only IsolationPolicy.
-const POLICY: &str = "cluster";
 
 /// `muster account`
 #[derive(Debug, Args)]

@@ -11,7 +11,9 @@ use muster_model::ErrorCode;
 
 use self::args::{Cascade, Delete};
 use super::run::experiment;
+use super::team;
 use crate::args::Global;
+use crate::cluster::contents;
 use crate::cluster::deletion::{DeleteOptions, delete, wait_until_gone};
 use crate::cluster::submit::{ApplyOptions, refused, submit};
 use crate::connect::connect;
@@ -108,5 +110,9 @@ async fn warn_of_outputs(client: &Client, object: &api::Ref) {
         outputs::warn_of_deletion(client, object).await;
     } else if is_type(&object.kind, EXPERIMENTS) {
         Box::pin(experiment::warn_of_deletion(client, object, None)).await;
+    } else if is_type(&object.kind, "namespaces") {
+        contents::warn_of_deletion(client, &object.name).await;
+    } else if is_type(&object.kind, "profiles.kubeflow.org") {
+        Box::pin(team::deletion::warn_of_deletion(client, &object.name)).await;
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod gpu_test;
+mod isolation;
 
 use std::process::ExitCode;
 
@@ -22,7 +23,8 @@ pub(super) fn run(global: &Global, args: &Doctor) -> Result<ExitCode, Failure> {
         return client(Box::pin(gpu_test::run(global, &args.test, format)));
     }
 
-    let findings = diagnose(&environments_root(&local_data_dir(global)?));
+    let mut findings = diagnose(&environments_root(&local_data_dir(global)?));
+    findings.extend(isolation::check(global));
     match format {
         Format::Json | Format::Yaml => print_value(&json!(findings), format)?,
         Format::Name => findings.iter().for_each(|finding| line(finding.check)),

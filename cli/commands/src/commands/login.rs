@@ -2,7 +2,6 @@
 
 pub(crate) mod args;
 mod loopback;
-mod prompt;
 mod provider;
 
 use std::io::IsTerminal as _;
@@ -48,7 +47,7 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
             if Box::pin(sign_in(&mut login, &mut servers, &trust, args)).await? {
                 return save_issued(&login, &servers).await;
             }
-            let text = prompt::read_secret("Paste your token or invitation link: ").await?;
+            let text = crate::prompt::read_secret("Paste your token or invitation link: ").await?;
             text.filter(|text| !text.is_empty()).ok_or_else(|| {
                 Failure::usage(
                     "no token was given; ask an admin of the cluster for an invitation, or set the \

@@ -1,6 +1,7 @@
 //! `muster team`
 
 pub(crate) mod args;
+pub(super) mod deletion;
 mod departure;
 mod members;
 pub(super) mod subjects;
@@ -21,13 +22,12 @@ use self::args::{Team, TeamCommand};
 use super::queue::options::QueueOptions;
 use super::queue::update::{Draft, update};
 use crate::args::{Format, Global};
-use crate::cluster::deletion::{self, DeleteOptions, wait_until_gone};
+use crate::cluster::isolation::warn_of_exposure;
 use crate::cluster::objects::{self, find, parse, parse_all, report, request};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, TextTable, line, print_list, print_message, print_rows};
-use crate::target::Target;
+use crate::output::{TableOptions, TextTable, print_list, print_message, print_rows};
 
 const PROFILES: &str = "profiles";
 /// How often to look whether the controller has acted on a profile, and for how long.
@@ -43,6 +43,7 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
             report(&client, request(PROFILES, team), &summary, output.output).await?;
             let owner = subjects::Subjects { users: vec![owner.clone()], groups: Vec::new() };
             subjects::explain_missing(&client, &owner).await;
+            warn_of_exposure(&client, &[team.as_str()]).await;
         }
         TeamCommand::Update { team, owner, queue, output } => {
             change(&client, team, owner.as_deref(), queue).await?;
@@ -50,7 +51,7 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
             report(&client, request(PROFILES, team), &summary, output.output).await?;
         }
         TeamCommand::List(output) => list(&client, output.output).await?,
-        TeamCommand::Delete { team } => remove(&client, team).await?,
+        TeamCommand::Delete(args) => return Box::pin(deletion::run(&client, args)).await,
         TeamCommand::Members { team, output } => {
             members::list(&client, team, output.output).await?
         }
@@ -248,24 +249,4 @@ fn cell(value: &Value) -> String {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
-}
-
-async fn remove(client: &Client, team: &str) -> Result<(), Failure> {
-    let namespace = find(client, "namespaces", team).await?.unwrap_or_default();
-    let target = Target { kind: PROFILES.into(), name: team.to_owned() };
-    let profile = deletion::delete(client, "", &target, DeleteOptions::default()).await?;
-    let metadata = &namespace["metadata"];
-    if metadata["ownerReferences"][0]["uid"] == profile.uid.as_str() {
-        let kind = "Namespace".into();
-        let name = team.to_owned();
-        let uid = cell(&metadata["uid"]);
-        wait_until_gone(client, &api::Ref { kind, namespace: String::new(), name, uid }).await?;
-    } else if !namespace.is_null() {
-        print_message(format!(
-            "The namespace is older than the team and stays, with its jobs; `muster delete \
-             namespace {team}` deletes it."
-        ));
-    }
-    line(format!("team/{team} deleted"));
-    Ok(())
 }

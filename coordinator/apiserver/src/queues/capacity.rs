@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_kinds::queues::{QueueRow, ResourceRow};
 use muster_model::annotations::SPARE;
 use muster_model::queues::{FlavorName, QueueName, SchedulerConfig, show_amount};
-use muster_model::{GpuVendor, Namespace, ResourceName, SchedulingPolicy, UserName};
+use muster_model::{
+    GpuVendor, ISOLATION_LABEL, Namespace, ResourceName, SchedulingPolicy, UserName,
+};
 use muster_proto::v1 as wire;
 use muster_state::{Feature, State};
 
@@ -20,9 +22,13 @@ pub fn capacity(
     user: &UserName,
     node_selector: &BTreeMap<String, String>,
 ) -> wire::CapacityReply {
+    let mut node_selector = node_selector.clone();
+    if namespace.is_some_and(|namespace| state.requires_isolation(namespace)) {
+        node_selector.insert(ISOLATION_LABEL.to_owned(), "true".to_owned());
+    }
     let mut reply = wire::CapacityReply {
         gpu_models: gpu_models(state),
-        node_sizes: node_sizes(state, node_selector),
+        node_sizes: node_sizes(state, &node_selector),
         matches_gpu_models: state.meta().level.supports(Feature::GpuModels),
         ..Default::default()
     };

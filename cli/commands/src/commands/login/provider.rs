@@ -7,10 +7,10 @@ use muster_model::ErrorCode;
 use muster_trust::{Fingerprint, Seed};
 
 use super::loopback::Loopback;
-use super::prompt::read_line;
 use crate::commands::web;
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::prompt::read_line;
 
 /// How long the coordinator accepts a sign-in.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(600);

@@ -7,7 +7,7 @@ use muster_launch::scheduling::KnownNames;
 use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
 
-use crate::cluster::{nodes, objects};
+use crate::cluster::{isolation, nodes, objects};
 use crate::exit::Failure;
 use crate::output::{counted, print_message};
 use crate::target::get_request;
@@ -19,22 +19,22 @@ pub(crate) async fn with_nodes(
 ) -> Result<(Vec<LabelledNode>, KnownNames), Failure> {
     let (nodes, mut known) = tokio::join!(nodes::of(client), look_up(client, namespace, flags));
     let mut nodes = nodes?;
+    isolation::keep_usable(client, namespace, &mut nodes).await?;
     if flags.gpus.is_none() {
         leave_out_notebook_gpus(&mut nodes);
     }
     if nodes.is_empty() {
         known.gpu_vendor = nodes::gpu_vendor(client).await?;
-        let outline = nodes::outline(client, &flags.node_selector).await?;
+        let outline = nodes::outline_for(client, namespace, &flags.node_selector).await?;
         known.has_no_gpus = outline.has_no_gpus;
         // A number that the user or the queue has set is not checked: the job waits for its GPUs.
         let is_open = flags.gpus.is_none() && known.default_gpus.is_none();
-        // Other runs of such a user have always been on the cores, and scripts rely on that.
-        let needed_gpus = match flags.nproc_per_node.as_deref() {
-            Some("gpu" | "auto") => Some(1),
-            processes => processes.and_then(|text| text.parse().ok()),
-        };
-        let has_room = |gpus: u64| outline.nodes.iter().any(|node| node.size.gpus >= gpus);
-        if is_open && needed_gpus.is_some_and(has_room) {
+        // A job that took a whole node by default would never start.
+        let exceeds_quota =
+            |quota: f64| outline.nodes.iter().any(|node| node.size.gpus as f64 > quota);
+        let is_too_large =
+            flags.nproc_per_node.is_none() && outline.gpu_quota.is_some_and(exceeds_quota);
+        if is_open && !is_too_large {
             known.unnamed_nodes = outline.nodes;
             leave_out_notebook_gpus(&mut known.unnamed_nodes);
         }

@@ -43,11 +43,9 @@ pub(crate) enum TeamCommand {
     },
     /// List the teams.
     List(Output),
-    /// Delete a team, and its namespace with all jobs unless the namespace is older than the team.
-    Delete {
-        /// The name of the team.
-        team: String,
-    },
+    /// Delete a team, and its namespace with all jobs, outputs, volumes, data sets and models,
+    /// unless the namespace is older than the team. In a terminal, it asks first.
+    Delete(DeleteTeam),
     /// List the members of a team.
     Members {
         /// The name of the team.
@@ -66,6 +64,21 @@ pub(crate) enum TeamCommand {
     /// Remove users or groups from a team. Their connections and schedules stop; their jobs keep
     /// running.
     Remove(TeamMembers),
+}
+
+/// `muster team delete`
+#[derive(Debug, Args)]
+pub(crate) struct DeleteTeam {
+    /// The name of the team.
+    pub(crate) team: String,
+    /// Only list what would be destroyed.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 /// The users and groups to add to a team or to remove from it.

@@ -11,6 +11,7 @@ use muster_web::role_of_binding;
 use serde_json::{Value, json};
 
 use crate::args::{Format, stored_name};
+use crate::cluster::isolation::is_cluster_admin;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
@@ -273,10 +274,4 @@ pub(crate) async fn warn_of_remaining_roles(client: &Client, named: &Subjects, n
             ));
         }
     }
-}
-
-/// Others do not try to list users, which would be logged as a denial.
-async fn is_cluster_admin(client: &Client) -> bool {
-    let Ok(caller) = client.who_am_i().await else { return false };
-    caller.grants.iter().any(|grant| grant.namespace.is_empty() && grant.role == "admin")
 }
