@@ -51,6 +51,7 @@ mod notifications;
 mod operations;
 mod operator;
 mod outputs;
+mod owner_warnings;
 mod packages;
 mod pipeline_commands;
 mod pipelines;

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::error::Error;
 use crate::local_packages::LocalPackages;
 use crate::training::prepare_environment;
-use crate::{environment, options, shell_variables, variables};
+use crate::{environment, hints, options, shell_variables, variables};
 
 /// What the nodes build for a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,9 +45,10 @@ pub fn environment(
     })
 }
 
-/// Reads `--env` and `--env-file`.
+/// Reads `--env` and `--env-file`, and warns of secrets in them and in the server's `arguments`.
 pub fn variables(
     flags: &options::Program,
+    arguments: &[String],
     notify: &dyn Fn(&str),
 ) -> Result<Vec<(String, String)>, Error> {
     let mut problems = Vec::new();
@@ -56,6 +57,7 @@ pub fn variables(
         return Err(Error::InvalidOptions(problems));
     }
 
+    hints::about_secrets("service", arguments, notify);
     for (name, value) in &given {
         if shell_variables::may_be_secret(name, value) {
             notify(&format!(

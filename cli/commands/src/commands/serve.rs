@@ -7,6 +7,7 @@ mod manifest;
 pub(crate) mod model;
 mod predictor;
 mod secrets;
+mod settings;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,10 +28,11 @@ use self::manifest::Service;
 use self::model::{Location, Model};
 use self::predictor::Predictor;
 use self::secrets::Recipient;
+use self::settings::{Changes, Stored};
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
-use crate::connect::Reconnect;
+use crate::connect::{Reconnect, ask_briefly, connect};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::json::decode;
@@ -88,8 +90,7 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let subject = Subject::read(args)?;
     let mut service = subject.service(args)?;
     if args.dry_run {
-        let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };
-        print_value(&service.manifest(&subject.in_place()), format)?;
+        Box::pin(print(global, args, &service.name, service.manifest(&subject.in_place()))).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -99,11 +100,16 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     if args.gpus.is_some() {
         service.gpu_vendor = nodes::gpu_vendor(&client).await?;
     }
-    apply(&client, global, &service.manifest(&subject.in_place()), true).await?;
+    let stored = Stored::fetch(&client, &global.namespace, &service.name).await?;
+    let plain = service.manifest(&subject.in_place());
+    let unnamed = stored.as_ref().map(|stored| stored.unnamed(&plain, args)).unwrap_or_default();
+    apply(&client, global, &unnamed.complete(plain.clone()), true).await?;
     let location = Box::pin(subject.locate(&client, global)).await?;
 
-    if args.canary.is_some() {
-        warn_if_stable_is_replaced(&client, global, &service.name, &location).await;
+    if let Some(stored) = &stored
+        && args.canary.is_some()
+    {
+        warn_if_stable_is_replaced(&stored.service, &service.name, &location);
     }
 
     // The service needs its Secrets at once, and can own them only when it exists itself.
@@ -111,25 +117,47 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
         apply(&client, global, &secret, false).await?;
     }
 
-    let applied = apply(&client, global, &service.manifest(&location), false).await?;
+    let applied =
+        apply(&client, global, &unnamed.complete(service.manifest(&location)), false).await?;
     show_warnings(&applied);
+    // The service also keeps the fields that other clients have set.
+    let result = client.get(get_request(SERVICES, &global.namespace, &service.name)).await?;
+    let changes = unnamed.changes(&plain, &decode(&result.json)?);
+    changes.announce(&service.name, args);
     let uid = applied.r#ref.unwrap_or_default().uid;
     for secret in service.own_secrets(Some(&uid)) {
         apply(&client, global, &secret, false).await?;
     }
 
     let status = follow(&client, &global.namespace, &service.name, args.detach).await?;
-    report(&client, global, args, &service.name, &status).await?;
+    report(&client, global, args, &service.name, &status, &changes).await?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints the manifest for `--dry-run`, which also works without a coordinator.
+async fn print(global: &Global, args: &Serve, name: &str, plain: Value) -> Result<(), Failure> {
+    let fetch = async |client: &Client| Stored::fetch(client, &global.namespace, name).await;
+    let stored = match connect(global) {
+        Ok(client) => ask_briefly(client, fetch).await.and_then(Result::ok),
+        Err(_) => None,
+    };
+    if stored.is_none() && args.canary.is_some() {
+        print_message(format!(
+            "warning: the manifest lacks the settings of {name}, which cannot be read"
+        ));
+    }
+
+    let unnamed = stored.flatten().map(|stored| stored.unnamed(&plain, args)).unwrap_or_default();
+    let manifest = unnamed.complete(plain.clone());
+    unnamed.changes(&plain, &manifest).announce(name, args);
+    print_value(
+        &manifest,
+        if args.output.output == Format::Json { Format::Json } else { Format::Yaml },
+    )
+}
+
 /// Warns if a canary is read in place from where the service has read its model so far.
-async fn warn_if_stable_is_replaced(
-    client: &Client,
-    global: &Global,
-    name: &str,
-    location: &Location,
-) {
+fn warn_if_stable_is_replaced(service: &Value, name: &str, location: &Location) {
     let is_in_place = matches!(
         StorageUri::parse(&location.uri),
         Ok(StorageUri::Path(_) | StorageUri::Claim { .. })
@@ -137,9 +165,6 @@ async fn warn_if_stable_is_replaced(
     if location.is_sent || !is_in_place {
         return;
     }
-    let Ok(stored) = client.get(get_request("isvc", &global.namespace, name)).await else { return };
-
-    let service: Value = decode(&stored.json).unwrap_or_default();
     if service["spec"]["predictor"]["model"]["storageUri"] == *location.uri {
         print_message(format!(
             "warning: {name} already reads {} in place. If the files have changed, the stable \
@@ -157,6 +182,7 @@ async fn report(
     args: &Serve,
     name: &str,
     status: &ServiceStatus,
+    changes: &Changes,
 ) -> Result<(), Failure> {
     let Some(url) = &status.url else {
         let text = "the coordinator has no gateway; its log says why";
@@ -193,6 +219,8 @@ async fn report(
                 "revision": revision.name,
                 "storageUri": revision.storage_uri,
                 "pins": revision.pins,
+                "kept": changes.kept,
+                "dropped": changes.dropped,
             });
             print_value(&value, format)?;
         }

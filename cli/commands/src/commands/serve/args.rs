@@ -24,8 +24,8 @@ pub(crate) struct Serve {
     /// Arguments for the model's server or the predictor, after --.
     #[arg(last = true, value_name = "ARG")]
     pub(crate) server_arguments: Vec<String>,
-    /// The service's name. A service of this name gets the model as its new version. [default: the
-    /// model's name]
+    /// The service's name. A service of this name gets the model as its new version, and without
+    /// --canary only the settings that the command names. [default: the model's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// The model's format. [default: detected from its files]
@@ -43,14 +43,14 @@ pub(crate) struct Serve {
         ],
     )]
     pub(crate) format: Option<String>,
-    /// The minimum number of replicas. With 0, the service scales to zero when idle.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) min_replicas: u32,
+    /// The minimum number of replicas. With 0, the service scales to zero when idle. [default: 1]
+    #[arg(long, value_name = "N")]
+    pub(crate) min_replicas: Option<u32>,
     /// The maximum number of replicas for autoscaling. [default: --min-replicas, and at least 1]
     #[arg(long, value_name = "N")]
     pub(crate) max_replicas: Option<u32>,
     /// Send only this percentage of the traffic to the new version, and the rest to the current
-    /// one.
+    /// one. The service keeps the settings that the command does not name. 100 promotes the canary.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) canary: Option<u8>,
     /// GPUs per replica.

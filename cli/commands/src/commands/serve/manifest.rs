@@ -10,13 +10,18 @@ use serde_json::{Value, json};
 
 use super::args::Serve;
 use super::model::Location;
-use super::predictor::Predictor;
+use super::predictor::{FOLDER_ARGUMENT, Predictor};
 use super::secrets::{Recipient, Secrets};
 use crate::exit::Failure;
 use crate::output::print_message;
 
 const API_VERSION: &str = "serving.kserve.io/v1beta1";
 const SERVICE_KIND: &str = "InferenceService";
+pub(super) const TAG_ROUTING: &str = "serving.kserve.io/enable-tag-routing";
+pub(super) const STORAGE_SECRET: &str = "serving.kserve.io/storageSecretName";
+pub(super) const REQUESTED_AT: &str = "serving.muster.dev/requested-at";
+/// The format of a predictor.
+pub(super) const PYTHON_FORMAT: &str = "python";
 /// Leaves room for the component, the revision and the replica in the names of pods.
 const MAX_DEFAULT_NAME_LEN: usize = 36;
 
@@ -39,14 +44,18 @@ impl<'a> Service<'a> {
     ) -> Result<Self, Failure> {
         let name = args.name.clone().unwrap_or_else(|| default_name(title));
         let notify = |message: &str| print_message(message);
-        let env = muster_launch::service::variables(&args.program_options(), &notify)?;
+        let env = muster_launch::service::variables(
+            &args.program_options(),
+            &args.server_arguments,
+            &notify,
+        )?;
 
         let read = Secrets::read(&args.secret, &name, recipient, |name| std::env::var(name).ok());
         let (secrets, mut problems) = match read {
             Ok(secrets) => (secrets, Vec::new()),
             Err(problems) => (Secrets::default(), problems),
         };
-        if args.max_replicas.is_some_and(|max| max < args.min_replicas.max(1)) {
+        if args.max_replicas.is_some_and(|max| max < args.min_replicas.unwrap_or(1).max(1)) {
             problems.push("--max-replicas must be at least 1 and --min-replicas".to_owned());
         }
 
@@ -67,10 +76,11 @@ impl<'a> Service<'a> {
             .filter_map(|(name, amount)| Some((name, amount.as_ref()?)))
             .collect();
 
+        let min_replicas = args.min_replicas.unwrap_or(1);
         let mut predictor = json!({
             "annotations": self.annotations(location),
-            "minReplicas": args.min_replicas,
-            "maxReplicas": args.max_replicas.unwrap_or(args.min_replicas.max(1)),
+            "minReplicas": min_replicas,
+            "maxReplicas": args.max_replicas.unwrap_or(min_replicas.max(1)),
             "model": self.model(location),
         });
         if !limits.is_empty() {
@@ -81,10 +91,10 @@ impl<'a> Service<'a> {
         if let Some(percent) = args.canary {
             predictor["canaryTrafficPercent"] = percent.into();
             // This gives the new revision a URL of its own.
-            metadata["annotations"]["serving.kserve.io/enable-tag-routing"] = "true".into();
+            metadata["annotations"][TAG_ROUTING] = "true".into();
         }
         if let Some(secret) = &self.secrets.for_download {
-            metadata["annotations"]["serving.kserve.io/storageSecretName"] = secret.as_str().into();
+            metadata["annotations"][STORAGE_SECRET] = secret.as_str().into();
         }
 
         json!({
@@ -103,7 +113,7 @@ impl<'a> Service<'a> {
         // A new value creates a revision, which reads the address again.
         if location.may_have_changed() {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            annotations.insert("serving.muster.dev/requested-at", now.as_millis().to_string());
+            annotations.insert(REQUESTED_AT, now.as_millis().to_string());
         }
 
         if let Some(predictor) = self.predictor {
@@ -118,9 +128,9 @@ impl<'a> Service<'a> {
         let mut format = self.args.format.as_deref().unwrap_or("auto");
         let mut arguments = Vec::new();
         if let Some(predictor) = self.predictor {
-            format = "python";
+            format = PYTHON_FORMAT;
             arguments = predictor.arguments();
-            arguments.extend(location.is_folder.then(|| "--model_is_folder".to_owned()));
+            arguments.extend(location.is_folder.then(|| FOLDER_ARGUMENT.to_owned()));
         }
         arguments.extend(self.args.server_arguments.iter().cloned());
 

@@ -17,6 +17,13 @@ use crate::output::print_message;
 
 /// Where the sent folder has a model that is not at its top.
 const MODEL_FOLDER: &str = ".muster-model";
+const FILE_ARGUMENT: &str = "--predictor=";
+const MOUNT_ARGUMENT: &str = "--keep_mount=";
+pub(super) const IMAGE_ARGUMENT: &str = "--environment_image=";
+pub(super) const FOLDER_ARGUMENT: &str = "--model_is_folder";
+/// How the arguments begin that the command passes to the server by itself.
+pub(super) const OWN_ARGUMENTS: [&str; 4] =
+    [FILE_ARGUMENT, MOUNT_ARGUMENT, IMAGE_ARGUMENT, FOLDER_ARGUMENT];
 
 pub(super) struct Predictor {
     /// The folder that is sent, in which the predictor runs.
@@ -80,12 +87,12 @@ impl Predictor {
     /// Returns the arguments that tell the server about it.
     pub(super) fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![
-            format!("--predictor={}", self.file.display()),
-            format!("--environment_image={}", self.environment.image),
+            format!("{FILE_ARGUMENT}{}", self.file.display()),
+            format!("{IMAGE_ARGUMENT}{}", self.environment.image),
         ];
         // The model is mounted only for a server whose arguments name that path.
         if self.names_model_dir {
-            arguments.push(format!("--keep_mount={MODEL_DIR}"));
+            arguments.push(format!("{MOUNT_ARGUMENT}{MODEL_DIR}"));
         }
         arguments
     }
