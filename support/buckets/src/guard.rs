@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::HeaderMap;
-use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse};
+use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse};
+use object_store::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 use reqwest::{Certificate, Url};
 use tokio::sync::Mutex;
@@ -117,14 +117,9 @@ impl Guard {
         if path.split('/').any(|name| self.rules.is_reserved(name)) {
             return false;
         }
-        let is_named_by = |variable: &&str| {
-            let named = settings::trimmed(std::env::var(variable).ok());
-            named
-                .is_some_and(|named| Url::parse(&named).is_ok_and(|it| it.origin() == url.origin()))
-        };
-        self.author == Author::Owner
-            || is_amazon_s3(url)
-            || ENDPOINT_VARIABLES.iter().any(is_named_by)
+        let named = ENDPOINT_VARIABLES.map(|name| settings::trimmed(std::env::var(name).ok()));
+        let is_named = named.iter().flatten().any(|endpoint| is_of_server(url, endpoint));
+        self.author == Author::Owner || is_amazon_s3(url) || is_named
     }
 
     async fn client_for(&self, url: &Url) -> Result<HttpClient, HttpError> {
@@ -135,28 +130,39 @@ impl Guard {
         }
 
         let host = host_of(url);
-        // Behind a proxy, a name need not resolve here. Without addresses, only the proxy is used.
         let found = tokio::net::lookup_host((host, 0)).await;
-        let addresses: Vec<SocketAddr> = found.into_iter().flatten().collect();
-        let client = self.connect(host, &addresses).map_err(permanent)?;
+        let mut addresses: Vec<SocketAddr> = found.into_iter().flatten().collect();
+        let reach = |address| self.rules.reach(host, address, self.author);
+        let strictest = if addresses.is_empty() {
+            // Only a proxy can resolve the name, so it may be private.
+            reach(Ipv4Addr::UNSPECIFIED.into())
+        } else {
+            // A machine's own name often has a link-local address besides its usual ones.
+            addresses.retain(|address| reach(address.ip()) != Reach::Forbidden);
+            addresses.iter().map(|address| reach(address.ip())).max().unwrap_or(Reach::Forbidden)
+        };
 
-        let reaches = addresses.iter().map(|it| self.rules.reach(host, it.ip(), self.author));
-        match reaches.max() {
-            None | Some(Reach::Allowed) => {}
-            Some(Reach::OnlyStorage)
-                if is_storage(&client, &origin).await.map_err(permanent)? => {}
-            Some(Reach::OnlyStorage) => return Err(permanent(Refusal::NotStorage(host.into()))),
-            Some(Reach::Forbidden) => return Err(permanent(Refusal::Forbidden(host.into()))),
+        let client = self.connect(host, &addresses).map_err(permanent)?;
+        let retryable = |error| HttpError::new(HttpErrorKind::Connect, error);
+        match strictest {
+            Reach::Allowed => {}
+            Reach::OnlyStorage if is_storage(&client, &origin).await.map_err(retryable)? => {}
+            Reach::OnlyStorage => return Err(permanent(Refusal::NotStorage(host.into()))),
+            Reach::Forbidden => return Err(permanent(Refusal::Forbidden(host.into()))),
         }
         Ok(clients.entry(origin).or_insert(HttpClient::new(client)).clone())
     }
 
     /// Builds a client that dials only the checked addresses, and follows no redirect.
     fn connect(&self, host: &str, addresses: &[SocketAddr]) -> reqwest::Result<reqwest::Client> {
+        let mut headers = self.headers.clone();
+        // The coordinator's APIs do not trust requests of proxies for coming from its own user.
+        headers.insert("via", HeaderValue::from_static("1.1 muster"));
         reqwest::Client::builder()
+            .user_agent("muster")
             .resolve_to_addrs(host, addresses)
             .redirect(reqwest::redirect::Policy::none())
-            .default_headers(self.headers.clone())
+            .default_headers(headers)
             .tls_certs_merge(self.authorities.clone())
             .tls_danger_accept_invalid_certs(self.accepts_any_certificate)
             .connect_timeout(PROBE_TIMEOUT)
@@ -170,12 +176,26 @@ fn host_of(url: &Url) -> &str {
     url.host_str().unwrap_or_default().trim_matches(['[', ']'])
 }
 
+/// Whether a request goes to a server, with the bucket in its path or before its host name.
+fn is_of_server(url: &Url, endpoint: &str) -> bool {
+    let Ok(server) = Url::parse(endpoint) else { return false };
+    let bucket = host_of(url).strip_suffix(host_of(&server));
+    bucket.is_some_and(|bucket| bucket.is_empty() || bucket.ends_with('.'))
+        && url.scheme() == server.scheme()
+        && url.port() == server.port()
+}
+
 /// Other hosts below Amazon's domains, such as load balancers, belong to its customers.
 fn is_amazon_s3(url: &Url) -> bool {
     let host = host_of(url);
     let name = host.strip_suffix(".cn").unwrap_or(host).strip_suffix(".amazonaws.com");
-    let is_service = |label| matches!(label, "s3" | "s3-fips" | "s3-accelerate");
-    url.scheme() == "https" && name.is_some_and(|name| name.split('.').any(is_service))
+    let is_service = |label: &str| matches!(label, "s3" | "s3-fips" | "s3-accelerate");
+    let is_s3 = |name: &str| {
+        // The older form is `s3-REGION.amazonaws.com`.
+        let is_older = name.rsplit('.').next().is_some_and(|last| last.starts_with("s3-"));
+        is_older || name.split('.').any(is_service)
+    };
+    url.scheme() == "https" && name.is_some_and(is_s3)
 }
 
 /// Asks for the root of a server, so that the namespace chooses no path before the server is known.
@@ -199,12 +219,30 @@ mod tests {
             ("https://s3.eu-west-1.amazonaws.com/bucket", true),
             ("https://bucket.s3.cn-north-1.amazonaws.com.cn/", true),
             ("https://bucket.vpce-1a2b.s3.us-east-1.vpce.amazonaws.com/", true),
+            ("https://s3-us-west-2.amazonaws.com/bucket", true),
             ("http://s3.eu-west-1.amazonaws.com/", false),
             ("https://s3-1234.us-east-1.elb.amazonaws.com/", false),
             ("https://s3.amazonaws.com.example.org/", false),
             ("https://s3.x@example.org/.amazonaws.com", false),
         ] {
             assert_eq!(is_amazon_s3(&Url::parse(url).unwrap()), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_named_server_includes_the_hosts_of_its_buckets() {
+        for (url, expected) in [
+            ("https://s3.example/bucket", true),
+            ("https://bucket.s3.example:443/", true),
+            ("https://others3.example/", false),
+            ("https://s3.example:8443/", false),
+            ("http://s3.example/", false),
+        ] {
+            assert_eq!(
+                is_of_server(&Url::parse(url).unwrap(), "https://s3.example"),
+                expected,
+                "{url}"
+            );
         }
     }
 }

@@ -59,6 +59,11 @@ pub(crate) fn client(
     let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
     let region = region.unwrap_or_else(|| "us-east-1".into());
     let is_virtual = setting("AWS_S3_ADDRESSING_STYLE").as_deref() == Some("virtual");
+    // Otherwise the name could choose the host.
+    let is_host_name = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    if is_virtual && !is_host_name {
+        return Err(Error::Uri);
+    }
     let is_anonymous = keys.is_none() && identity.is_none();
     if let Some(guard) = &mut guard {
         guard.uses_identity = keys.is_none() && identity.is_some();

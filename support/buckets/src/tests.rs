@@ -267,3 +267,12 @@ async fn a_token_file_may_end_in_a_newline_and_is_read_again() {
     assert!(identity.lend().await.unwrap().contains("AWS_SESSION_TOKEN=session"));
     assert!(provider.requests.lock()[0].lines().any(|line| line == "authorization: proof"));
 }
+
+#[test]
+fn the_name_of_a_bucket_cannot_choose_the_host() {
+    let setting = |name: &str| (name == "AWS_S3_ADDRESSING_STYLE").then(|| "virtual".to_owned());
+    assert!(Location::new("s3://my.bucket-1/key", setting, None).is_ok());
+    for uri in ["s3://other.example?/key", "s3://other.example#/key", "s3://a:1\\/key"] {
+        assert!(matches!(Location::new(uri, setting, None), Err(Error::Uri)), "{uri}");
+    }
+}

@@ -56,7 +56,7 @@ pub(super) fn changes_work(old: &Value, new: &Value) -> bool {
     work(old) != work(new)
 }
 
-/// Whether a name, label or annotation has changed that the object's programs depend on.
+/// Whether something outside the spec has changed that the object's programs or readers depend on.
 pub(super) fn changes_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -> bool {
     match new["kind"].as_str() {
         Some("Notebook") => changes_pod_inputs(old, new, pod_defaults),
@@ -64,6 +64,8 @@ pub(super) fn changes_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -
         Some("Tensorboard") => ["labels", "annotations"]
             .into_iter()
             .any(|field| old["metadata"][field] != new["metadata"][field]),
+        // The coordinator trusts the endpoint of a bucket according to who has set it.
+        Some("Secret") => old["data"] != new["data"],
         Some("RecurringRun") => {
             let spec = &new["spec"];
             // A pipeline that is only referred to is not known here.

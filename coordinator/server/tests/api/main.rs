@@ -1,6 +1,7 @@
 //! Tests of the coordinator's APIs, against a coordinator in the test's process.
 
 mod access;
+mod buckets;
 mod connections;
 mod deletion;
 mod fixture;
