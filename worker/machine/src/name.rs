@@ -16,7 +16,7 @@ pub fn default_node_name() -> Result<NodeName, NameError> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn this_machine_has_a_node_name() {
+    fn the_host_name_becomes_a_node_name() {
         assert!(super::default_node_name().is_ok());
     }
 }

@@ -203,7 +203,4 @@ mod tests {
             assert!(!is_loopback(url), "{url}");
         }
     }
-
-    #[test]
-    fn the_host_name_becomes_a_node_name() {}
 }
