@@ -219,7 +219,6 @@ fn without_a_quota_a_member_gets_a_gpu_for_each_process_as_an_admin_does() {
     };
 
     for (flags, expected) in [
-        ("", "4"),
         ("--nproc-per-node 4", "4"),
         ("--nproc-per-node 2", "2"),
         ("--nproc-per-node gpu", "4"),
@@ -233,12 +232,8 @@ fn without_a_quota_a_member_gets_a_gpu_for_each_process_as_an_admin_does() {
     let elsewhere = run("--nproc-per-node 2 --node-selector pool=cpu");
     assert_eq!(gpus(as_user(&instance, "ada", &elsewhere)), "null");
 
-    // With a quota below a whole node and no default, a job that took the node would never start.
-    instance.muster(&["team", "update", "vision", "--gpus", "2"]).ok();
-    let queue = json!({
-        "apiVersion": "kueue.x-k8s.io/v1beta1", "kind": "LocalQueue",
-        "metadata": {"name": "plain", "namespace": "vision"}, "spec": {"clusterQueue": "vision"},
-    });
-    instance.apply("queue.json", &queue.to_string()).ok();
-    assert_eq!(gpus(as_user(&instance, "ada", &run("--queue plain"))), "null");
+    // A script that is meant for the cores must not start once for each GPU.
+    let plain = as_user(&instance, "ada", &run(""));
+    assert!(plain.stderr.contains("--nproc-per-node gpu"), "{plain:?}");
+    assert_eq!(gpus(plain), "null");
 }

@@ -25,6 +25,8 @@ pub struct KnownNames {
     pub gpu_vendor: GpuVendor,
     /// Whether it is known that no ready node has a GPU, for a user who may not list nodes.
     pub has_no_gpus: bool,
+    /// Whether nodes have GPUs that such a user gets only by asking for them.
+    pub has_unused_gpus: bool,
     /// The nodes from which such a user gets the GPUs for `--nproc-per-node`.
     pub unnamed_nodes: Vec<LabelledNode>,
     /// The GPU models of the cluster, if the flags name any. `None` if they are not known.

@@ -125,7 +125,7 @@ pub(crate) enum DefaultGpus<'a> {
     OfShell(usize, &'static str),
     OneSlice,
     WholeNodes,
-    /// No node is ready, or the user may not list nodes and has a quota below their size.
+    /// No node is ready, or the user may not list nodes.
     UnknownNodes,
 }
 
@@ -185,7 +185,7 @@ impl<'a> DefaultGpus<'a> {
             Self::OneSlice => "1 MIG slice, because NCCL does not support slices".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
             Self::UnknownNodes => {
-                "none, because no node is ready or a whole one exceeds your quota".to_owned()
+                "none, because no node is ready or you may not list nodes".to_owned()
             }
             Self::None | Self::WholeNodes => return None,
         };

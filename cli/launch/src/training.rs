@@ -98,7 +98,13 @@ pub fn build(
     }
 
     hints::give(flags, &directory, notify);
-    if let Some(message) = default_gpus.describe(size.gpus) {
+    if default_gpus == DefaultGpus::UnknownNodes && known.has_unused_gpus {
+        notify(
+            "warning: this job gets no GPU, although the nodes have some, because your queue has no \
+             default; add --nproc-per-node gpu to use all GPUs of a node, --gpus N for some, or \
+             --gpus 0 to stay on the cores",
+        );
+    } else if let Some(message) = default_gpus.describe(size.gpus) {
         notify(&message);
     }
     hints::about_missing_gpus(known, size.gpus, notify);

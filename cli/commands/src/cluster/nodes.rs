@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_launch::nodes::{LabelledNode, Node};
-use muster_model::{GpuVendor, NodeFaultKind, Quantity, ResourceName};
+use muster_model::{GpuVendor, NodeFaultKind, Quantity};
 use serde_json::Value;
 
 use super::objects::parse_all;
@@ -43,8 +43,6 @@ pub(crate) struct Outline {
     pub(crate) has_no_gpus: bool,
     /// The selected nodes, with only the selector's labels and their GPU model.
     pub(crate) nodes: Vec<LabelledNode>,
-    /// The GPUs of the namespace's queues, if they have a quota for them.
-    pub(crate) gpu_quota: Option<f64>,
 }
 
 impl Outline {
@@ -87,7 +85,7 @@ pub(crate) async fn outline(client: &Client, selector: &[String]) -> Result<Outl
     outline_for(client, "", selector).await
 }
 
-/// Like [`outline`], for the nodes and the quota that the jobs of a namespace can use.
+/// Like [`outline`], for the nodes that the jobs of a namespace can use.
 pub(crate) async fn outline_for(
     client: &Client,
     namespace: &str,
@@ -118,13 +116,7 @@ pub(crate) async fn outline_for(
         let node = LabelledNode { size: Node { gpus, cores }, gpu_vendor, labels, gpu_fault: None };
         nodes.extend(std::iter::repeat_n(node, count as usize));
     }
-    let quotas = reply.queues.into_iter().flat_map(|queue| queue.quotas);
-    let of_gpus = quotas.filter(|quota| ResourceName(quota.resource.clone()).is_gpu());
-    Ok(Outline {
-        has_no_gpus: reply.gpu_models.iter().all(|model| model.total == 0),
-        nodes,
-        gpu_quota: of_gpus.filter_map(|quota| quota.nominal).reduce(|sum, gpus| sum + gpus),
-    })
+    Ok(Outline { has_no_gpus: reply.gpu_models.iter().all(|model| model.total == 0), nodes })
 }
 
 fn vendor_of(resource: &str) -> GpuVendor {

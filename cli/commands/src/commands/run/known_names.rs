@@ -29,12 +29,14 @@ pub(crate) async fn with_nodes(
         known.has_no_gpus = outline.has_no_gpus;
         // A number that the user or the queue has set is not checked: the job waits for its GPUs.
         let is_open = flags.gpus.is_none() && known.default_gpus.is_none();
-        // A job that took a whole node by default would never start.
-        let exceeds_quota =
-            |quota: f64| outline.nodes.iter().any(|node| node.size.gpus as f64 > quota);
-        let is_too_large =
-            flags.nproc_per_node.is_none() && outline.gpu_quota.is_some_and(exceeds_quota);
-        if is_open && !is_too_large {
+        let has_gpus = outline.nodes.iter().any(|node| node.size.gpus > 0);
+        // Other runs of such a user have always been one process on the cores. A script that relies
+        // on that would run once for each GPU, so they only get a warning.
+        let needs_gpus = flags.nproc_per_node.as_deref().is_some_and(|processes| {
+            matches!(processes, "gpu" | "auto") || processes.parse::<u64>().is_ok()
+        });
+        known.has_unused_gpus = has_gpus && !needs_gpus;
+        if is_open && has_gpus && needs_gpus {
             known.unnamed_nodes = outline.nodes;
             leave_out_notebook_gpus(&mut known.unnamed_nodes);
         }
