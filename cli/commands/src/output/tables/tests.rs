@@ -3,7 +3,7 @@ use std::fs;
 use muster_client::api;
 use serde_json::Value;
 
-use super::{TableOptions, table_lines, table_of};
+use super::{TableOptions, TextTable, table_lines, table_of};
 use crate::args::Format;
 use crate::output::{print_list, print_one};
 use crate::target::is_job;
