@@ -361,6 +361,7 @@ impl WatchPrinter {
         }
         let mut table = table_of(objects, self.options)?;
         table.align_with(&self.header);
+        table.widen_states();
         let ages: Vec<usize> = table.ages().collect();
         let mut keys = objects.iter().map(key);
         table.rows.retain_mut(|row| {

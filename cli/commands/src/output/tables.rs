@@ -20,6 +20,7 @@ use crate::target::is_job;
 
 /// The spaces between two columns.
 const COLUMN_PADDING: u16 = 3;
+const STATE_WIDTH: usize = "Restarting".len();
 
 /// A table: its header and its rows.
 #[derive(Debug, Default)]
@@ -49,6 +50,18 @@ impl TextTable {
             *row = header.iter().map(|name| cell(name).unwrap_or_else(|| "-".to_owned())).collect();
         }
         self.header = header;
+    }
+
+    /// Leaves room for the usual states, so that a later row does not shift the next columns.
+    pub(crate) fn widen_states(&mut self) {
+        let column = self
+            .header
+            .iter()
+            .position(|name| ["STATE", "STATUS"].contains(&&*name.to_uppercase()));
+        let Some(column) = column else { return };
+        for row in &mut self.rows {
+            row[column] = format!("{:STATE_WIDTH$}", row[column]);
+        }
     }
 }
 

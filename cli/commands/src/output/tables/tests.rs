@@ -98,3 +98,16 @@ fn later_rows_stay_under_the_columns_of_the_first() {
     assert_eq!(table.header, ["NAME", "READY", "AGE", "TIME LEFT"]);
     assert_eq!(table.rows, [row(&["a", "-", "5s", "1h"])]);
 }
+
+#[test]
+fn a_longer_state_shifts_no_column_of_a_watch() {
+    let mut widths = Vec::new();
+    let mut lines = Vec::new();
+    for state in ["Queued", "Succeeded"] {
+        let rows = vec![vec![state.to_owned(), "AGE".to_owned()]];
+        let mut table = TextTable { header: vec!["STATE", "AGE"], rows };
+        table.widen_states();
+        lines.extend(super::lines(&table, &mut widths));
+    }
+    assert!(lines.iter().all(|line| line.find("AGE") == lines[0].find("AGE")), "{lines:#?}");
+}
