@@ -76,7 +76,7 @@ pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Option<String
             match take(data, launch, muster_shim::own_var_tmp(), &folder).await {
                 Ok(has_files) => has_files.then(|| {
                     format!(
-                        "{name} has left files in its private /var/tmp. They are kept until the \
+                        "the files that it has left in its private /var/tmp are kept until the \
                          job is deleted; `muster cp {}:{TMP_FOLDER}/{folder} .` copies them",
                         spec.job.name
                     )
