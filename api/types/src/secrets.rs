@@ -25,7 +25,8 @@ const SECRET_ENDINGS: [&str; 12] = [
 ];
 /// Before `token` or `key`, these words name a part of a vocabulary or of a data set.
 const HARMLESS_QUALIFIERS: &str = "pad eos bos eot unk sep cls mask stop start end special \
-    placeholder per sort text label input output image audio target source prompt metric monitor";
+    placeholder per sort text label input output image audio target source prompt metric monitor \
+    cache";
 /// How the access tokens of common services begin.
 const TOKEN_PREFIXES: [&str; 6] = ["hf_", "ghp_", "github_pat_", "glpat-", "sk-", "xoxb-"];
 /// A random value after a name with one of these last words identifies something.
@@ -124,7 +125,11 @@ impl Name {
         if SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
             Self::Secret
         } else if names_a_secret(&name) {
-            let is_harmless = parts.next().is_some_and(|it| is_in(HARMLESS_QUALIFIERS, it));
+            let is_harmless = match parts.next().unwrap_or_default() {
+                // By itself, `--key` usually names a column.
+                "" => last == "key",
+                qualifier => is_in(HARMLESS_QUALIFIERS, qualifier),
+            };
             if is_harmless { Self::Unlikely } else { Self::Doubtful }
         } else if name.ends_with("token") || name.ends_with("key") {
             Self::Unlikely
@@ -172,9 +177,8 @@ impl Scanner<'_> {
                 .or_else(|| self.value(word.clone(), name));
 
             is_announced = secret.is_none()
-                && (is_announced || matches!(name, Name::Secret | Name::Announcing)
-                    // Any loop over a dictionary has a `key`.
-                    || name == Name::Doubtful && &text[word.clone()] != "key");
+                && (is_announced
+                    || matches!(name, Name::Secret | Name::Announcing | Name::Doubtful));
             previous = name;
             at = secret.as_ref().map_or(word.end, |secret| secret.end);
             secrets.extend(secret);
@@ -248,8 +252,9 @@ impl Scanner<'_> {
         let range = self.extent(word.start, separator, start, syntax)?;
         let value = &self.text[range.clone()];
         let is_unset = UNSET_VALUES.iter().any(|unset| value.eq_ignore_ascii_case(unset));
+        let may_be_amount = name == Name::Doubtful || self.text[word].ends_with("secret");
         let is_amount =
-            name == Name::Doubtful && value.parse::<f64>().is_ok_and(|number| number.abs() < 1e7);
+            may_be_amount && value.parse::<f64>().is_ok_and(|number| number.abs() < 1e7);
         // In a text, an option may be followed by a sentence about it.
         let is_prose = syntax != Syntax::Command
             && separator == Separator::Blank
@@ -391,6 +396,7 @@ mod tests {
             "fit|«hf_HEX»|db://user:«p@ss»@host/a|https://«HEX»@host|--pad_token|«HEX»",
             "curl|-H|Authorization: Bearer «HEX»",
             "fit|--pad_token|[PAD]|--text-key|body|--max-tokens|5|--max_token|512|--commit|HEX",
+            "fit|--key|input_ids|--cache-key|v2|--secret|100|--key|«HEX»",
             "fit|--use_auth_token|--lr|1|--hub_token|True|--api-key|$(KEY)|--revision|HEX",
             "fit|job://train@1/model.pt|task-HEX|--credentials|/etc/a.json||",
             "python|-c|sorted(rows, key=len); api_key = os.environ['A']",
@@ -423,6 +429,7 @@ mod tests {
             "wandb login «HEX»\nexport KEY=«HEX» A=1\necho \"password: «a»\" > b",
             "fit --api-key «abc123» --lr 1\nKEY=${WANDB_API_KEY:-«HEX»}",
             "password: ${PASSWORD}\napi_key: null\nsecret:\n  name: a\nPASSWORD= fit",
+            "secret: 42\n{\"secret\": 5}\npassword: «1203»",
             "muster run --secret s3-login -- fit\nUse --password to sign in.\nlogin\nHEX",
             "{ name = \"token\", url = \"https://host/HEX/a.zip\", hash = \"sha256:HEX\" }",
         ];
