@@ -72,6 +72,20 @@ fn logs_curves_and_backups_are_whole_although_their_streams_break() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn curves_are_whole_right_after_a_crash_of_the_coordinator() {
+    let mut instance = Instance::up();
+    instance.submit(Job::shell("train", 0, "seq 2000 | sed 's/.*/step=& loss=0.&/'")).ok();
+    instance.wait_for_phase("train", "Succeeded");
+    let whole = instance.muster(&["curves", "train", "--csv"]).ok().stdout;
+
+    instance.kill(Role::Up);
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    assert!(instance.muster(&["curves", "train", "--csv"]).ok().stdout == whole);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn ctrl_c_ends_the_logs_of_an_experiment_during_an_outage() {
     let mut instance = Instance::up_separately();
     let project = tempfile::tempdir().unwrap();

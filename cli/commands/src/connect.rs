@@ -60,7 +60,10 @@ pub fn connect(global: &Global) -> Result<Client, Failure> {
     if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
-    local_client(global, &local_endpoint(global)?.ok_or_else(no_coordinator)?)
+    match local_endpoint(global)? {
+        Some(endpoint) => local_client(global, &endpoint),
+        None => Err(no_coordinator(&data_dir(global)?)),
+    }
 }
 
 /// Like [`connect`], for a command that reports whether Muster runs.
@@ -75,11 +78,18 @@ pub(crate) fn connect_if_running(global: &Global) -> Result<Client, Failure> {
             ErrorCode::NO_COORDINATOR,
             "Muster has stopped for lack of work; a command such as `muster get` starts it again",
         )),
-        None => Err(no_coordinator()),
+        None => Err(no_coordinator(&data)),
     }
 }
 
-fn no_coordinator() -> Failure {
+fn no_coordinator(data: &Path) -> Failure {
+    if Endpoint::file_exists(data) {
+        return Failure::unreachable(
+            ErrorCode::NO_COORDINATOR,
+            "no coordinator runs here, because the last one has crashed or was killed; start it \
+             again with `muster up`, which takes over the jobs that still run",
+        );
+    }
     Failure::unreachable(
         ErrorCode::NO_COORDINATOR,
         "no coordinator is configured and none runs here; start one with `muster up`, set one with \

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -16,6 +17,10 @@ use muster_state::{Job, State};
 use prost::Message as _;
 
 use super::{AgentCalls, Call, CallError, CallOutput, CallOutputs};
+
+/// How long the agent of a ready node may take to connect, as after the start of a leader.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the state knows about the curves of a job.
 #[derive(Debug, Clone)]
@@ -30,6 +35,7 @@ struct LocatedRecording {
     /// The node that has the files now.
     node: NodeId,
     node_name: String,
+    is_node_ready: bool,
     call: wire::PointsCall,
 }
 
@@ -76,7 +82,8 @@ impl CurveSource {
                 ranges: Vec::new(),
             };
             let node_name = name.unwrap_or_else(|| "a removed node".into());
-            LocatedRecording { recording: *recording, node, node_name, call }
+            let is_node_ready = state.node(node).is_some_and(|node| node.phase.is_ready());
+            LocatedRecording { recording: *recording, node, node_name, is_node_ready, call }
         };
         Self { recordings: summary.recordings.iter().map(locate).collect(), summary }
     }
@@ -99,6 +106,9 @@ impl AgentCalls {
         source: CurveSource,
         query: CurveQuery,
     ) -> BoxStream<'static, CurvePiece> {
+        if query.detail == CurveDetail::Full {
+            self.wait_for_agents(&source).await;
+        }
         let mut pieces = Vec::new();
         let curves = self.select_curves(&source, &query.names, &mut pieces).await;
         for (name, curve) in &curves {
@@ -126,6 +136,17 @@ impl AgentCalls {
         let calls = Arc::clone(self);
         let recorded = stream::iter(readings).flat_map(move |reading| reading.start(&calls));
         stream::iter(pieces).chain(recorded).boxed()
+    }
+
+    /// An export should not settle for the summary while an agent is only reconnecting.
+    async fn wait_for_agents(&self, source: &CurveSource) {
+        let is_awaited = |located: &LocatedRecording| {
+            located.is_node_ready && self.hub.session(located.node).is_none()
+        };
+        let deadline = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
+        while source.recordings.iter().any(is_awaited) && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the summaries of the named curves, including those that only the nodes know.
