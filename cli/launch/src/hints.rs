@@ -10,6 +10,7 @@ use crate::options::Program;
 use crate::sbatch::Directives;
 use crate::scheduling::KnownNames;
 use crate::shell::shell_line;
+use crate::size::DefaultGpus;
 
 /// Larger files are not scripts.
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
@@ -60,6 +61,24 @@ pub(crate) fn about_secrets(subject: &str, command: &[String], notify: &dyn Fn(&
             "warning: everyone who may read the {subject} sees the value after {word} in its \
              manifest; if it is secret, export it as a variable and use --secret NAME"
         ));
+    }
+}
+
+/// Says which GPUs a run gets without having asked for any.
+pub(crate) fn about_default_gpus(
+    known: &KnownNames,
+    default: DefaultGpus<'_>,
+    gpus: u64,
+    notify: &dyn Fn(&str),
+) {
+    if default == DefaultGpus::UnknownNodes && known.has_unused_gpus {
+        notify(
+            "warning: this job gets no GPU, although the nodes have some, because your queue has \
+             no default; add --nproc-per-node gpu to use all GPUs of a node, --gpus N for some, or \
+             --gpus 0 to stay on the cores",
+        );
+    } else if let Some(message) = default.describe(gpus) {
+        notify(&message);
     }
 }
 

@@ -74,6 +74,7 @@ impl NotebookSpec {
             Rules { export: flags.export, directory, is_local: false, is_own_environment: false };
         let env = all_variables(given, &attachments, None, rules, notify);
         let resolved = prepare_environment(found, flags, directory, false, notify)?;
+        notify(&format!("environment: {}", resolved.description));
         if resolved.is_host() {
             return Err(Error::InvalidOptions(vec![
                 "the system's Python cannot be copied for a notebook; use a virtual environment, \

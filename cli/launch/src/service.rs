@@ -11,6 +11,8 @@ use crate::{environment, hints, options, shell_variables, variables};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceEnvironment {
     pub image: String,
+    /// For the user. The caller shows it, because a canary may keep another environment.
+    pub description: String,
     /// Annotations of the pod, by name.
     pub annotations: Vec<(&'static str, String)>,
     pub local_packages: LocalPackages,
@@ -40,6 +42,7 @@ pub fn environment(
     }
     Ok(ServiceEnvironment {
         image: resolved.environment.image,
+        description: resolved.description,
         annotations: resolved.environment.annotations,
         local_packages: resolved.local_packages,
     })

@@ -98,15 +98,7 @@ pub fn build(
     }
 
     hints::give(flags, &directory, notify);
-    if default_gpus == DefaultGpus::UnknownNodes && known.has_unused_gpus {
-        notify(
-            "warning: this job gets no GPU, although the nodes have some, because your queue has no \
-             default; add --nproc-per-node gpu to use all GPUs of a node, --gpus N for some, or \
-             --gpus 0 to stay on the cores",
-        );
-    } else if let Some(message) = default_gpus.describe(size.gpus) {
-        notify(&message);
-    }
+    hints::about_default_gpus(known, default_gpus, size.gpus, notify);
     hints::about_missing_gpus(known, size.gpus, notify);
     if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
         notify(
@@ -124,6 +116,7 @@ pub fn build(
 
     let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
+    notify(&format!("environment: {}", resolved.description));
     if !is_shared {
         adapt_interpreter(&mut program, flags, &directory, is_rebuilt, notify);
     }
@@ -279,7 +272,6 @@ pub(crate) fn prepare_environment(
     } else if !is_shared && let Some(prefix) = &resolved.prefix {
         resolved = frozen::freeze(prefix, directory, &resolved.description, notify)?;
     }
-    notify(&format!("environment: {}", resolved.description));
     Ok(resolved)
 }
 
