@@ -69,6 +69,19 @@ impl Subject {
         }
     }
 
+    /// Says in which environment a predictor runs.
+    fn announce_environment(&self, manifest: &Value) {
+        let Self::Predictor(predictor, _) = self else { return };
+        let environment = &predictor.environment;
+        match settings::image_of(manifest) {
+            Some(image) if image != environment.image => print_message(format!(
+                "environment: based on image {}, like the current version",
+                crate::output::printable(image)
+            )),
+            _ => print_message(format!("environment: {}", environment.description)),
+        }
+    }
+
     fn in_place(&self) -> Location {
         match self {
             Self::Model(model) => model.in_place(),
@@ -90,7 +103,7 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let subject = Subject::read(args)?;
     let mut service = subject.service(args)?;
     if args.dry_run {
-        Box::pin(print(global, args, &service.name, service.manifest(&subject.in_place()))).await?;
+        Box::pin(print(global, args, &subject, &service)).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -103,7 +116,9 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let stored = Stored::fetch(&client, &global.namespace, &service.name).await?;
     let plain = service.manifest(&subject.in_place());
     let unnamed = stored.as_ref().map(|stored| stored.unnamed(&plain, args)).unwrap_or_default();
-    apply(&client, global, &unnamed.complete(plain.clone()), true).await?;
+    let manifest = unnamed.complete(plain.clone());
+    subject.announce_environment(&manifest);
+    apply(&client, global, &manifest, true).await?;
     let location = Box::pin(subject.locate(&client, global)).await?;
 
     if let Some(stored) = &stored
@@ -135,7 +150,14 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
 }
 
 /// Prints the manifest for `--dry-run`, which also works without a coordinator.
-async fn print(global: &Global, args: &Serve, name: &str, plain: Value) -> Result<(), Failure> {
+async fn print(
+    global: &Global,
+    args: &Serve,
+    subject: &Subject,
+    service: &Service<'_>,
+) -> Result<(), Failure> {
+    let name = &service.name;
+    let plain = service.manifest(&subject.in_place());
     let fetch = async |client: &Client| Stored::fetch(client, &global.namespace, name).await;
     let stored = match connect(global) {
         Ok(client) => ask_briefly(client, fetch).await.and_then(Result::ok),
@@ -149,6 +171,7 @@ async fn print(global: &Global, args: &Serve, name: &str, plain: Value) -> Resul
 
     let unnamed = stored.flatten().map(|stored| stored.unnamed(&plain, args)).unwrap_or_default();
     let manifest = unnamed.complete(plain.clone());
+    subject.announce_environment(&manifest);
     unnamed.changes(&plain, &manifest).announce(name, args);
     print_value(
         &manifest,

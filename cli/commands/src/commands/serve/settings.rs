@@ -5,8 +5,10 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use muster_client::Client;
+use muster_environments::Requirement;
 use muster_kinds::serving::{SERVICES, VARIABLES_LABEL};
 use muster_model::GpuVendor;
 use muster_model::annotations::{FOLDER, IMAGE, PACKAGES, RUNTIME, SUBMIT_DIR};
@@ -52,6 +54,10 @@ pub(super) struct Unnamed {
     usable: Value,
     /// Those that belong to another server or environment.
     unusable: Value,
+    /// The image and the packages that a canary loses through its new environment.
+    replaced: BTreeSet<String>,
+    /// A canary's minimum of replicas, if the stored one exceeds the new maximum.
+    min_replicas: Option<u32>,
     variables: BTreeMap<String, Vec<String>>,
     /// Whether the format chooses the runtime, whose results differ from those of the command's.
     has_default_runtime: bool,
@@ -63,6 +69,8 @@ pub(super) struct Unnamed {
 pub(super) struct Changes {
     pub(super) kept: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
+    /// The range of replicas, if naming one end of it has moved the other.
+    replicas: Option<String>,
 }
 
 impl Stored {
@@ -101,6 +109,8 @@ impl Stored {
         let mut unnamed = Unnamed {
             usable,
             unusable: Value::Null,
+            replaced: BTreeSet::new(),
+            min_replicas: None,
             variables: self.variables.clone(),
             has_default_runtime: false,
             is_canary: args.canary.is_some(),
@@ -116,7 +126,41 @@ impl Stored {
         unnamed.select_arguments(plain, args);
         unnamed.match_server(plain, args);
         unnamed.remove_named(plain, args);
+        if unnamed.is_canary {
+            unnamed.replaced = self.replaced_by(&unnamed.complete(plain.clone()), args);
+        }
         unnamed
+    }
+
+    /// Lists the parts of the stored environment that are missing from a new one in `manifest`.
+    fn replaced_by(&self, manifest: &Value, args: &Serve) -> BTreeSet<String> {
+        let mut replaced = BTreeSet::new();
+        if let Some((old, new)) = image_of(&self.service).zip(image_of(manifest))
+            && old != new
+            && args.image.is_none()
+        {
+            replaced.insert(format!("--image {old}"));
+        }
+
+        let [old, new] =
+            [&self.service, manifest].map(|it| at(it, POD_ANNOTATIONS)[PACKAGES].as_str());
+        let Some((old, new)) = old.zip(new).filter(|(old, new)| old != new) else {
+            return replaced;
+        };
+        // Only names are shown, because an address may contain a password.
+        let names = |list: &str, directory: Option<&Path>| -> Option<BTreeSet<String>> {
+            let packages = Requirement::parse_list(list, directory).ok()?;
+            Some(packages.iter().map(|package| package.name().to_owned()).collect())
+        };
+        // The files that the stored list names are on the nodes.
+        let directory = std::env::current_dir().ok();
+        match names(old, None).zip(names(new, directory.as_deref())) {
+            Some((old, new)) => {
+                replaced.extend(old.difference(&new).map(|name| format!("--packages {name}")));
+            }
+            None => replaced.extend(["the earlier list of packages".to_owned()]),
+        }
+        replaced
     }
 }
 
@@ -133,11 +177,9 @@ impl Unnamed {
         let annotations = at(plain, POD_ANNOTATIONS);
         let has_packages = !annotations[PACKAGES].is_null();
         let names_packages = !args.packages.is_empty() || !args.requirements.is_empty();
-        let was_named = !at(&self.usable, POD_ANNOTATIONS)[IMAGE].is_null();
         // Packages that no option names are those of a virtual environment, with its Python.
-        let has_own_image = args.image.is_some()
-            || args.python.is_some()
-            || has_packages && !(names_packages && was_named);
+        let has_own_image =
+            args.image.is_some() || args.python.is_some() || has_packages && !names_packages;
         if has_own_image && format_of(plain) == PYTHON_FORMAT {
             for name in [IMAGE, RUNTIME].into_iter().filter(|name| annotations[name].is_null()) {
                 self.set_aside(POD_ANNOTATIONS, name);
@@ -194,15 +236,20 @@ impl Unnamed {
             take(&mut named, MODEL, "modelFormat");
         }
         // The range must contain the end of it that is named.
-        let predictor = at_mut(&mut self.usable, PREDICTOR);
-        let exceeds = |min: u32| predictor["maxReplicas"].as_u64() < Some(min.into());
-        if args.max_replicas.is_none() && !args.min_replicas.is_some_and(exceeds) {
-            take(&mut named, PREDICTOR, "maxReplicas");
+        let [min, max] =
+            ["minReplicas", "maxReplicas"].map(|end| at(&self.usable, PREDICTOR)[end].as_u64());
+        if args.max_replicas.is_none() {
+            if args.min_replicas.is_none_or(|new| Some(new.into()) <= max) {
+                take(&mut named, PREDICTOR, "maxReplicas");
+            } else if self.is_canary {
+                self.set_aside(PREDICTOR, "maxReplicas");
+            }
         }
         if args.min_replicas.is_none() {
             take(&mut named, PREDICTOR, "minReplicas");
-            if let Some((min, max)) = predictor["minReplicas"].as_u64().zip(args.max_replicas) {
-                predictor["minReplicas"] = min.min(max.into()).into();
+            if args.max_replicas.is_some_and(|new| Some(new.into()) < min) {
+                self.set_aside(PREDICTOR, "minReplicas");
+                self.min_replicas = args.max_replicas;
             }
         }
 
@@ -238,6 +285,9 @@ impl Unnamed {
     pub(super) fn complete(&self, mut manifest: Value) -> Value {
         if self.is_canary {
             add(&mut manifest, &self.usable, "");
+            if let Some(min) = self.min_replicas {
+                at_mut(&mut manifest, PREDICTOR)["minReplicas"] = min.into();
+            }
             if self.has_default_runtime {
                 take(&mut manifest, MODEL, "runtime");
             }
@@ -259,7 +309,13 @@ impl Unnamed {
         if self.has_default_runtime && !at(result, MODEL)["runtime"].is_null() {
             dropped.insert("the default runtime of its format".to_owned());
         }
-        Changes { kept: &missing_in(plain) - &dropped, dropped }
+        dropped.extend(self.replaced.iter().cloned());
+
+        let ends = ["minReplicas", "maxReplicas"];
+        let has_moved = ends.iter().any(|end| !at(&self.unusable, PREDICTOR)[end].is_null());
+        let [min, max] = ends.map(|end| &at(result, PREDICTOR)[end]);
+        let replicas = has_moved.then(|| format!("--min-replicas {min} --max-replicas {max}"));
+        Changes { kept: &missing_in(plain) - &dropped, dropped, replicas }
     }
 
     fn list_missing(
@@ -326,15 +382,16 @@ impl Changes {
         }
         if !self.dropped.is_empty() {
             let advice = match args.canary {
-                Some(_) => {
-                    "they do not suit its server, so the two versions may answer differently"
-                }
+                Some(_) => "the two versions may behave differently",
                 None => "name them again to have them; only a version with --canary keeps them",
             };
             print_message(format!(
                 "warning: the new version of {service} drops these settings: {}; {advice}",
                 list(&self.dropped)
             ));
+        }
+        if let Some(replicas) = &self.replicas {
+            print_message(format!("{service} now has {replicas}"));
         }
     }
 }
@@ -398,6 +455,12 @@ fn items(value: &Value) -> &[Value] {
 
 fn secret_name(source: &Value) -> Option<&str> {
     source["secretRef"]["name"].as_str()
+}
+
+/// Returns the image on which the environment of a predictor is based.
+pub(super) fn image_of(service: &Value) -> Option<&str> {
+    let mut arguments = items(&at(service, MODEL)["args"]).iter();
+    arguments.find_map(|argument| argument.as_str()?.strip_prefix(IMAGE_ARGUMENT))
 }
 
 /// Returns the name of the model's format, which is empty for a service with its own containers.

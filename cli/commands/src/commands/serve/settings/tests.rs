@@ -46,9 +46,45 @@ fn what_a_canary_names_replaces_only_that_setting() {
     let expected = "model://iris@2 --canary 20 -e PROBA=true -e SEED=2 --min-replicas 5 --cpus 2 \
         --memory 1Gi --packages shop --format xgboost --secret bucket -- --fast";
     assert_eq!(update(&stored, named).0, parse(expected).1);
+}
 
-    let (manifest, _) = update(&stored, "model://iris@2 --canary 20 --max-replicas 1");
-    assert_eq!(at(&manifest, PREDICTOR)["minReplicas"], 1);
+#[test]
+fn a_canary_that_moves_the_other_end_of_the_replicas_lists_it() {
+    let stored = stored("model://iris@1 --min-replicas 3 --max-replicas 4");
+    let cases =
+        [("--max-replicas 2", 2, "--min-replicas 3"), ("--min-replicas 5", 5, "--max-replicas 4")];
+    for (option, count, dropped) in cases {
+        let (manifest, changes) = update(&stored, &format!("model://iris@2 --canary 20 {option}"));
+        assert_eq!(at(&manifest, PREDICTOR)["minReplicas"], count);
+        assert_eq!(at(&manifest, PREDICTOR)["maxReplicas"], count);
+        assert!(changes.kept.is_empty() && changes.replicas.is_some(), "{changes:?}");
+        assert_eq!(Vec::from_iter(changes.dropped), [dropped]);
+    }
+}
+
+#[test]
+fn a_canary_with_other_packages_keeps_the_image_and_lists_those_that_it_drops() {
+    let predictor = |line: &str, image: &str, packages: &str| {
+        let (args, mut manifest) = parse(line);
+        let model = at_mut(&mut manifest, MODEL);
+        model["modelFormat"]["name"] = PYTHON_FORMAT.into();
+        model["args"] = json!([format!("{IMAGE_ARGUMENT}{image}")]);
+        at_mut(&mut manifest, POD_ANNOTATIONS)[PACKAGES] = packages.into();
+        (args, manifest)
+    };
+    let service = predictor("p.py", "python:3.11", "scikit-learn==1.5, six==1.16").1;
+    let stored = Stored { service, variables: BTreeMap::new() };
+    let check = |(args, plain): (Serve, Value), image: &str, dropped: &[&str]| {
+        let unnamed = stored.unnamed(&plain, &args);
+        let manifest = unnamed.complete(plain.clone());
+        assert_eq!(image_of(&manifest), Some(image));
+        assert_eq!(Vec::from_iter(unnamed.changes(&plain, &manifest).dropped), dropped);
+    };
+
+    let named = predictor("p.py --canary 50 --packages six", "pytorch/pytorch:latest", "six");
+    check(named, "python:3.11", &["--packages scikit-learn"]);
+    let active = predictor("p.py --canary 50", "python:3.12", "scikit-learn==1.6, six==1.16");
+    check(active, "python:3.12", &["--image python:3.11"]);
 }
 
 #[test]
