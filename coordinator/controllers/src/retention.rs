@@ -19,6 +19,9 @@ const RECENT_JOBS: usize = 1000;
 const MAX_BATCH: usize = 100;
 /// The least time between two passes, unless the first has left work. A pass scans all jobs.
 pub(crate) const PASS_INTERVAL: Millis = Millis(5_000);
+/// For this long after a job's end, what it has left in `/tmp` or `/var/tmp` may be missing from
+/// the inventories, which are taken every minute. Its nodes are then asked before it is deleted.
+const INVENTORY_DELAY: Millis = Millis(300_000);
 
 /// The result of a pass.
 #[derive(Debug, Default)]
@@ -56,7 +59,7 @@ impl JobsWithCopies {
             if let Owned::Job(job) = target
                 && expiry <= now
                 && !is_exempt(state, &target)
-                && self.contains(state, job)
+                && (now < prolonged(expiry, policy, INVENTORY_DELAY) || self.contains(state, job))
             {
                 jobs.push(job);
             }
@@ -140,7 +143,8 @@ impl Expired {
     }
 }
 
-/// Like [`expiries`], but an expired job that may have outputs gets the period for those.
+/// Like [`expiries`], but an expired job that may have outputs gets the period for those. That is
+/// any job until the inventories cover it.
 fn unconditional_expiries(
     state: &State,
     policy: Retention,
@@ -151,13 +155,21 @@ fn unconditional_expiries(
         if let Owned::Job(job) = target
             && expiry <= now
             && !is_exempt(state, &target)
-            && with_copies.contains(state, job)
         {
-            let (jobs, outputs) = policy.jobs.zip(policy.outputs)?;
-            expiry = expiry.plus(Millis(outputs.0.saturating_sub(jobs.0)));
+            let period = if with_copies.contains(state, job) {
+                policy.outputs?
+            } else {
+                policy.outputs.map_or(INVENTORY_DELAY, |outputs| outputs.min(INVENTORY_DELAY))
+            };
+            expiry = prolonged(expiry, policy, period);
         }
         Some((target, expiry))
     })
+}
+
+/// Returns the expiry of a job that is kept for at least `period` after its end.
+fn prolonged(expiry: Timestamp, policy: Retention, period: Millis) -> Timestamp {
+    expiry.plus(Millis(period.0.saturating_sub(policy.jobs.map_or(0, |jobs| jobs.0))))
 }
 
 /// Returns when an object ended, or `None` if it has not, or is of a kind that never does.

@@ -1,6 +1,7 @@
 //! Deletes expired jobs that ran in copies of their folders, once their nodes have confirmed that
 //! they wrote nothing there. The controllers leave such jobs alone, because the copies are deleted
-//! with the job, and may hold the only copy of a model.
+//! with the job, and may hold the only copy of a model. The same goes for jobs that have just
+//! ended, whose temporary files no inventory has seen yet.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_controllers::{Expired, JobsWithCopies};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_kinds::retention::Retention;
-use muster_model::{JobId, Millis, Timestamp};
+use muster_model::{Generation, JobId, Millis, Timestamp};
 use muster_sessions::AgentCalls;
 use muster_state::{Body, Expire, Owned, State};
 use tracing::{debug, info};
@@ -106,7 +107,8 @@ async fn expire(driver: &Driver, inspected: &State, job: JobId) {
 }
 
 async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs {
-    let is_recorded = state.holders_of_outputs(job).is_some_and(|holders| holders.is_complete);
+    let is_recorded = state.holders_of_outputs(job).is_some_and(|holders| holders.is_complete)
+        || has_run_once_in_place(state, job);
     let Ok(nodes) = agents.nodes_with_outputs(state, job, None) else { return Outputs::Unknown };
     let Ok(listing) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.list()).await else {
         return Outputs::Unknown;
@@ -119,4 +121,11 @@ async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs
     } else {
         Outputs::Unknown
     }
+}
+
+/// The nodes of a manifest are not recorded, but without a restart they are those of its replicas.
+fn has_run_once_in_place(state: &State, job: JobId) -> bool {
+    let latest = state.replicas_of(job).map(|(_, replica)| replica.fence.generation).max();
+    latest.is_some_and(|latest| latest <= Generation(1))
+        && state.job(job).is_some_and(|job| !job.has_private_workspace())
 }

@@ -87,6 +87,18 @@ fn what_a_manifest_leaves_in_var_tmp_is_an_output() {
     copy(address);
     assert_eq!(read("master-0-var-tmp/results/model"), "0\n");
 
+    copy("export/worker-0:/var/tmp/results");
+    assert_eq!(read("results/model"), "1\n");
+    copy("export:/var/tmp/results/model");
+    assert_eq!(read("model"), "0\n");
+
+    // No inventory has seen the files yet. Jobs are inspected in the order of their creation.
+    let quiet = Job::shell("quiet", 1, "true").write(instance.data());
+    instance.muster(&["run", quiet.to_str().unwrap()]).ok();
+    instance.muster(&["retention", "1s"]).ok();
+    muster_tests::until("the later job expires", || instance.job("quiet").is_none().then_some(()));
+    instance.muster(&["retention", "forever"]).ok();
+
     copy("job://export");
     assert_eq!(read("private-tmp/worker-0-var-tmp/results/model"), "1\n");
     muster_tests::until("the job names its outputs", || {
@@ -95,4 +107,9 @@ fn what_a_manifest_leaves_in_var_tmp_is_an_output() {
         let job = instance.muster(&["describe", "export", "-o", "json"]).ok().json();
         (job["outputs"]["files"].as_array()?.len() == 2).then_some(())
     });
+
+    let file = Job::shell("export", 1, "true").write(instance.data());
+    instance.muster(&["run", file.to_str().unwrap()]).ok();
+    copy("export@1:private-tmp/worker-0-var-tmp");
+    assert_eq!(read("worker-0-var-tmp/results/model"), "1\n");
 }

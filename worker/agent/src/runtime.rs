@@ -22,3 +22,8 @@ pub(crate) use process::{
     highest_account, moved_list, release_copy,
 };
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};
+
+/// Returns the name that the `/var/tmp` of a replica has among the job's kept files.
+pub(crate) fn var_tmp_folder(replica: &str) -> String {
+    format!("{replica}-var-tmp")
+}

@@ -119,3 +119,19 @@ fn a_job_that_ran_in_a_copy_of_its_folder_expires_only_by_the_period_for_outputs
     wait_days(&mut member, 2);
     assert!(member.state.job(job).is_none());
 }
+
+#[test]
+fn only_its_nodes_let_a_job_expire_that_no_inventory_has_seen_yet() {
+    let (mut member, mut node, template) = with_finished_run();
+    submit(&mut member, &template, "recent", None);
+    node.finish(&mut member, echo);
+    let job = member.state.job_by_uid(&Uid("recent".into())).unwrap();
+
+    member.clock_offset += 10_000;
+    member.apply(&Retention::key(), &json!({"jobs": "1s"}));
+    member.settle();
+    assert_eq!(JobsWithCopies::default().expired(&member.state, member.state.meta().now), [job]);
+
+    wait_days(&mut member, 1);
+    assert!(member.state.job(job).is_none());
+}

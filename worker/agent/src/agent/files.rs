@@ -17,9 +17,10 @@ use tokio::sync::mpsc;
 
 use super::logs;
 use super::step_folders::StepFolders;
-use crate::runtime::{LogError, LogQuery, Runtime, WorkingFolder};
+use crate::runtime::{LogError, LogQuery, Runtime, WorkingFolder, var_tmp_folder};
 
 const TMP_PATH: &str = "/tmp";
+const VAR_TMP_PATH: &str = "/var/tmp";
 
 /// Answers a question about the outputs of a job, or sends files as a tar archive.
 pub(super) async fn send(
@@ -128,7 +129,13 @@ fn other_folder(
     let Some(path) = path.as_mut() else { return Ok(None) };
 
     let directory = Path::new(&wanted.directory);
-    let is_in_tmp = path.starts_with(TMP_PATH);
+    // A job without kept files of `/var/tmp` may have had the machine's.
+    let var_tmp = var_tmp_folder(&query.short_name);
+    let has_var_tmp = path.starts_with(VAR_TMP_PATH)
+        && runtime.kept_tmp(&query.job)?.is_some_and(|kept| kept.join(&var_tmp).exists());
+    let (tmp, kept_name) =
+        if has_var_tmp { (VAR_TMP_PATH, &*var_tmp) } else { (TMP_PATH, &*query.short_name) };
+    let is_in_tmp = path.starts_with(tmp);
     if wanted.written || !(is_in_tmp || (directory == Path::new("/") && !call.is_private)) {
         return Ok(None);
     }
@@ -136,24 +143,33 @@ fn other_folder(
     runtime.logs(query).map_err(io::Error::other)?;
     let own = runtime.working_folder(query, directory).map_err(io::Error::other)?;
     // Otherwise the path is absolute, also if the job runs in a copy of its folder.
-    let folder = if is_in_tmp { tmp_of_replica(runtime, query)? } else { directory.to_owned() };
-    if let Ok(inside) = path.strip_prefix(TMP_PATH) {
+    let folder = if is_in_tmp {
+        tmp_of_replica(runtime, query, tmp, kept_name)?
+    } else {
+        directory.to_owned()
+    };
+    if let Ok(inside) = path.strip_prefix(tmp) {
         *path = inside.to_owned();
     }
     Ok(Some(WorkingFolder { path: folder, sent: None, ..own }))
 }
 
-/// Returns the folder with what one replica left in its private `/tmp`.
-fn tmp_of_replica(runtime: &dyn Runtime, query: &LogQuery) -> io::Result<PathBuf> {
+/// Returns the folder with what one replica left in its private directory `tmp`.
+fn tmp_of_replica(
+    runtime: &dyn Runtime,
+    query: &LogQuery,
+    tmp: &str,
+    kept_name: &str,
+) -> io::Result<PathBuf> {
     let name = &query.short_name;
     // The kept files would be those of an earlier generation.
     if runtime.is_running(query) {
         return Err(io::Error::other(format!(
-            "{name} is still running; until it ends, read its /tmp with `muster exec JOB -- tar \
+            "{name} is still running; until it ends, read its {tmp} with `muster exec JOB -- tar \
              -cf - PATH`"
         )));
     }
-    match runtime.kept_tmp(&query.job)?.map(|kept| kept.join(name)) {
+    match runtime.kept_tmp(&query.job)?.map(|kept| kept.join(kept_name)) {
         Some(folder) if folder.try_exists()? => Ok(folder),
         _ => Err(io::Error::other(format!(
             "no files of {name} were kept from /tmp; Muster keeps what a program of `muster run` \

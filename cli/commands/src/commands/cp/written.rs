@@ -165,10 +165,12 @@ pub(super) async fn download_path(
             some_paths(first, downloaded.contested.len())
         ));
     }
-    if replica.is_empty()
-        && let Ok(inside) = path.strip_prefix("/tmp")
-    {
-        warn_of_other_tmps(job, &outputs, inside).await;
+    for tmp in ["/tmp", "/var/tmp"] {
+        if replica.is_empty()
+            && let Ok(inside) = path.strip_prefix(tmp)
+        {
+            warn_of_other_tmps(job, &outputs, tmp, inside).await;
+        }
     }
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
 }
@@ -197,18 +199,21 @@ async fn versions_of_replica(
     Ok(aside)
 }
 
-/// Warns if more than one replica may have left `path` in its own `/tmp`.
-async fn warn_of_other_tmps(job: &api::Ref, outputs: &Outputs, path: &Path) {
+/// Warns if more than one replica may have left `path` in its own directory `tmp`.
+async fn warn_of_other_tmps(job: &api::Ref, outputs: &Outputs, tmp: &str, path: &Path) {
     let is_on_one_replica = |listing: Listing| {
         let kept = listing.outputs.iter().map(|output| &output.location.path);
         let matching =
             kept.filter(|kept| kept.file_name().is_some() && kept.iter().skip(1).eq(path));
         listing.gaps.is_empty() && matching.count() <= 1
     };
-    if !outputs.nodes.list_path(Path::new(TMP_FOLDER)).await.is_ok_and(is_on_one_replica) {
+    let listing = outputs.nodes.list_path(Path::new(TMP_FOLDER)).await;
+    // Without any kept files, the directory was the machine's.
+    if !matches!(listing, Err(outputs::Error::NotFound(_))) && !listing.is_ok_and(is_on_one_replica)
+    {
         print_message(format!(
-            "warning: each replica has its own /tmp, and the copy has only the files of the first; \
-             `muster cp {}:{TMP_FOLDER} .` brings those of all",
+            "warning: each replica has its own {tmp}, and the copy has only the files of the \
+             first; `muster cp {}:{TMP_FOLDER} .` brings those of all",
             job.name
         ));
     }

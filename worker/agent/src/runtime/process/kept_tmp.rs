@@ -72,7 +72,7 @@ pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Option<String
             None
         }
         JobOrigin::Manifest => {
-            let folder = format!("{name}-var-tmp");
+            let folder = crate::runtime::var_tmp_folder(name);
             match take(data, launch, muster_shim::own_var_tmp(), &folder).await {
                 Ok(has_files) => has_files.then(|| {
                     format!(
