@@ -16,7 +16,8 @@ pub(crate) struct Gateway {
     /// The URL to show for services, if clients reach the gateway through a load balancer.
     #[arg(long, value_name = "URL", value_parser = base_url)]
     gateway_url: Option<String>,
-    /// Private hosts or networks that the loggers, graphs and artifact buckets of all users may name.
+    /// Private hosts or networks that the loggers, graphs and artifact buckets of all users may
+    /// name.
     #[arg(long, value_name = "HOST|CIDR,..", value_delimiter = ',')]
     gateway_allow: Vec<AllowedHost>,
     /// A domain whose subdomains all lead to the gateway, so that users can open notebooks with

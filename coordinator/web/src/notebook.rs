@@ -39,7 +39,8 @@ pub trait NotebookLinker: std::fmt::Debug + Send + Sync {
     /// Returns a URL that signs the browser of `session` in, and then leads to `target`.
     ///
     /// # Errors
-    /// When `target` is not within a notebook that the caller may open, or notebooks have no domain.
+    /// When `target` is not within a notebook that the caller may open, or notebooks have no
+    /// domain.
     fn create_for_session(
         &self,
         state: &State,

@@ -1,7 +1,7 @@
 //! Limits the requests that a daemon makes with the settings of a namespace.
 //!
-//! These settings can name any address, and the daemon's machine may reach more than the namespace's
-//! users may. Each request is judged by the URL that is really sent.
+//! These settings can name any address, and the daemon's machine may reach more than the
+//! namespace's users may. Each request is judged by the URL that is really sent.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

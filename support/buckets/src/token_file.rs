@@ -1,7 +1,7 @@
 //! Sends the token of a container to its provider of credentials.
 //!
-//! object_store would put the file into a header unchanged, and panic if it ends in a newline. So it
-//! gets an empty file, and this transport sets the header.
+//! object_store would put the file into a header unchanged, and panic if it ends in a newline. So
+//! it gets an empty file, and this transport sets the header.
 
 use std::io;
 use std::path::PathBuf;

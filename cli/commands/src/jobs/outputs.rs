@@ -35,7 +35,7 @@ pub(crate) struct Outputs {
 
 /// What a command can say about the outputs of a job.
 pub(crate) enum Known {
-    Listed(Listing),
+    Listed(Box<Listing>),
     /// The nodes keep no files for such a job.
     Nothing,
     /// The job has a private workspace, but the cluster is too old or too slow to list it, or the
@@ -123,7 +123,7 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
     let listing = async {
         match Outputs::find(client, job, "").await {
             Ok(Some(outputs)) if outputs.may_exist => {
-                Some(Known::Listed(outputs.nodes.list().await))
+                Some(Known::Listed(Box::new(outputs.nodes.list().await)))
             }
             Ok(Some(_)) => Some(Known::Nothing),
             Ok(None) | Err(_) => None,
