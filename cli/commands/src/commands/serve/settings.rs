@@ -58,6 +58,8 @@ pub(super) struct Unnamed {
     replaced: BTreeSet<String>,
     /// A canary's minimum of replicas, if the stored one exceeds the new maximum.
     min_replicas: Option<u32>,
+    /// Whether neither the service nor the command has a maximum of replicas.
+    is_unbounded: bool,
     variables: BTreeMap<String, Vec<String>>,
     /// Whether the format chooses the runtime, whose results differ from those of the command's.
     has_default_runtime: bool,
@@ -111,6 +113,7 @@ impl Stored {
             unusable: Value::Null,
             replaced: BTreeSet::new(),
             min_replicas: None,
+            is_unbounded: false,
             variables: self.variables.clone(),
             has_default_runtime: false,
             is_canary: args.canary.is_some(),
@@ -239,7 +242,9 @@ impl Unnamed {
         let [min, max] =
             ["minReplicas", "maxReplicas"].map(|end| at(&self.usable, PREDICTOR)[end].as_u64());
         if args.max_replicas.is_none() {
-            if args.min_replicas.is_none_or(|new| Some(new.into()) <= max) {
+            if max.is_none() {
+                self.is_unbounded = true;
+            } else if args.min_replicas.is_none_or(|new| Some(new.into()) <= max) {
                 take(&mut named, PREDICTOR, "maxReplicas");
             } else if self.is_canary {
                 self.set_aside(PREDICTOR, "maxReplicas");
@@ -287,6 +292,9 @@ impl Unnamed {
             add(&mut manifest, &self.usable, "");
             if let Some(min) = self.min_replicas {
                 at_mut(&mut manifest, PREDICTOR)["minReplicas"] = min.into();
+            }
+            if self.is_unbounded {
+                take(&mut manifest, PREDICTOR, "maxReplicas");
             }
             if self.has_default_runtime {
                 take(&mut manifest, MODEL, "runtime");

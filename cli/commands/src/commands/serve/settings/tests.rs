@@ -63,6 +63,17 @@ fn a_canary_that_moves_the_other_end_of_the_replicas_lists_it() {
 }
 
 #[test]
+fn a_canary_gives_no_maximum_to_a_service_without_one() {
+    let mut stored = stored("model://iris@1 --min-replicas 2");
+    take(&mut stored.service, PREDICTOR, "maxReplicas");
+    let (manifest, changes) = update(&stored, "model://iris@2 --canary 20");
+
+    assert_eq!(at(&manifest, PREDICTOR)["minReplicas"], 2);
+    assert_eq!(at(&manifest, PREDICTOR)["maxReplicas"], Value::Null);
+    assert!(changes.dropped.is_empty(), "{changes:?}");
+}
+
+#[test]
 fn a_canary_with_other_packages_keeps_the_image_and_lists_those_that_it_drops() {
     let predictor = |line: &str, image: &str, packages: &str| {
         let (args, mut manifest) = parse(line);
