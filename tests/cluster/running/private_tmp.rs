@@ -110,6 +110,6 @@ fn what_a_manifest_leaves_in_var_tmp_is_an_output() {
 
     let file = Job::shell("export", 1, "true").write(instance.data());
     instance.muster(&["run", file.to_str().unwrap()]).ok();
-    copy("export@1:private-tmp/worker-0-var-tmp");
-    assert_eq!(read("worker-0-var-tmp/results/model"), "1\n");
+    copy("job://export@1");
+    assert_eq!(read("private-tmp/worker-0-var-tmp/results/model"), "1\n");
 }

@@ -80,13 +80,11 @@ impl Workspace {
         Ok(Selection { workspace: self, path: Some(selected) })
     }
 
-    /// Reads a path as a listing shows it. An entry of the folder wins over the name of an area,
-    /// unless the folder is shared: there it may be a download of the files of another run.
+    /// Reads a path as a listing shows it. An entry of the folder wins over the name of an area.
     fn named(&self, path: &Path) -> Location {
         for (name, area) in [(PARENT_FOLDER, Area::Parent), (TMP_FOLDER, Area::Tmp)] {
             if let Ok(inside) = path.strip_prefix(name)
-                && (self.copy.is_none() && self.directory_of(area).is_some()
-                    || self.folder.join(name).symlink_metadata().is_err())
+                && self.folder.join(name).symlink_metadata().is_err()
             {
                 return Location { area, path: inside.to_owned() };
             }

@@ -1,10 +1,8 @@
 //! The `FindOutputs` and `AskOutputs` calls, through which a client reads the outputs of a job.
 
-use std::path::{Component, Path};
-
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
-use muster_folders::outputs::{JobNodes, TMP_FOLDER};
+use muster_folders::outputs::JobNodes;
 use muster_model::{AccessRole, ErrorCode, Namespace, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::NoListing;
@@ -72,13 +70,6 @@ pub(super) async fn check_own_path(
     name: &str,
     path: &str,
 ) -> Result<(), Status> {
-    // Each run has its own kept temporary files.
-    if let Ok(inside) = Path::new(path).strip_prefix(TMP_FOLDER)
-        && inside.components().all(|part| part != Component::ParentDir)
-    {
-        return Ok(());
-    }
-
     let check = |state: &State| {
         let job = state.job(state.job_by_uid(uid)?)?;
         state
