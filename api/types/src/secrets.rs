@@ -245,7 +245,9 @@ impl Scanner<'_> {
             || name == Name::Doubtful && syntax != Syntax::Command
             // Commands take the name of a Secret with this option.
             || syntax != Syntax::Command && &self.text[word.clone()] == "--secret";
-        if needs_random_value && !starts_randomly(unquoted) || !is_literal(unquoted) {
+        let is_random =
+            starts_randomly(unquoted) || syntax == Syntax::Command && starts_with_uuid(unquoted);
+        if needs_random_value && !is_random || !is_literal(unquoted) {
             return None;
         }
 
@@ -368,6 +370,12 @@ fn starts_randomly(text: &str) -> bool {
     })
 }
 
+/// Some services use a UUID as a key, although each of its groups is short.
+fn starts_with_uuid(text: &str) -> bool {
+    let groups = text.split(|c: char| !c.is_ascii_hexdigit());
+    groups.map(str::len).take(5).eq([8, 4, 4, 4, 12])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -397,6 +405,7 @@ mod tests {
             "curl|-H|Authorization: Bearer «HEX»",
             "fit|--pad_token|[PAD]|--text-key|body|--max-tokens|5|--max_token|512|--commit|HEX",
             "fit|--key|input_ids|--cache-key|v2|--secret|100|--key|«HEX»",
+            "fit|--key|«550e8400-e29b-41d4-a716-446655440000»",
             "fit|--use_auth_token|--lr|1|--hub_token|True|--api-key|$(KEY)|--revision|HEX",
             "fit|job://train@1/model.pt|task-HEX|--credentials|/etc/a.json||",
             "python|-c|sorted(rows, key=len); api_key = os.environ['A']",

@@ -87,7 +87,7 @@ fn no_coordinator(data: &Path) -> Failure {
         return Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
             "no coordinator runs here, because the last one has crashed or was killed; start it \
-             again with `muster up`, which takes over the jobs that still run",
+             again as before, such as with `muster up`, and it takes over the jobs that still run",
         );
     }
     Failure::unreachable(
