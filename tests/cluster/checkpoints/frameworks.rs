@@ -30,6 +30,8 @@ fn kill_second_rank(instance: &Instance) {
 #[ignore = "verify: needs torch"]
 fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
     let instance = Instance::up();
+    // On a new machine, the download can take longer than a wait may.
+    instance.muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
     let job = Job::new(
         JOB,
         0,
