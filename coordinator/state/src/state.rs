@@ -37,6 +37,21 @@ pub struct State {
     keys: Keys,
 }
 
+// The compiler would otherwise visit every stored type again for each method of a gRPC service,
+// because the lifetime bounds of `async_trait` turn its cache off.
+#[allow(unsafe_code, reason = "the function in this block checks every field")]
+const _: () = {
+    // SAFETY: `_check_fields` compiles only if every field is `Send`.
+    unsafe impl Send for State {}
+    // SAFETY: `_check_fields` compiles only if every field is `Sync`.
+    unsafe impl Sync for State {}
+
+    fn _check_fields(state: State) -> impl Send + Sync {
+        let State { tables, indexes, applied, digest, unpacked, keys } = state;
+        (tables, indexes, applied, digest, unpacked, keys)
+    }
+};
+
 /// The index that wrote a record, and the record's hash.
 type Stamp = (Index, u128);
 
