@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::secret_name::names_a_secret;
+use crate::secret_name::{may_be_secret, names_a_secret};
 
 /// Any literal value of a name with one of these endings is a secret.
 const SECRET_ENDINGS: [&str; 12] = [
@@ -70,6 +70,20 @@ pub fn without_secrets(
 /// Like [`without_secrets`], for the value of a parameter.
 pub fn value_without_secrets(name: &str, value: &str, hidden: impl Fn(&str) -> String) -> String {
     without_secrets([&*format!("--{name}"), value], hidden).pop().unwrap_or_default()
+}
+
+/// Like [`value_without_secrets`], for an environment variable. One that may be a secret is hidden
+/// as a whole.
+pub fn variable_without_secrets(
+    name: &str,
+    value: &str,
+    hidden: impl Fn(&str) -> String,
+) -> String {
+    if may_be_secret(name, value) {
+        hidden(value)
+    } else {
+        value_without_secrets(name, value, hidden)
+    }
 }
 
 /// Replaces the secrets in a text by the result of `hidden`, and keeps everything else.

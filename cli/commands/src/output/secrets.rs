@@ -1,8 +1,8 @@
 //! Hides the secrets in an object that is shown to be read, and not to be applied again.
 
-use muster_model::may_be_secret;
 use muster_model::secrets::{
-    Syntax, asterisks, text_without_secrets, value_without_secrets, without_secrets,
+    Syntax, asterisks, text_without_secrets, value_without_secrets, variable_without_secrets,
+    without_secrets,
 };
 use serde_json::Value;
 
@@ -51,12 +51,7 @@ fn hide_in_variable(variable: &mut Value) {
     let Some((name, value)) = variable["name"].as_str().zip(variable["value"].as_str()) else {
         return;
     };
-    let shown = if may_be_secret(name, value) {
-        asterisks(value)
-    } else {
-        value_without_secrets(name, value, asterisks)
-    };
-    variable["value"] = shown.into();
+    variable["value"] = variable_without_secrets(name, value, asterisks).into();
 }
 
 /// Hides the secrets in the value of a pipeline's parameter, which may be a list or a map.

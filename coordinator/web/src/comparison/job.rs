@@ -3,10 +3,10 @@
 use muster_apiserver::Caller;
 use muster_controllers::run_record::{self, measured_role};
 use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
-use muster_model::secrets::{value_without_secrets, without_secrets};
+use muster_model::secrets::{variable_without_secrets, without_secrets};
 use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RoleSpec, VolumeSource,
-    may_be_secret, without_query,
+    without_query,
 };
 use muster_state::State;
 
@@ -81,8 +81,7 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
     for variable in &container.env {
         let name = variable.name.as_str();
         let value = match &variable.source {
-            EnvSource::Value(value) if may_be_secret(name, value) => hidden(value),
-            EnvSource::Value(value) => value_without_secrets(name, value, hidden),
+            EnvSource::Value(value) => variable_without_secrets(name, value, hidden),
             EnvSource::Field(value) => value.clone(),
             EnvSource::Key { source, key, .. } => format!("{key} of {}", source.name),
             EnvSource::Capacity { resource, .. } => format!("the node's {resource}"),
