@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,6 +43,7 @@ _TASKS = {
     "rerank": ["--runner=pooling"],
     "score": ["--runner=pooling"],
 }
+_MEMORY_OPTIONS = ("gpu-memory-utilization", "device-memory-utilization", "kv-cache-memory-bytes")
 _LORA_RANKS = (16, 32, 64, 128, 256, 320, 512)
 
 
@@ -74,6 +76,10 @@ def build(name: str, folder: Folder, given: list[Argument], gpus: int) -> Comman
         words.insert(0, str(folder.base))
     if not values_of(given, "tensor-parallel-size", "tp"):
         words.append(f"--tensor-parallel-size={max(gpus // _other_parallelism(given), 1)}")
+    # By default vLLM takes all free memory of a card, which other jobs share.
+    fraction = os.environ.get("MUSTER_GPU_FRACTION")
+    if fraction and not values_of(given, *_MEMORY_OPTIONS):
+        words.append(f"--gpu-memory-utilization={fraction}")
 
     names = values_of(given, "served-model-name")
     modules = values_of(given, "lora-modules")

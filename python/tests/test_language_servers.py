@@ -25,6 +25,14 @@ def command(folder, arguments, gpus=1, base=None):
     return vllm_command.build("chat", Folder(folder, base, False), given, gpus)
 
 
+def test_vllm_keeps_to_its_fraction_of_a_gpu_unless_the_user_sets_a_limit(tmp_path, monkeypatch):
+    monkeypatch.setenv("MUSTER_GPU_FRACTION", "0.5")
+    added = "--gpu-memory-utilization=0.5"
+    assert added in command(tmp_path, "").words
+    for own in ("--gpu_memory_utilization 0.4", "--device-memory-utilization=0.4"):
+        assert added not in command(tmp_path, own).words
+
+
 def test_vllm_gets_the_name_of_the_service_and_all_gpus(tmp_path):
     built = command(tmp_path, "", gpus=4)
     assert built.words == [str(tmp_path), "--tensor-parallel-size=4", "--served-model-name", "chat"]
