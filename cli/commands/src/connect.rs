@@ -74,7 +74,7 @@ pub(crate) fn connect_if_running(global: &Global) -> Result<Client, Failure> {
     let data = data_dir(global)?;
     match Endpoint::find_running(&data) {
         Some(endpoint) => local_client(global, &endpoint),
-        None if daemon::idle::arguments(&data).is_some() => Err(Failure::unreachable(
+        None if daemon::idle::is_recorded(&data) => Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
             "Muster has stopped for lack of work; a command such as `muster get` starts it again",
         )),
@@ -102,7 +102,7 @@ fn no_coordinator(data: &Path) -> Failure {
 pub(crate) fn local_endpoint(global: &Global) -> Result<Option<Endpoint>, Failure> {
     let data = data_dir(global)?;
     // A daemon that starts removes the note, and one that stops leaves it, so it is read twice.
-    let is_idle = || daemon::idle::arguments(&data).is_some();
+    let is_idle = || daemon::idle::is_recorded(&data);
     if !is_idle() {
         let endpoint = Endpoint::find_running(&data);
         if endpoint.is_some() || !is_idle() {
@@ -140,11 +140,11 @@ pub(crate) async fn ask_briefly<T>(
     /// How long to look for a member of the coordinator that answers.
     const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
     /// The limit for a coordinator that accepts the connection and does not answer.
-    const TIMEOUT: Duration = Duration::from_secs(15);
+    const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
     let retry = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
     let client = client.with_retry(retry).with_retry_callback(|_| ());
-    tokio::time::timeout(TIMEOUT, ask(&client)).await.ok()
+    tokio::time::timeout(ANSWER_TIMEOUT, ask(&client)).await.ok()
 }
 
 /// The pause before a broken stream is opened again.

@@ -237,7 +237,14 @@ pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     let arguments = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
     let arguments = [&arguments[..], &["--exit-when-idle", IDLE_TIMEOUT]].concat();
     let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
-    if let Some(previous) = idle::arguments(data) {
+    let previous = idle::arguments(data).unwrap_or_else(|error| {
+        spinner.println(&format!(
+            "warning: the options of the last `muster up` cannot be read, so they are left out: \
+             {error}"
+        ));
+        None
+    });
+    if let Some(previous) = previous {
         match background(global, data, &previous) {
             Ok(endpoint) => {
                 spinner.finish(&format!(
@@ -373,7 +380,7 @@ fn notify(message: &str) -> io::Result<()> {
 /// Stops the daemon of a data directory, and waits until it has exited.
 pub(crate) fn stop(data: &Path) -> Result<Option<u32>, Failure> {
     let pid = terminate(data)?;
-    if idle::arguments(data).is_some() {
+    if idle::is_recorded(data) {
         idle::forget(data)?;
     }
     Ok(pid)

@@ -41,7 +41,7 @@ pub(crate) fn agent_config(
         None => Overrides::default(),
     };
 
-    warn_of_short_times(node);
+    warn_of_short_cut_off(node);
     Ok(Config {
         data: data.join(AGENT_DIRECTORY),
         coordinator: membership.coordinator,
@@ -68,7 +68,7 @@ pub(crate) fn agent_config(
     })
 }
 
-fn warn_of_short_times(node: &Node) {
+fn warn_of_short_cut_off(node: &Node) {
     if let Some(CutOff::After(after)) = node.cut_off_after
         && after < CutOff::MIN_ADVISED_TIMEOUT
     {
@@ -77,13 +77,6 @@ fn warn_of_short_times(node: &Node) {
              coordinator is down",
             CutOff::MIN_ADVISED_TIMEOUT.as_secs()
         );
-    }
-
-    let groups = std::fs::read_to_string("/proc/self/cgroup");
-    if groups.is_ok_and(|groups| groups.contains("/user@"))
-        && let Some(warning) = muster_machine::doctor::shutdown_warning()
-    {
-        tracing::warn!("{warning}");
     }
 }
 

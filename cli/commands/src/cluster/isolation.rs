@@ -45,8 +45,13 @@ pub(crate) async fn keep_usable(
 
 /// Others do not try to list users or nodes, which would be logged as a denial.
 pub(crate) async fn is_cluster_admin(client: &Client) -> bool {
-    let Ok(caller) = client.who_am_i().await else { return false };
-    caller.grants.iter().any(|grant| grant.namespace.is_empty() && grant.role == "admin")
+    ask_if_cluster_admin(client).await.unwrap_or(false)
+}
+
+/// Like [`is_cluster_admin`], but tells a refusal from a missing answer.
+pub(crate) async fn ask_if_cluster_admin(client: &Client) -> Result<bool, Failure> {
+    let caller = client.who_am_i().await?;
+    Ok(caller.grants.iter().any(|grant| grant.namespace.is_empty() && grant.role == "admin"))
 }
 
 /// Says where the jobs of these namespaces can run under the account of an agent, if anywhere.

@@ -16,15 +16,34 @@ pub fn record(data: &Path, arguments: &[String]) -> io::Result<()> {
     write_atomic(&path(data), &serde_json::to_vec(arguments)?, Durability::Buffered)
 }
 
+/// Whether the last daemon has stopped by itself.
+pub(crate) fn is_recorded(data: &Path) -> bool {
+    path(data).exists()
+}
+
 /// Returns the arguments of the last daemon, if it has stopped by itself.
-pub(crate) fn arguments(data: &Path) -> Option<Vec<String>> {
-    serde_json::from_slice(&fs::read(path(data)).ok()?).ok()
+pub(super) fn arguments(data: &Path) -> io::Result<Option<Vec<String>>> {
+    let Some(note) = muster_disk::read_optional(&path(data))? else { return Ok(None) };
+    Ok(Some(serde_json::from_slice(&note)?))
 }
 
 /// Removes the note, because a daemon runs again or the user has stopped Muster.
 pub(super) fn forget(data: &Path) -> io::Result<()> {
-    match fs::remove_file(path(data)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
+    let path = path(data);
+    muster_disk::optional(&path, fs::remove_file(&path)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_note_is_not_taken_for_a_missing_one() {
+        let data = tempfile::tempdir().unwrap();
+        fs::write(path(data.path()), "").unwrap();
+        assert!(is_recorded(data.path()) && arguments(data.path()).is_err());
+
+        forget(data.path()).unwrap();
+        assert_eq!(arguments(data.path()).unwrap(), None);
     }
 }

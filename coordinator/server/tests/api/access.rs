@@ -23,7 +23,7 @@ fn start() -> (Server, User) {
 
 fn bot_binding() -> Value {
     let bot = json!({"kind": "ServiceAccount", "namespace": "team", "name": "bot"});
-    role_binding("bots", ("Role", "reads"), &bot)
+    role_binding("bots", "Role", "reads", &bot)
 }
 
 fn review_of_ada() -> Value {
@@ -58,17 +58,13 @@ fn roles_and_bindings_decide_what_accounts_users_and_groups_may_do() {
     assert!(can(&bot, "get", "pods") && can(&bot, "get", "pods/log"));
     assert!(!can(&bot, "delete", "pods") && !can(&bot, "get", "configmaps"));
 
-    team.apply(role_binding("ada", ("ClusterRole", "edit"), &user_subject("ada")));
+    team.apply(role_binding("ada", "ClusterRole", "edit", &user_subject("ada")));
     let ada = team.with_headers(&[("impersonate-user", "ada")]);
     assert!(can(&ada, "create", "pytorchjobs.kubeflow.org"));
     assert!(!can(&ada, "create", &format!("rolebindings.{RBAC}")));
     assert_eq!(team.post(REVIEWS, &review_of_ada()).ok()["status"]["allowed"], true);
 
-    team.apply(role_binding(
-        "staff",
-        ("Role", "reads"),
-        &json!({"kind": "Group", "name": "staff"}),
-    ));
+    team.apply(role_binding("staff", "Role", "reads", &json!({"kind": "Group", "name": "staff"})));
     let bob = ("impersonate-user", "bob");
     let guests = ("impersonate-group", "guests");
     let staff = ("impersonate-group", "staff");

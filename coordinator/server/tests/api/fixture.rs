@@ -132,7 +132,7 @@ pub(crate) fn config_map(name: &str, data: &Value) -> Value {
 }
 
 /// A RoleBinding of a `Role` or `ClusterRole` to one subject.
-pub(crate) fn role_binding(name: &str, (kind, role): (&str, &str), subject: &Value) -> Value {
+pub(crate) fn role_binding(name: &str, kind: &str, role: &str, subject: &Value) -> Value {
     json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding", "metadata": {"name": name},
         "roleRef": {"apiGroup": RBAC, "kind": kind, "name": role}, "subjects": [subject],

@@ -18,7 +18,7 @@ fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
     let server = Server::start();
     let bob = server.user("bob", &[]);
     let admin = server.owner.in_namespace("vision");
-    admin.apply(role_binding("bob", ("ClusterRole", "kubeflow-edit"), &user_subject("bob")));
+    admin.apply(role_binding("bob", "ClusterRole", "kubeflow-edit", &user_subject("bob")));
     let hard = json!({"cpu": "2", "persistentvolumeclaims": "1"});
     let warnings = admin.apply(profile("vision", "Ada Lovelace", &hard)).warnings;
     for field in ["spec.owner", "persistentvolumeclaims"] {
@@ -50,9 +50,9 @@ fn only_admins_of_the_cluster_change_limits_and_accounts() {
         "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}],
     }));
     let subject = user_subject("ada");
-    ada.apply(role_binding("rules", ("Role", "all"), &subject));
-    ada.apply(role_binding("role", ("ClusterRole", "cluster-admin"), &subject));
-    let mut everywhere = role_binding("edit", ("ClusterRole", "edit"), &subject);
+    ada.apply(role_binding("rules", "Role", "all", &subject));
+    ada.apply(role_binding("role", "ClusterRole", "cluster-admin", &subject));
+    let mut everywhere = role_binding("edit", "ClusterRole", "edit", &subject);
     everywhere["kind"] = "ClusterRoleBinding".into();
     server.owner.apply(everywhere);
     ada.wait_for_role("editor");

@@ -85,17 +85,19 @@ fn a_canary_with_other_packages_keeps_the_image_and_lists_those_that_it_drops() 
     };
     let service = predictor("p.py", "python:3.11", "scikit-learn==1.5, six==1.16").1;
     let stored = Stored { service, variables: BTreeMap::new() };
-    let check = |(args, plain): (Serve, Value), image: &str, dropped: &[&str]| {
-        let unnamed = stored.unnamed(&plain, &args);
+    let check = |args: &Serve, plain: &Value, image: &str, dropped: &[&str]| {
+        let unnamed = stored.unnamed(plain, args);
         let manifest = unnamed.complete(plain.clone());
         assert_eq!(image_of(&manifest), Some(image));
-        assert_eq!(Vec::from_iter(unnamed.changes(&plain, &manifest).dropped), dropped);
+        assert_eq!(Vec::from_iter(unnamed.changes(plain, &manifest).dropped), dropped);
     };
 
-    let named = predictor("p.py --canary 50 --packages six", "pytorch/pytorch:latest", "six");
-    check(named, "python:3.11", &["--packages scikit-learn"]);
-    let active = predictor("p.py --canary 50", "python:3.12", "scikit-learn==1.6, six==1.16");
-    check(active, "python:3.12", &["--image python:3.11"]);
+    let (args, plain) =
+        predictor("p.py --canary 50 --packages six", "pytorch/pytorch:latest", "six");
+    check(&args, &plain, "python:3.11", &["--packages scikit-learn"]);
+    let (args, plain) =
+        predictor("p.py --canary 50", "python:3.12", "scikit-learn==1.6, six==1.16");
+    check(&args, &plain, "python:3.12", &["--image python:3.11"]);
 }
 
 #[test]
