@@ -7402,7 +7402,7 @@ pub struct StartFailed {
     #[prost(bool, tag = "2")]
     pub permanent: bool,
     /// Set for the causes that the coordinator acts on.
-    #[prost(oneof = "start_failed::Cause", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "start_failed::Cause", tags = "3, 4, 5, 6, 7")]
     pub cause: ::core::option::Option<start_failed::Cause>,
 }
 /// Nested message and enum types in `StartFailed`.
@@ -7421,6 +7421,9 @@ pub mod start_failed {
         /// A registry has refused the login for an image.
         #[prost(bool, tag = "6")]
         LoginRefused(bool),
+        /// The program needs this major version of CUDA, and the node's driver is older.
+        #[prost(uint32, tag = "7")]
+        NeedsCuda(u32),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

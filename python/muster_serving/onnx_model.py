@@ -36,6 +36,10 @@ class _Session(Model):
             onnxruntime.preload_dlls()
             providers.insert(0, "CUDAExecutionProvider")
         self._session = onnxruntime.InferenceSession(options.model_dir, settings, providers)
+        # If CUDA does not start, the session falls back to the CPU.
+        has_gpu = os.environ.get("CUDA_VISIBLE_DEVICES", "") not in ("", "-1")
+        if has_gpu and "CUDAExecutionProvider" not in self._session.get_providers():
+            self.warnings = ["ONNX Runtime cannot use the GPU, so the model runs on the CPU"]
         self.inputs = [_spec(argument) for argument in self._session.get_inputs()]
         self.outputs = [_spec(argument) for argument in self._session.get_outputs()]
 

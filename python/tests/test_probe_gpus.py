@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import runpy
 import subprocess
@@ -109,4 +110,88 @@ def test_a_model_server_on_amd_gpus_is_warned_about_a_library_without_rocm(tmp_p
     command = [sys.executable, "-S", "-c", script, "--amd", *server]
     answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env={}))
     problem = {"kind": "FrameworkWithoutRocm", "name": "onnx"}
-    assert answer == {"problem": problem, "is_fatal": False}
+    assert answer == {"problem": problem, "is_fatal": False, "missing_tools": []}
+
+
+# The requirements are those of the real wheels.
+XGBOOST = {"xgboost-3.5.0": 'nvidia-nccl-cu13; platform_system == "Linux"'}
+ONNX = {"onnxruntime_gpu-1.32.0": 'nvidia-cuda-runtime~=13.0; extra == "cuda"'}
+CUPY = {"cupy_cuda13x-14.3.0": 'cuda-toolkit[cublas,cudart]==13.*; extra == "ctk"'}
+TENSORFLOW = {"tensorflow-2.22.1": 'nvidia-cudnn-cu12<10.0,>=9.10.2.21; extra == "and-cuda"'}
+JAX = {"jax-0.12.1": 'jax-cuda13-plugin[with-cuda]<=0.12.1,>=0.12.1; extra == "cuda13"'}
+JAX_PLUGIN = {"jax_cuda12_plugin-0.12.1": "nvidia-cudnn-cu12<10.0,>=9.10.2.21"}
+CUDNN = {"nvidia_cudnn_cu12-9.29.0.40": "nvidia-cublas-cu12"}
+
+
+@pytest.mark.parametrize(
+    ("command", "packages", "driver", "kind"),
+    [
+        ("python -c import xgboost", XGBOOST, 12, "PackageForNewerCuda"),
+        ("python -c import xgboost", XGBOOST, 13, None),
+        ("fit-trees", XGBOOST, 12, "PackageForNewerCuda"),
+        ("python -c import torch", XGBOOST, 12, None),
+        ("sh -c pip install xgboost==3.3; python -c import xgboost", XGBOOST, 12, None),
+        ("python -m muster_serving --format=onnx", ONNX, 12, "PackageForNewerCuda"),
+        ("python -c import cupy", CUPY, 12, "PackageForNewerCuda"),
+        ("python -c import tensorflow", TENSORFLOW, 12, "PackageWithoutLibraries"),
+        ("python -c import tensorflow", TENSORFLOW | CUDNN, 12, None),
+        ("python -c import os, flax.linen", JAX, 12, "PackageWithoutCuda"),
+        ("python -c import flax", JAX | JAX_PLUGIN | CUDNN, 12, None),
+        ("python -c import jax; import tensorflow", JAX | TENSORFLOW | CUDNN, 12, None),
+        ("python -c import xgboost", {"xgboost_cpu-3.4.1": "numpy"}, 13, "PackageWithoutCuda"),
+    ],
+)
+def test_a_framework_that_would_run_on_the_cpu_gets_a_warning(
+    command: str,
+    packages: dict[str, str],
+    driver: int,
+    kind: str | None,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for name, requirement in packages.items():
+        (tmp_path / f"{name}.dist-info").mkdir()
+        (tmp_path / f"{name}.dist-info/METADATA").write_text(f"Requires-Dist: {requirement}\n")
+    probe = runpy.run_path(str(SCRIPT))
+    monkeypatch.chdir(tmp_path)
+
+    def find_no_library(name: str) -> None:
+        raise OSError(name)
+
+    with monkeypatch.context() as node:
+        node.setattr(sys, "path", [str(tmp_path)])
+        node.setattr(ctypes, "CDLL", find_no_library)
+        problem = probe["find_package_problem"](command.split(), driver)
+    assert (problem or {}).get("kind") == kind
+    assert not (problem and probe["is_fatal"](problem, command.split()))
+
+
+@pytest.mark.parametrize(
+    ("program", "nvcc", "kinds"),
+    [
+        ("import torch", None, []),
+        ("torch.compile(model)", None, ["CCompiler", "PythonHeaders"]),
+        ("import deepspeed", None, ["CudaCompiler"]),
+        ("import deepspeed", "12.8", ["CudaCompiler"]),
+        ("import deepspeed", "13.0", []),
+    ],
+)
+def test_a_program_that_compiles_code_is_told_which_tools_it_lacks(
+    program: str, nvcc: str | None, kinds: list[str], tmp_path: Path
+) -> None:
+    (tmp_path / "train.py").write_text(program)
+    (tmp_path / "torch").mkdir()
+    (tmp_path / "torch/__init__.py").touch()
+    (tmp_path / "torch/version.py").write_text("cuda = '13.2'")
+    if nvcc:
+        (tmp_path / "bin").mkdir()
+        (tmp_path / "bin/nvcc").write_text(
+            f"#!/bin/sh\necho Cuda compilation tools, release {nvcc}"
+        )
+        (tmp_path / "bin/nvcc").chmod(0o755)
+
+    script = SCRIPT.read_text().replace('"Python.h"', '"Absent.h"')
+    command = [sys.executable, "-S", "-c", script, "python", "train.py"]
+    variables = {"PATH": str(tmp_path), "CUDA_HOME": str(tmp_path)}
+    answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env=variables))
+    assert [tool["kind"] for tool in answer["missing_tools"]] == kinds

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Gpus, Instance, Outcome};
+use muster_tests::{Gpus, Instance, Outcome, write_executable};
 use serde_json::Value;
 
 /// Runs the doctor with the variables that the instance's agent would have.
@@ -56,6 +56,30 @@ fn the_doctor_finds_the_libraries_and_a_lost_card() {
     assert_eq!(statuses(&instance, "gpu"), ["Ok", "Problem"]);
     let table = doctor(&instance, "table").stdout;
     assert!(table.contains("GPU 1: ") && table.contains("Fix: Reset the card"), "{table}");
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn the_doctor_finds_the_compilers_of_gpu_programs() {
+    let gpus = Gpus::new(1);
+    let mut instance = gpus.instance();
+    let tools = tempfile::tempdir().expect("a temporary folder");
+    let folder = tools.path().display().to_string();
+    instance.environment.extend([
+        ("PATH".into(), format!("{folder}/bin")),
+        ("CC".into(), "gcc".into()),
+        ("CUDA_HOME".into(), folder.clone()),
+    ]);
+    fs::create_dir(tools.path().join("bin")).expect("a folder");
+    write_executable(&tools.path().join("bin/python3"), &format!("#!/bin/sh\necho {folder}"));
+    let all = || ["cc", "python-headers", "nvcc"].map(|check| statuses(&instance, check)).concat();
+    assert_eq!(all(), ["Warning"; 3]);
+
+    write(tools.path(), "Python.h", "");
+    for program in ["bin/gcc", "bin/nvcc"] {
+        write_executable(&tools.path().join(program), "#!/bin/sh");
+    }
+    assert_eq!(all(), ["Ok"; 3]);
 }
 
 #[test]

@@ -134,6 +134,51 @@ fn check_isolation(flags: &[&str], error: &str) {
 
 #[test]
 #[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_job_moves_to_a_node_whose_driver_runs_its_torch() {
+    const TORCH: &str = "from . import version\n__version__ = '2.16.0'\n\
+        class cuda: is_available = lambda: False";
+    let [old, new] = [Gpus::new(1), Gpus::new(2)];
+    old.set("driver-major", 550);
+    // The agent then concludes the version of CUDA from that of the driver.
+    new.set("cuda-version", 12);
+    let [mut cluster, mut other] = [(&old, "old"), (&new, "new")].map(|(gpus, name)| {
+        gpus.install("libcuda.so.1");
+        let mut instance = gpus.instance();
+        instance.flags.push(format!("--node-name={name}"));
+        instance
+    });
+    cluster = start(cluster);
+    other.servers = Some(cluster.server());
+    other.token = Some(cluster.data().join("token"));
+    other.start(Role::Agent);
+    for (name, driver, cuda) in [("old", "550", "12.4"), ("new", "580", "13.0")] {
+        let labels = until("the node has published its driver", || {
+            let found = cluster.muster(&["get", "node", name, "-o", "json"]);
+            let labels = (found.code == 0).then(|| found.json()["metadata"]["labels"].take())?;
+            (labels["nvidia.com/cuda.driver-version.major"] == driver).then_some(labels)
+        });
+        assert_eq!(labels["nvidia.com/cuda.runtime-version.full"], cuda);
+    }
+
+    let packages = tempfile::tempdir().expect("a temporary folder");
+    fs::create_dir(packages.path().join("torch")).expect("a folder");
+    fs::write(packages.path().join("torch/__init__.py"), TORCH).expect("a file");
+    fs::write(packages.path().join("torch/version.py"), "cuda = '13.2'").expect("a file");
+    let program = "import torch, os; print('on', os.environ['MUSTER_NODE'])";
+    let job = Job::new("new-torch", 0, &["python3", "-c", program]).restart_policy("Never");
+    let job = with_limits(job, &json!({GPU: 1})).each_template(|template| {
+        let path = json!({"name": "PYTHONPATH", "value": packages.path()});
+        template["spec"]["containers"][0]["env"] = json!([path]);
+    });
+    // The scheduler fills the smaller node first.
+    apply(&cluster, &job);
+    assert!(logs_after_success(&cluster, "new-torch").contains("on new"));
+    let description = cluster.muster(&["describe", "new-torch"]).ok().stdout;
+    assert!(description.contains("CUDA 13"), "{description}");
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn slices_beside_whole_cards_are_offered_under_their_profile() {
     let gpus = with_slices(3);
     let instance = start(gpus.instance());

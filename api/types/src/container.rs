@@ -327,6 +327,7 @@ impl PodSpec {
             selector,
             affinity: self.node_affinity.clone(),
             gpu_models: self.options().gpu_models(),
+            cuda: None,
             tolerations: self.tolerations.clone(),
             avoided_nodes: Vec::new(),
             preferred_node: self.annotations.get(STEP_NODE).cloned(),

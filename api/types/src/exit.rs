@@ -67,6 +67,8 @@ pub enum StartFailure {
     NeedsDownload,
     /// A registry has refused the login for an image.
     LoginRefused,
+    /// The program needs this major version of CUDA, and the node's driver is older.
+    NeedsCuda(u32),
 }
 
 /// An ended replica.

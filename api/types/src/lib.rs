@@ -16,6 +16,7 @@ mod container;
 mod content;
 pub mod copies;
 mod csv;
+mod cuda;
 mod curve;
 pub mod curves;
 pub mod data;
@@ -102,6 +103,7 @@ pub use container::{
 };
 pub use content::{Content, Datum, LOGIN_KEYS, MissingRef, Reference, SourceKind, SourceRef};
 pub use csv::csv_line;
+pub use cuda::{CudaNeed, CudaVersion};
 pub use curve::Curves;
 pub use dependency::{
     Dependency, DependencyState, InvalidDependency, RequiredOutcome, UnmetDependency,

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::annotations::SPARE;
+use crate::cuda::{CudaNeed, CudaVersion};
 use crate::gpu_model::has_gpu_model;
 use crate::names::NodeName;
 use crate::taint::{Taint, TaintEffect, Tolerated, Toleration};
@@ -67,6 +68,9 @@ pub struct NodeRules {
     /// The node must have one of these GPU models; empty: no requirement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpu_models: Vec<String>,
+    /// What the node's NVIDIA driver should support.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cuda: Option<CudaNeed>,
     /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
     /// Nodes that are used only if no other fits.
@@ -106,6 +110,8 @@ pub enum Obstacle {
     Affinity,
     /// It has none of these GPU models.
     GpuModel(Vec<String>),
+    /// Its driver does not support this major version of CUDA.
+    Cuda(u32),
 }
 
 /// How many nodes cannot be used for one reason.
@@ -138,6 +144,11 @@ impl NodeRules {
         if !self.gpu_models.is_empty() && !has_gpu_model(node.labels, &self.gpu_models) {
             return Some(Obstacle::GpuModel(self.gpu_models.clone()));
         }
+        if let Some(CudaNeed::Required(major)) = self.cuda
+            && self.lacks_cuda(node)
+        {
+            return Some(Obstacle::Cuda(major));
+        }
         let terms = self.affinity.as_ref()?;
         (!terms.iter().any(|term| term.holds(node))).then_some(Obstacle::Affinity)
     }
@@ -157,10 +168,16 @@ impl NodeRules {
         self
     }
 
-    /// Whether to use a node with these taints only if nothing else fits.
-    pub fn avoids(&self, taints: &[Taint]) -> bool {
+    /// Whether to use a node only if nothing else fits.
+    pub fn avoids(&self, node: NodeFacts<'_>) -> bool {
         let discouraging = |taint: &&Taint| taint.effect == TaintEffect::PreferNoSchedule;
-        taints.iter().filter(discouraging).any(|taint| !self.tolerates(taint))
+        node.taints.iter().filter(discouraging).any(|taint| !self.tolerates(taint))
+            || self.avoided_nodes.contains(node.name)
+            || self.lacks_cuda(node)
+    }
+
+    fn lacks_cuda(&self, node: NodeFacts<'_>) -> bool {
+        self.cuda.is_some_and(|need| need.exceeds(node.labels.get(CudaVersion::MAJOR_LABEL)))
     }
 
     /// Whether a toleration matches the taint, possibly with a time limit.
@@ -224,6 +241,7 @@ impl fmt::Display for Obstacle {
             Self::Label { key, value } => write!(f, "without label {key}={value}"),
             Self::Affinity => f.write_str("not matched by the required node affinity"),
             Self::GpuModel(models) => write!(f, "without the GPU model {}", models.join(" or ")),
+            Self::Cuda(major) => write!(f, "without a driver for CUDA {major}"),
         }
     }
 }

@@ -15,6 +15,9 @@ pub struct PackagePin {
     pub python_minor: u32,
     /// By normalized name, and without labels of builds such as `+cpu`.
     pub versions: BTreeMap<String, String>,
+    /// The major version of CUDA whose libraries it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cuda: Option<u32>,
     /// In a report: the node knew the job's pin, so it cannot come closer to it.
     pub is_final: bool,
 }
@@ -33,13 +36,13 @@ impl PackagePin {
         self.differences(other).next().is_none()
     }
 
-    /// Whether it has an older torch, or else an older Python. Its node may be unable to run the
-    /// other's versions, while the opposite usually works.
+    /// Whether it has an older torch, or else an older Python, or else an older CUDA. Its node may
+    /// be unable to run the other's versions, while the opposite usually works.
     pub fn is_older_than(&self, other: &Self) -> bool {
         let age = |pin: &Self| {
             let torch = pin.versions.get("torch").map_or("", String::as_str);
             let numbers: Vec<u32> = torch.split('.').map_while(|it| it.parse().ok()).collect();
-            (numbers, pin.python_minor)
+            (numbers, pin.python_minor, pin.cuda.unwrap_or(u32::MAX))
         };
         age(self) < age(other)
     }

@@ -218,7 +218,8 @@ fn build(
     };
 
     let spinner = Spinner::start(&format!("environment of {image}"));
-    let context = BuildContext { gpu, ..BuildContext::default() };
+    // This also builds the older packages that jobs with GPUs may need.
+    let context = BuildContext { gpu, uses_gpus: true, ..BuildContext::default() };
     let cancel = context.cancel.clone();
 
     // uv and pip do not receive Ctrl-C, so cancel the build explicitly.

@@ -104,6 +104,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
                 }) => StartFailure::HostPathMissing { volume, path },
                 wire::start_failed::Cause::NeedsDownload(_) => StartFailure::NeedsDownload,
                 wire::start_failed::Cause::LoginRefused(_) => StartFailure::LoginRefused,
+                wire::start_failed::Cause::NeedsCuda(major) => StartFailure::NeedsCuda(major),
                 wire::start_failed::Cause::CheckpointsNotHandedOver(_) => {
                     StartFailure::CheckpointsNotHandedOver
                 }

@@ -1,6 +1,6 @@
 //! The records of hardware faults: those of nodes, and what they mean for a gang.
 
-use muster_model::{NodeFault, NodeId, NodeName, ObjectKey, Timestamp};
+use muster_model::{CudaNeed, NodeFault, NodeId, NodeName, ObjectKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::record::Node;
@@ -29,6 +29,9 @@ pub struct GangHealth {
     pub leaving: Option<NodeId>,
     /// The nodes that the gang has left, oldest first. It returns only if no other node fits.
     pub avoided_nodes: Vec<NodeName>,
+    /// What its replicas with GPUs need of the drivers of their nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cuda: Option<CudaNeed>,
 }
 
 /// A fault of the node on which a rank has failed.

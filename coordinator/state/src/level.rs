@@ -142,6 +142,8 @@ pub enum Feature {
     CheckpointReplication,
     /// The search for the checkpoints that a restored backup lacks.
     CheckpointSearch,
+    /// The version of CUDA that a gang needs.
+    CudaNeeds,
     /// The curves of the values that a program reports with its steps.
     Curves,
     /// The summaries of all curves of a job, and the nodes that have their points.
@@ -330,7 +332,7 @@ impl Feature {
             | Self::SignInTimes
             | Self::EarlierRuns
             | Self::Downloads => Level::V0_5,
-            Self::NameReuse => Level::V0_6,
+            Self::CudaNeeds | Self::NameReuse => Level::V0_6,
         }
     }
 
@@ -369,6 +371,7 @@ impl fmt::Display for Feature {
             Self::Accounts => "separate accounts for users",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::CheckpointSearch => "the checkpoints that are newer than a backup",
+            Self::CudaNeeds => "a placement by the version of CUDA",
             Self::Curves => "curves of its values",
             Self::CurveSummaries => "curves of its output and event files",
             Self::DataRecords => "the records of data on nodes",

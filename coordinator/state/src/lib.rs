@@ -20,6 +20,7 @@ mod change;
 mod codec;
 mod command;
 mod contents;
+mod cuda;
 mod curves;
 mod data;
 mod decide;

@@ -1,6 +1,6 @@
 //! Lets a job wait for a new login after a registry has refused the old one.
 
-use muster_model::{GangPhase, Millis, ReplicaId, Timestamp};
+use muster_model::{Millis, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::draft::Draft;
@@ -31,15 +31,7 @@ pub(crate) fn try_again(draft: &mut Draft<'_>, id: ReplicaId, refusal: &str) -> 
     let reason = format!(
         "it waits for a new login in its imagePullSecrets or on the node, because {refusal}"
     );
-    if draft.replica(id).is_some_and(|replica| replica.index.is_some()) {
-        lifecycle::array::evict(draft, &[id], &reason, None);
-        return true;
-    }
-    if draft.expect_gang(id.job).phase == GangPhase::Preparing && draft.supports(Feature::Downloads)
-    {
-        downloads::edit(draft, id.job, |downloads| downloads.spent_generations += 1);
-    }
-    lifecycle::evict(draft, id.job, reason, None);
+    lifecycle::evict_unstarted(draft, id, reason);
     true
 }
 

@@ -120,6 +120,7 @@ impl State {
     fn placement_rules(&self, job: &Job, role: &RoleSpec) -> NodeRules {
         let mut rules = role.pod.node_rules();
         if let Some(gang) = self.gang(job.id) {
+            rules.cuda = gang.cuda_need(role);
             rules.avoided_nodes.clone_from(&gang.health.avoided_nodes);
             rules.avoided_nodes.extend(self.nodes_without_downloads(gang));
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_environments::{
-    EnvironmentRequest, EnvironmentSpec, Gpu, ImageMap, PythonMinor, Requirement, Target, Version,
+    EnvironmentRequest, EnvironmentSpec, Gpu, ImageMap, PythonMinor, Requirement, Target,
     VersionList, WHEEL_ARGUMENTS,
 };
 use muster_tests::{Outcome, download_cache};
@@ -62,8 +62,7 @@ impl Sample {
     fn cases(&self) -> Vec<Case> {
         let mut devices = vec![("cpu", Gpu::None)];
         if self.spec.gpu_packages.is_some() {
-            let driver = Version::parse("580").expect("a version");
-            devices.push(("gpu", Gpu::Cuda { driver, is_before_turing: false }));
+            devices.push(("gpu", Gpu::Cuda { major: 13, is_before_turing: false }));
         }
 
         let mut cases = Vec::new();

@@ -5,6 +5,7 @@
      init           the error of nvmlInit, such as 9 for a driver that is not loaded
      count          the error of nvmlDeviceGetCount
      driver         the error of nvmlSystemGetDriverVersion
+     cuda-version   the error of nvmlSystemGetCudaDriverVersion, such as 12 without libcuda
      driver-major   the driver's major version; the default is 580
      clique         the id of the NVLink clique of the cards whose registration has completed
    Settings of a card:
@@ -130,6 +131,12 @@ int nvmlSystemGetDriverVersion(char *version, unsigned size) {
     RULE(initializations > 0 && size >= 80);
     sprintf(version, "%ld.65.06", setting("driver-major", WHOLE_NODE) ?: 580);
     return setting("driver", WHOLE_NODE);
+}
+
+int cuDriverGetVersion(int *version);
+
+int nvmlSystemGetCudaDriverVersion_v2(int *version) {
+    return setting("cuda-version", WHOLE_NODE) ?: cuDriverGetVersion(version);
 }
 
 int nvmlDeviceGetCount_v2(unsigned *count) {

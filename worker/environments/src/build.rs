@@ -17,6 +17,7 @@ use muster_disk::FileSystem;
 
 use crate::cancel::Cancel;
 use crate::check::{Check, CheckResult};
+use crate::cuda;
 use crate::error::{Error, Output};
 use crate::installer::Installer;
 use crate::interpreter::Interpreter;
@@ -40,6 +41,7 @@ const MIN_FREE_BYTES: u64 = 50_000_000;
 
 const REQUIREMENTS_FILE: &str = "requirements.txt";
 const CONSTRAINTS_FILE: &str = "constraints.txt";
+const CUDA_CONSTRAINTS_FILE: &str = "constraints-cuda.txt";
 const NO_DEPS_FILE: &str = "requirements-no-deps.txt";
 const INSTALLING: &str = "installing the packages";
 
@@ -312,7 +314,12 @@ impl Build<'_> {
         list: &[Requirement],
         mut installer: impl FnMut(&Batch) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        for batch in self.write_requirements(folder, list)? {
+        for mut batch in self.write_requirements(folder, list)? {
+            if let Some(limit) = self.recipe.cuda_limit {
+                let lines = cuda::constraints(limit);
+                let file = self.write_input(folder, CUDA_CONSTRAINTS_FILE, &lines)?;
+                batch.options.extend(["-c".into(), file]);
+            }
             if let Some(limit) = &self.recipe.torch_limit {
                 let file =
                     self.write_input(folder, CONSTRAINTS_FILE, &format!("torch<{limit}\n"))?;

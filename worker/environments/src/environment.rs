@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use muster_model::package_pins::PackagePin;
 
+use crate::cuda;
 use crate::error::Error;
 use crate::layer::Layer;
 use crate::marker::Marker;
@@ -115,5 +116,10 @@ pub(crate) fn pin_of(python: &str, packages: &BTreeMap<String, String>) -> Packa
         .map(|(name, version)| (normalize_name(name), without_build(version).to_owned()))
         .filter(|(name, _)| !depends_on_node(name));
     let python = PythonMinor::parse(python).unwrap_or(PythonMinor::OLDEST);
-    PackagePin { python_minor: python.minor, versions: versions.collect(), is_final: false }
+    PackagePin {
+        python_minor: python.minor,
+        versions: versions.collect(),
+        cuda: cuda::needed_by(packages),
+        is_final: false,
+    }
 }

@@ -32,6 +32,9 @@ pub struct Interpreter {
     pub platform: String,
     /// Whether it has the `venv` and `ensurepip` modules.
     pub has_venv: bool,
+    /// Whether it has `Python.h`. Releases before 0.6 have not recorded this.
+    #[serde(default)]
+    pub has_headers: bool,
 }
 
 impl Interpreter {
@@ -64,7 +67,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prints what [`Interpreter`] holds as one line of JSON. Must run on any Python 3.
 const PROBE_SCRIPT: &str = "\
-import importlib.util, json, platform, sys, sysconfig
+import importlib.util, json, os, platform, sys, sysconfig
 find = importlib.util.find_spec
 print('MUSTER ' + json.dumps({
     'program': getattr(sys, '_base_executable', None) or sys.executable,
@@ -72,6 +75,7 @@ print('MUSTER ' + json.dumps({
     'version': '%d.%d.%d' % sys.version_info[:3],
     'platform': sysconfig.get_platform(),
     'has_venv': find('venv') is not None and find('ensurepip') is not None,
+    'has_headers': os.path.isfile(sysconfig.get_path('include', 'posix_prefix') + '/Python.h'),
 }))";
 
 impl InterpreterFinder {
@@ -106,6 +110,29 @@ impl InterpreterFinder {
         let mut cache = self.cache.lock();
         cache.insert(key, (Instant::now(), choice.clone()));
         Ok(choice)
+    }
+
+    /// Returns an interpreter that has headers, and can stand in for `other`.
+    pub(crate) fn with_headers(
+        &self,
+        other: &Interpreter,
+        machine: &Machine,
+        cancel: &Cancel,
+    ) -> Result<Option<Interpreter>, Error> {
+        let search = Search { machine, cancel, download_folder: self.download_folder.clone() };
+        let is_equivalent = |found: &Interpreter| {
+            found.minor() == other.minor()
+                && found.implementation == other.implementation
+                && found.platform == other.platform
+                && found.has_venv >= other.has_venv
+        };
+        for program in search.versioned_programs(&|minor| minor == other.minor()) {
+            let found = search.first_that_runs(vec![program])?;
+            if let Some(found) = found.filter(|found| found.has_headers && is_equivalent(found)) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -168,6 +195,12 @@ impl Search<'_> {
         &self,
         accepts: &dyn Fn(PythonMinor) -> bool,
     ) -> Result<Option<Interpreter>, Error> {
+        let found = self.first_that_runs(self.versioned_programs(accepts))?;
+        Ok(found.filter(|interpreter| accepts(interpreter.minor())))
+    }
+
+    /// Returns the programs `python3.N` that `accepts` allows, the newest first.
+    fn versioned_programs(&self, accepts: &dyn Fn(PythonMinor) -> bool) -> Vec<PathBuf> {
         let mut candidates: Vec<(PythonMinor, PathBuf)> = Vec::new();
         for folder in self.folders() {
             let Ok(entries) = fs::read_dir(&folder) else {
@@ -188,9 +221,7 @@ impl Search<'_> {
         }
         // The sort is stable, so the directory order decides within a version.
         candidates.sort_by_key(|(minor, _)| std::cmp::Reverse(*minor));
-        let programs = candidates.into_iter().map(|(_, path)| path).collect();
-        let found = self.first_that_runs(programs)?;
-        Ok(found.filter(|interpreter| accepts(interpreter.minor())))
+        candidates.into_iter().map(|(_, path)| path).collect()
     }
 
     /// Returns the directories that may contain a `python3.N`, in order of preference.

@@ -9,6 +9,7 @@ mod build;
 mod bytecode;
 mod cancel;
 mod check;
+mod cuda;
 mod environment;
 mod error;
 mod image;

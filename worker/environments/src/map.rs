@@ -173,14 +173,15 @@ impl ImageMap {
     /// Whether this is one of NVIDIA's images, and only a built-in rule maps it. Such an image has
     /// libraries for GPUs that the rule's packages lack.
     pub fn approximates_nvidia_image(&self, image: &str) -> bool {
+        ImageReference::parse(image).name().starts_with("nvcr.io/nvidia/")
+            && self.has_only_builtin_rule(image)
+    }
+
+    /// Whether a built-in rule maps this image, and none of the user's.
+    pub fn has_only_builtin_rule(&self, image: &str) -> bool {
         let image = ImageReference::parse(image);
         let matches = |rule: &&Rule| rule.patterns.iter().any(|p| p.matches(&image).is_some());
-        image.name().starts_with("nvcr.io/nvidia/")
-            && self
-                .rules
-                .iter()
-                .find(matches)
-                .is_some_and(|rule| matches!(rule.origin, Origin::BuiltIn))
+        self.rules.iter().find(matches).is_some_and(|rule| matches!(rule.origin, Origin::BuiltIn))
     }
 
     fn resolve_by_image(&self, image: &ImageReference, origin: JobOrigin) -> Resolution {

@@ -68,6 +68,9 @@ pub struct Recipe {
     /// The first version of torch that the machine's GPUs cannot run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) torch_limit: Option<String>,
+    /// The newest major version of CUDA that any package may be built for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cuda_limit: Option<u32>,
     /// `None` stands for the newest versions, which are all that releases before 0.5 install.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) preference: Option<Preference>,
@@ -96,7 +99,7 @@ pub enum TorchBackend {
         /// The oldest driver that supports the same CUDA versions.
         driver: String,
     },
-    /// PyTorch's builds for the specific CUDA version that the machine's GPUs need.
+    /// PyTorch's builds for the specific CUDA version that the GPUs or a requirement need.
     Build(String),
     /// PyTorch's builds for the ROCm versions that support these AMD GPUs.
     Rocm {
@@ -107,9 +110,16 @@ pub enum TorchBackend {
     Named(String),
 }
 
-/// The oldest Linux drivers that support CUDA 13, 12 and 11 (CUDA Toolkit Release Notes, table 2;
-/// uv's `crates/uv-torch/src/backend.rs` uses the same values).
-const CUDA_FAMILIES: [&str; 3] = ["580", "525.60.13", "450.80.02"];
+/// Returns the oldest Linux driver that supports a major version of CUDA (CUDA Toolkit Release
+/// Notes, table 2; uv's `crates/uv-torch/src/backend.rs` uses the same values).
+fn oldest_driver(cuda: u32) -> &'static str {
+    match cuda {
+        13.. => "580",
+        12 => "525.60.13",
+        11 => "450.80.02",
+        _ => "440.33",
+    }
+}
 
 impl TorchBackend {
     /// Selects the backend for a machine. Drivers that support the same builds give the same
@@ -122,33 +132,33 @@ impl TorchBackend {
             Gpu::None => Self::Cpu,
             Gpu::Rocm { architecture } => Self::Rocm { architecture: architecture.clone() },
             // All builds of torch before 2.6 support old GPUs.
-            Gpu::Cuda { driver, is_before_turing: true }
-                if !is_older(&driver.to_string(), CUDA_FAMILIES[1])
+            Gpu::Cuda { major, is_before_turing: true }
+                if *major >= 12
                     && !torch
                         .and_then(|torch| torch.pinned())
                         .is_some_and(|v| is_older(v, "2.6")) =>
             {
                 Self::Build("cu126".to_owned())
             }
-            Gpu::Cuda { driver, .. } => {
-                let is_supported =
-                    |first: &&&str| Version::parse(first).is_some_and(|v| *driver >= v);
-                let family = CUDA_FAMILIES.iter().find(is_supported);
-                let driver = family.map_or_else(|| driver.to_string(), |&first| first.to_owned());
-                Self::Cuda { driver }
-            }
+            Gpu::Cuda { major, .. } => Self::Cuda { driver: oldest_driver(*major).to_owned() },
         }
+    }
+
+    /// Returns the build that a requirement such as `torch==2.14.0+cu126` names.
+    pub(crate) fn required_by(requirements: &[Requirement]) -> Option<Self> {
+        let torch = requirements.iter().find(|requirement| requirement.name() == "torch")?;
+        let (_, label) = torch.pinned()?.split_once('+')?;
+        let version = label.strip_prefix("cu").or_else(|| label.strip_prefix("rocm"))?;
+        Version::parse(version).map(|_| Self::Build(label.to_owned()))
     }
 
     /// Returns the first version of torch that this source has no build of for `gpu`. The versions
     /// are from the compatibility matrix in PyTorch's `RELEASE.md`.
     pub(crate) fn torch_limit(&self, gpu: &Gpu) -> Option<&'static str> {
-        let Gpu::Cuda { driver, is_before_turing } = gpu else { return None };
-        let is_supported = |first: &&str| Version::parse(first).is_some_and(|v| *driver >= v);
-        let cuda = [13, 12, 11][CUDA_FAMILIES.iter().position(is_supported)?];
+        let Gpu::Cuda { major: cuda @ 11.., is_before_turing } = *gpu else { return None };
         match self {
             // The builds for CUDA 12.8 have no code for most of these GPUs.
-            Self::Index if *is_before_turing && cuda >= 12 => Some("2.8"),
+            Self::Index if is_before_turing && cuda >= 12 => Some("2.8"),
             Self::Index => first_torch_after_cuda(cuda),
             Self::Cuda { .. } if cuda == 11 => Some("2.8"),
             Self::Cuda { .. } if cuda == 12 => Some("2.15"),
@@ -197,6 +207,7 @@ impl Recipe {
                 .map(|requirement| requirement.name().to_owned())
                 .collect(),
             torch_limit: None,
+            cuda_limit: None,
             preference: None,
         }
     }
@@ -304,6 +315,7 @@ mod tests {
             version: version.into(),
             platform: "linux-x86_64".into(),
             has_venv: true,
+            has_headers: true,
         }
     }
 
@@ -318,21 +330,8 @@ mod tests {
     #[test]
     fn the_driver_decides_which_builds_of_torch_suit_a_machine() {
         assert_eq!(TorchBackend::for_machine(&Gpu::None, &[]), TorchBackend::Cpu);
-        for (driver, first) in [
-            ("650.1", "580"),
-            ("580.65.06", "580"),
-            ("580", "580"),
-            ("575.57.08", "525.60.13"),
-            ("550.54.15", "525.60.13"),
-            ("525.60.13", "525.60.13"),
-            ("525.60.11", "450.80.02"),
-            ("470.256.02", "450.80.02"),
-            ("450.80.02", "450.80.02"),
-            // This driver is older than every known family, so uv decides.
-            ("440.33.01", "440.33.1"),
-        ] {
-            let driver = Version::parse(driver).expect("a version");
-            let gpu = Gpu::Cuda { driver, is_before_turing: false };
+        for (major, first) in [(14, "580"), (13, "580"), (12, "525.60.13"), (11, "450.80.02")] {
+            let gpu = Gpu::Cuda { major, is_before_turing: false };
             let for_machine = TorchBackend::for_machine(&gpu, &[]);
             assert_eq!(for_machine, TorchBackend::Cuda { driver: first.to_owned() });
         }
@@ -340,28 +339,39 @@ mod tests {
 
     #[test]
     fn old_gpus_get_builds_with_code_for_them() {
-        let for_machine = |driver, torch| {
-            let driver = Version::parse(driver).expect("a version");
+        let for_machine = |major, torch| {
             let torch = Requirement::parse(torch).expect("a package");
-            TorchBackend::for_machine(&Gpu::Cuda { driver, is_before_turing: true }, &[torch])
+            TorchBackend::for_machine(&Gpu::Cuda { major, is_before_turing: true }, &[torch])
         };
         let newest = |driver: &str| TorchBackend::Cuda { driver: driver.to_owned() };
-        assert_eq!(for_machine("580.65", "torch"), TorchBackend::Build("cu126".to_owned()));
-        assert_eq!(for_machine("580.65", "torch==2.9.1"), TorchBackend::Build("cu126".to_owned()));
-        assert_eq!(for_machine("580.65", "torch==2.4.1"), newest("580"));
-        assert_eq!(for_machine("470.82", "torch"), newest("450.80.02"));
+        assert_eq!(for_machine(13, "torch"), TorchBackend::Build("cu126".to_owned()));
+        assert_eq!(for_machine(13, "torch==2.9.1"), TorchBackend::Build("cu126".to_owned()));
+        assert_eq!(for_machine(13, "torch==2.4.1"), newest("580"));
+        assert_eq!(for_machine(11, "torch"), newest("450.80.02"));
+    }
+
+    #[test]
+    fn a_requirement_may_name_the_build_of_torch() {
+        for (text, build) in [
+            ("torch==2.14.0+cu126", Some("cu126")),
+            ("torch==2.14.0+rocm7.1", Some("rocm7.1")),
+            ("torch==2.14.0+custom", None),
+            ("torch==2.14.0", None),
+        ] {
+            let found = TorchBackend::required_by(&[Requirement::parse(text).expect(text)]);
+            assert_eq!(found, build.map(|name| TorchBackend::Build(name.to_owned())));
+        }
     }
 
     #[test]
     fn torch_is_limited_to_the_versions_that_the_driver_runs() {
-        for (driver, is_before_turing, from_index, from_pytorch) in [
-            ("580.65", false, None, None),
-            ("575.57", false, Some("2.11"), Some("2.15")),
-            ("470.82", false, Some("2.1"), Some("2.8")),
-            ("580.65", true, Some("2.8"), Some("2.15")),
+        for (major, is_before_turing, from_index, from_pytorch) in [
+            (13, false, None, None),
+            (12, false, Some("2.11"), Some("2.15")),
+            (11, false, Some("2.1"), Some("2.8")),
+            (13, true, Some("2.8"), Some("2.15")),
         ] {
-            let driver = Version::parse(driver).expect("a version");
-            let gpu = Gpu::Cuda { driver, is_before_turing };
+            let gpu = Gpu::Cuda { major, is_before_turing };
             assert_eq!(TorchBackend::Index.torch_limit(&gpu), from_index, "{gpu:?}");
             assert_eq!(TorchBackend::for_machine(&gpu, &[]).torch_limit(&gpu), from_pytorch);
         }

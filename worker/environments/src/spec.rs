@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::requirement::Requirement;
-use crate::version::{PythonConstraint, Version};
+use crate::version::PythonConstraint;
 
 /// A requested virtual environment. The build also depends on the machine: see `Recipe`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -56,9 +56,8 @@ pub enum Gpu {
     None,
     /// NVIDIA GPUs.
     Cuda {
-        /// The version of the kernel driver, such as 550.54.15 (NVML's
-        /// `nvmlSystemGetDriverVersion`).
-        driver: Version,
+        /// The newest major version of CUDA that the driver supports.
+        major: u32,
         /// Whether one of them is older than Turing: PyTorch's builds for CUDA 12.8 and newer have
         /// no code for those.
         is_before_turing: bool,
@@ -68,6 +67,17 @@ pub enum Gpu {
         /// Such as `gfx942`.
         architecture: String,
     },
+}
+
+impl Gpu {
+    /// Returns the newest major version of CUDA that both the driver and the cards run.
+    pub fn usable_cuda(&self) -> Option<u32> {
+        match *self {
+            Self::Cuda { major, is_before_turing: true } => Some(major.min(12)),
+            Self::Cuda { major, is_before_turing: false } => Some(major),
+            Self::None | Self::Rocm { .. } => None,
+        }
+    }
 }
 
 impl EnvironmentSpec {

@@ -11,6 +11,7 @@
 //! Any number of processes may use one store. It must be on a local disk, because network file
 //! systems only emulate flock(2), and ranks that start together would read torch over the network.
 
+mod older_cuda;
 mod variants;
 
 use std::fs;
@@ -27,7 +28,7 @@ use crate::cancel::Cancel;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::installer::Installer;
-use crate::interpreter::{InterpreterFinder, SelectedPython};
+use crate::interpreter::{Interpreter, InterpreterFinder, SelectedPython};
 use crate::lock::BuildLock;
 use crate::machine::Machine;
 use crate::marker::{Marker, looks_intact};
@@ -55,6 +56,8 @@ pub struct EnvironmentStore {
 #[derive(Debug, Clone, Default)]
 pub struct BuildContext {
     pub gpu: Gpu,
+    /// Whether the job holds GPUs, so that all its packages should suit the driver.
+    pub uses_gpus: bool,
     pub cancel: Cancel,
     pub history: JobHistory,
     /// Whether an earlier environment is taken at once if the build has recently failed.
@@ -87,6 +90,9 @@ struct EnsureCall<'a> {
     choice: SelectedPython,
     requirements: Vec<Requirement>,
     wanted: Wanted<'a>,
+    interpreters: &'a InterpreterFinder,
+    /// See [`Recipe::cuda_limit`].
+    cuda_limit: Option<u32>,
 }
 
 impl EnvironmentStore {
@@ -146,16 +152,18 @@ impl EnvironmentStore {
             return Err(Error::OtherPython { wanted, found });
         }
 
-        let call = EnsureCall {
+        let mut call = EnsureCall {
             store_context,
             spec,
             context,
             requirements: spec.packages_for(&context.gpu),
             wanted: Wanted::new(spec, context, choice.interpreter.minor()),
             choice,
+            interpreters: &self.interpreters,
+            cuda_limit: None,
         };
 
-        let mut environment = call.ensure(&mut reporter)?;
+        let mut environment = call.ensure_for_driver(&mut reporter)?;
         if let Some(notice) = call.choice.notice
             && !environment.notices.contains(&notice)
         {
@@ -270,6 +278,7 @@ impl EnsureCall<'_> {
     fn recipe(&self, torch: &TorchBackend) -> Recipe {
         let mut recipe = Recipe::new(&self.requirements, &self.choice.interpreter, torch.clone());
         recipe.preference = self.wanted.preference();
+        recipe.cuda_limit = self.cuda_limit;
         // Any package may depend on torch, unless it is pinned anyway.
         let is_pinned =
             |package: &Requirement| package.name() == "torch" && package.pinned().is_some();
@@ -318,7 +327,9 @@ impl EnsureCall<'_> {
             // A configured mirror takes precedence over PyTorch's index.
             return vec![TorchBackend::Index];
         }
-        vec![TorchBackend::for_machine(&self.context.gpu, &self.requirements), TorchBackend::Index]
+        let for_machine = TorchBackend::for_machine(&self.context.gpu, &self.requirements);
+        let required = TorchBackend::required_by(&self.requirements);
+        required.into_iter().chain([for_machine, TorchBackend::Index]).collect()
     }
 
     fn choose_torch(
@@ -362,6 +373,27 @@ impl EnsureCall<'_> {
                 Ok(None)
             }
         }
+    }
+
+    /// Returns the Python to build with. Triton compiles against its headers on GPUs, so one that
+    /// lacks them gives way to another of the same version, which leaves the recipe as it is.
+    fn interpreter(&self, reporter: &mut Reporter<'_>) -> Result<Interpreter, Error> {
+        let chosen = &self.choice.interpreter;
+        let has_packages = self.requirements.iter().any(|package| package.name() != "pip");
+        if chosen.has_headers || self.context.gpu == Gpu::None || !has_packages {
+            return Ok(chosen.clone());
+        }
+
+        let context = &self.store_context;
+        let find = || self.interpreters.with_headers(chosen, context.machine, context.cancel);
+        let mut found = find()?;
+        let version = PythonConstraint::Exactly(chosen.minor());
+        if found.is_none()
+            && python_download::fetch(Some(&version), Some(chosen), context, reporter)?
+        {
+            found = find()?;
+        }
+        Ok(found.unwrap_or_else(|| chosen.clone()))
     }
 
     /// Returns the environment for a recipe if it is already built and intact.
@@ -409,6 +441,7 @@ impl EnsureCall<'_> {
             notices.push(notice);
         }
 
+        let interpreter = self.interpreter(reporter)?;
         let build = Build {
             store_context: &self.store_context,
             lock: &lock,
@@ -418,7 +451,7 @@ impl EnsureCall<'_> {
             check: &self.spec.check,
             cuda: matches!(self.context.gpu, Gpu::Cuda { .. }),
             torch,
-            interpreter: &self.choice.interpreter,
+            interpreter: &interpreter,
             uv,
             notices,
             installer: Installer::of(

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_model::annotations::GPU_SHARING;
-use muster_model::{GpuVendor, ResourceName, Resources};
+use muster_model::{CudaVersion, GpuVendor, ResourceName, Resources};
 use muster_shim::machine::cgroup;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
@@ -56,6 +56,8 @@ pub struct Machine {
     pub amd_gpus: Vec<AmdGpu>,
     /// The version of the NVIDIA driver, such as `550.54.15`, if it is known.
     pub driver: Option<String>,
+    /// The newest version of CUDA that it supports.
+    pub cuda: Option<CudaVersion>,
     /// Whether a card is unusable or in MIG mode, so that CUDA may not count it.
     pub needs_gpu_uuids: bool,
 }
@@ -109,7 +111,7 @@ pub fn detect_without_gpus(data: &Path, overrides: &Overrides) -> Result<Machine
 }
 
 fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
-    let DetectedGpus { gpus, driver, needs_uuids } = found;
+    let DetectedGpus { gpus, driver, cuda, needs_uuids } = found;
     let sysfs = std::env::var_os("MUSTER_SYSFS").unwrap_or_else(|| "/sys".into());
     let mut detected = extended::detect(Path::new(&sysfs))
         .with("cpu", millicores())
@@ -123,6 +125,10 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
     let mut labels = labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice));
     if capacity.get(&ResourceName::nvidia_gpu()) > 0 {
         labels.insert(GPU_SHARING.into(), "true".into());
+    }
+    if !gpus.is_empty() {
+        labels.extend(cuda.into_iter().flat_map(CudaVersion::labels));
+        labels.extend(driver.iter().flat_map(|driver| driver_labels(driver)));
     }
     if let Some(clique) = gpu::clique(&gpus) {
         labels.insert("nvidia.com/gpu.clique".into(), clique);
@@ -140,6 +146,7 @@ fn detect_with(found: DetectedGpus, data: &Path, overrides: &Overrides) -> Resul
         boot_id: muster_disk::boot_id().map_err(Error::BootId)?.trim().to_owned(),
         gpus,
         driver,
+        cuda,
     })
 }
 
@@ -253,6 +260,15 @@ fn labels(gpus: &[&Gpu]) -> BTreeMap<String, String> {
         }
     }
     labels
+}
+
+/// Returns the labels for the version of the NVIDIA driver, such as `550.54.15`.
+fn driver_labels(driver: &str) -> impl Iterator<Item = (String, String)> {
+    let values = std::iter::once(driver).chain(driver.split('.'));
+    ["full", "major", "minor", "revision"]
+        .into_iter()
+        .zip(values)
+        .map(|(part, value)| (format!("nvidia.com/cuda.driver-version.{part}"), label_value(value)))
 }
 
 /// Converts text to a valid label value: at most 63 letters, digits, `-`, `_` and `.`, beginning

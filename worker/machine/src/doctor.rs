@@ -1,5 +1,6 @@
 //! The checks of `muster doctor`: what would keep jobs on this machine from running, or slow them.
 
+mod compilers;
 mod devices;
 mod gpus;
 mod limits;

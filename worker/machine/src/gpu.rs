@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use muster_engine::slice_number;
+use muster_model::CudaVersion;
 use muster_shim::record::Card;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::structs::device::CudaComputeCapability;
@@ -67,6 +68,7 @@ pub(super) struct DetectedGpus {
     pub(super) gpus: Vec<Gpu>,
     /// The driver's version, such as `550.54.15`.
     pub(super) driver: Option<String>,
+    pub(super) cuda: Option<CudaVersion>,
     /// Whether a card is unusable or in MIG mode, so that CUDA may not count it.
     pub(super) needs_uuids: bool,
 }
@@ -106,7 +108,27 @@ pub(super) fn detect() -> DetectedGpus {
         info!(gpus = gpus.len(), "only the GPUs in {VISIBLE_DEVICES}={visible} are offered");
     }
 
-    DetectedGpus { gpus, driver: driver.ok(), needs_uuids }
+    let driver = driver.ok();
+    let cuda = reported_cuda(&library).or_else(|| cuda_of_driver(driver.as_deref()?));
+    DetectedGpus { gpus, driver, cuda, needs_uuids }
+}
+
+/// Asks CUDA's own library, so a compatibility package in the agent's `LD_LIBRARY_PATH` counts.
+fn reported_cuda(library: &Nvml) -> Option<CudaVersion> {
+    let number = u32::try_from(library.sys_cuda_driver_version().ok()?).ok()?;
+    (number > 0).then_some(CudaVersion { major: number / 1000, minor: number % 1000 / 10 })
+}
+
+/// Serves an agent that cannot load CUDA's library, which its jobs may still find. The versions are
+/// from table 2 of the CUDA Toolkit's release notes.
+fn cuda_of_driver(driver: &str) -> Option<CudaVersion> {
+    let major = match driver.trim().split('.').next()?.parse::<u32>().ok()? {
+        580.. => 13,
+        525.. => 12,
+        450.. => 11,
+        _ => 10,
+    };
+    Some(CudaVersion { major, minor: 0 })
 }
 
 /// Returns the GPUs of the healthy cards. While a card waits for the fabric there are none, so that
@@ -223,6 +245,13 @@ pub(super) fn slices<'nvml>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_of_a_driver_implies_one_of_cuda() {
+        let drivers = ["580.65.06\n", "575.57.08", "535.183.01-grid", "470.82", "N/A"];
+        let majors = drivers.map(|driver| cuda_of_driver(driver).map(|cuda| cuda.major));
+        assert_eq!(majors, [Some(13), Some(12), Some(12), Some(11), None]);
+    }
 
     #[test]
     fn the_agent_offers_what_it_was_given() {

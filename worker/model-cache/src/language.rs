@@ -5,6 +5,13 @@ use muster_model::ContainerSpec;
 use crate::inspect::Transformers;
 use crate::server::option;
 
+/// The name under which the image map has vLLM's environment.
+pub const VLLM_IMAGE: &str = "muster.dev/servers/vllm";
+/// The major version of CUDA that the vLLM of the built-in rule was built for.
+pub(crate) const VLLM_CUDA: u32 = 13;
+/// The options that only vLLM takes, one on each line.
+const VLLM_OPTIONS: &str = include_str!("../../../python/muster_serving/vllm_options.txt");
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Engine {
     Vllm,
@@ -15,7 +22,7 @@ pub(crate) enum Engine {
 }
 
 impl Engine {
-    pub(crate) fn choose(model: &Transformers, container: &ContainerSpec, has_gpu: bool) -> Self {
+    pub(crate) fn choose(model: &Transformers, container: &ContainerSpec, has_vllm: bool) -> Self {
         let generates = match option(container, "--task") {
             None | Some("auto") => {
                 let pools = model.has_modules || option(container, "--runner") == Some("pooling");
@@ -25,7 +32,7 @@ impl Engine {
         };
 
         // vLLM also makes the embeddings and scores of a decoder.
-        if has_gpu && model.is_decoder && option(container, "--backend") != Some("huggingface") {
+        if has_vllm && model.is_decoder && option(container, "--backend") != Some("huggingface") {
             Self::Vllm
         } else if generates && model.is_decoder {
             Self::Transformers
@@ -33,6 +40,17 @@ impl Engine {
             Self::BuiltIn
         }
     }
+}
+
+/// Returns an argument that no other server than vLLM can honour.
+pub(crate) fn argument_for_vllm(container: &ContainerSpec) -> Option<String> {
+    if option(container, "--backend") == Some("vllm") {
+        return Some("--backend=vllm".into());
+    }
+    container.args.iter().find_map(|word| {
+        let name = word.strip_prefix("--")?.split(['=', '.']).next()?.replace('_', "-");
+        VLLM_OPTIONS.lines().any(|line| line == name).then(|| format!("--{name}"))
+    })
 }
 
 /// Whether the user's arguments name a file below `mount`, such as a chat template.

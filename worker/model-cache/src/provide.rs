@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use muster_blobs::{Digest, Source};
 use muster_disk::{FileSystem, human_size};
-use muster_model::annotations::PIN_MODEL;
+use muster_model::annotations::{PACKAGES, PIN_MODEL};
 use muster_model::{
     HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, OutputsSource, PodSpec,
-    StorageUri, Uid, VolumeSource, without_query,
+    StartFailure, StorageUri, Uid, VolumeSource, without_query,
 };
 use muster_privileges::{Account, Confinement, ownership};
 use muster_proto::v1::DataSetId;
@@ -25,6 +25,7 @@ use crate::child::{Child, TaskError};
 use crate::content::Content;
 use crate::format::Format;
 use crate::inspect::{BaseWeights, Inspection, Rules};
+use crate::language::VLLM_CUDA;
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
 use crate::task::{Destination, Purpose, Task};
@@ -61,6 +62,8 @@ pub struct Node<'a> {
     pub isolates_users: bool,
     /// The rights with which the job's paths are opened, if not the agent's.
     pub rights: Option<&'a Confinement>,
+    /// The newest major version of CUDA that its GPUs run, unless its owner has chosen the vLLM.
+    pub cuda_for_vllm: Option<u32>,
     /// Another node that probably has the models.
     pub peer: Option<Arc<dyn Source>>,
     pub unpack_folder: &'a UnpackFolder<'a>,
@@ -125,9 +128,20 @@ pub enum Error {
     UnknownFormat(String),
     #[error("the built-in server has no model; set storageUri")]
     NoModel,
+    #[error(
+        "{argument} needs vLLM, which needs CUDA {VLLM_CUDA}, and the GPUs of this node run only \
+         CUDA {cuda}; update the driver, remove the argument, or name a vllm for CUDA {cuda} in \
+         the annotation {PACKAGES}"
+    )]
+    NoVllm { argument: String, cuda: u32 },
 }
 
 impl Error {
+    /// Returns what the coordinator needs to know to find a better node.
+    pub fn cause(&self) -> Option<StartFailure> {
+        matches!(self, Self::NoVllm { .. }).then_some(StartFailure::NeedsCuda(VLLM_CUDA))
+    }
+
     /// Whether another start of the replica would fail in the same way.
     pub fn is_permanent(&self) -> bool {
         matches!(
@@ -235,11 +249,10 @@ impl<'a> Provider<'a> {
 
             let package =
                 server::install(self.node.store).map_err(|error| unusable(error.into()))?;
-            self.provided.notices.extend(request.configure(
-                &mut spec.role.pod,
-                &inspection,
-                &package,
-            ));
+            let pod = &mut spec.role.pod;
+            let (engine, warning) = request.engine(pod, &inspection, self.node.cuda_for_vllm)?;
+            self.provided.notices.extend(warning);
+            self.provided.notices.extend(request.configure(pod, &inspection, engine, &package));
             self.provided.paths.push(package);
         } else {
             self.pin_in_place(spec, model, &located, None)?;

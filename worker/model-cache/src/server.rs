@@ -12,7 +12,7 @@ use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec
 
 use crate::format::Format;
 use crate::inspect::{Inspection, Rules};
-use crate::language::{Engine, names_file_in};
+use crate::language::{Engine, VLLM_CUDA, argument_for_vllm, names_file_in};
 use crate::predictor;
 use crate::provide::Error;
 use crate::store::{Store, create_private};
@@ -180,12 +180,44 @@ impl Request {
         self.format.is_none_or(|format| format == Format::HuggingFace)
     }
 
+    /// Chooses the server. Returns a warning with it if the node is too old for vLLM, which is
+    /// what `cuda` tells.
+    pub(crate) fn engine(
+        &self,
+        pod: &PodSpec,
+        model: &Inspection,
+        cuda: Option<u32>,
+    ) -> Result<(Engine, Option<String>), Error> {
+        let container = &pod.containers[self.container];
+        let choose = |vllm| Engine::choose(&model.libraries.transformers, container, vllm);
+        let options = pod.options();
+        let mut packages = options.packages().into_iter().flat_map(|all| all.split([',', '\n']));
+        let has_own_vllm =
+            options.environment().is_some() || packages.any(|text| package_name(text) == "vllm");
+
+        match (choose(self.has_gpu), cuda) {
+            (Engine::Vllm, Some(cuda)) if cuda < VLLM_CUDA && !has_own_vllm => {
+                if let Some(argument) = argument_for_vllm(container) {
+                    return Err(Error::NoVllm { argument, cuda });
+                }
+                let warning = format!(
+                    "the model runs in transformers, which is slower than vLLM: vLLM needs CUDA \
+                     {VLLM_CUDA}, and the GPUs of this node run only CUDA {cuda}. Update the \
+                     driver, or choose with --backend=vllm or --backend=huggingface"
+                );
+                Ok((choose(false), Some(warning)))
+            }
+            (engine, _) => Ok((engine, None)),
+        }
+    }
+
     /// Points the container to its model and to the environment that suits it. Returns a warning
     /// if its `runtimeVersion` has no effect.
     pub(crate) fn configure(
         &self,
         pod: &mut PodSpec,
         model: &Inspection,
+        engine: Engine,
         package: &Path,
     ) -> Option<String> {
         let container = &mut pod.containers[self.container];
@@ -206,7 +238,7 @@ impl Request {
         });
 
         let transformers = &model.libraries.transformers;
-        let (environment, server) = match Engine::choose(transformers, container, self.has_gpu) {
+        let (environment, server) = match engine {
             Engine::Vllm => ("vllm", "vllm"),
             Engine::Transformers => (model.format.name(), "transformers"),
             Engine::BuiltIn => (model.format.name(), model.format.name()),
@@ -290,8 +322,43 @@ mod tests {
         let libraries = Libraries { version: Some("1.5".into()), packages, ..Libraries::default() };
         let model = Inspection { format, path: "/cache/model".into(), libraries };
         let request = Request::of(&pod, "v").unwrap().unwrap();
-        let warning = request.configure(&mut pod, &model, Path::new("/server"));
+        let warning = request.configure(&mut pod, &model, Engine::BuiltIn, Path::new("/server"));
         (pod, warning)
+    }
+
+    #[test]
+    fn vllm_is_chosen_only_if_the_node_runs_it() {
+        let choose = |cuda: Option<u32>, argument: &str, packages: &str| {
+            let mount =
+                VolumeMount { volume: "v".into(), path: "/m".into(), ..VolumeMount::default() };
+            let container = ContainerSpec {
+                image: MODEL_SERVER_IMAGE.into(),
+                args: vec!["--model_dir=/m".into(), argument.into()],
+                mounts: vec![mount],
+                ..ContainerSpec::default()
+            };
+            let mut pod =
+                PodSpec { containers: vec![container], gpu_share: Some(500), ..PodSpec::default() };
+            pod.annotations.insert(PACKAGES.into(), packages.into());
+            let mut libraries = Libraries::default();
+            libraries.transformers.is_decoder = true;
+            let model = Inspection { format: Format::HuggingFace, path: "/m".into(), libraries };
+            let chosen = Request::of(&pod, "v").unwrap().unwrap().engine(&pod, &model, cuda);
+            chosen.map(|(engine, warning)| (engine, warning.is_some())).map_err(|it| it.cause())
+        };
+
+        let moves = Err(Some(muster_model::StartFailure::NeedsCuda(13)));
+        for (cuda, argument, packages, expected) in [
+            (Some(13), "--dtype=half", "six", Ok((Engine::Vllm, false))),
+            (None, "--dtype=half", "six", Ok((Engine::Vllm, false))),
+            (Some(12), "--dtype=half", "six", Ok((Engine::Transformers, true))),
+            (Some(12), "--backend=huggingface", "six", Ok((Engine::Transformers, false))),
+            (Some(12), "--dtype=half", "six, vllm==0.11.0", Ok((Engine::Vllm, false))),
+            (Some(12), "--backend=vllm", "six", moves.clone()),
+            (Some(12), "--hf_overrides.rope_theta=1", "six", moves),
+        ] {
+            assert_eq!(choose(cuda, argument, packages), expected, "{cuda:?} {argument}");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use muster_model::GpuVendor;
+use muster_model::{GpuVendor, StartFailure};
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -21,6 +21,42 @@ pub(super) struct Answer {
     pub(super) problem: Option<Problem>,
     /// Whether the command is known to need what does not work.
     pub(super) is_fatal: bool,
+    /// What the program would miss if it compiled code while it runs.
+    pub(super) missing_tools: Vec<MissingTool>,
+}
+
+/// A tool with which Triton or DeepSpeed compiles code.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "kind")]
+pub(super) enum MissingTool {
+    CCompiler,
+    PythonHeaders {
+        path: String,
+    },
+    CudaCompiler {
+        /// The major version of CUDA that torch was built for.
+        cuda: u32,
+    },
+}
+
+impl MissingTool {
+    /// Says what is missing on `node`, and what to do.
+    pub(super) fn describe(&self, node: &str) -> String {
+        match self {
+            Self::CCompiler => format!(
+                "the job has no C compiler on node {node}, so vLLM, torch.compile and other users \
+                 of Triton fail; install gcc (Debian and Ubuntu: build-essential)"
+            ),
+            Self::PythonHeaders { path } => format!(
+                "the job's Python lacks {path} on node {node}, so vLLM, torch.compile and other \
+                 users of Triton fail; install its headers (Debian and Ubuntu: python3-dev)"
+            ),
+            Self::CudaCompiler { cuda } => format!(
+                "the job has no nvcc for CUDA {cuda} on node {node}, so DeepSpeed cannot compile \
+                 optimizers such as FusedAdam; install that CUDA toolkit, and name it in CUDA_HOME"
+            ),
+        }
+    }
 }
 
 /// Why a replica cannot use its GPUs.
@@ -39,6 +75,24 @@ pub(super) enum Problem {
         built_for: Option<String>,
         /// The newest major version of CUDA that the driver runs.
         driver_cuda: u32,
+    },
+    /// A package other than torch was built for a newer major version of CUDA.
+    PackageForNewerCuda {
+        /// Its name and version.
+        package: String,
+        built_for: u32,
+        driver_cuda: u32,
+    },
+    /// A package needs cuDNN, which is not installed.
+    PackageWithoutLibraries {
+        package: String,
+        /// Such as `tensorflow[and-cuda]`.
+        remedy: String,
+    },
+    /// The program's framework is installed only for CPUs.
+    PackageWithoutCuda {
+        package: String,
+        remedy: String,
     },
     ClosedAmdDriver {
         reason: String,
@@ -80,6 +134,17 @@ impl Problem {
                  for CUDA {driver_cuda}{}",
                 suitable_versions(*driver_cuda)
             ),
+            Self::PackageForNewerCuda { package, built_for, driver_cuda } => format!(
+                "{package} was built for CUDA {built_for}, and the driver of node {node} supports \
+                 only CUDA {driver_cuda}; update the driver, or install an older version"
+            ),
+            Self::PackageWithoutLibraries { package, remedy } => {
+                format!("{package} finds no cuDNN on node {node}; install {remedy}")
+            }
+            Self::PackageWithoutCuda { package, remedy } => format!(
+                "{package} was installed without CUDA, so it runs on the cores of node {node}; \
+                 install {remedy} instead, or request no GPUs"
+            ),
             Self::ClosedAmdDriver { reason } => format!(
                 "the job cannot open /dev/kfd on node {node} ({reason}); give that file and those \
                  in /dev/dri to a group such as render, with mode 660, and restart the agent"
@@ -112,8 +177,15 @@ impl Problem {
         match self {
             // Another node may work.
             Self::CudaError { .. } => Failure::transient(reason),
+            Self::UnsuitableTorch { built_for, driver_cuda, .. } => {
+                let major = built_for.as_ref().and_then(|it| it.split('.').next()?.parse().ok());
+                let cause = major.filter(|major| major > driver_cuda).map(StartFailure::NeedsCuda);
+                Failure { cause, ..Failure::permanent(reason) }
+            }
             Self::NoLibrary { .. }
-            | Self::UnsuitableTorch { .. }
+            | Self::PackageForNewerCuda { .. }
+            | Self::PackageWithoutLibraries { .. }
+            | Self::PackageWithoutCuda { .. }
             | Self::ClosedAmdDriver { .. }
             | Self::TorchWithoutRocm { .. }
             | Self::RocmFindsNoGpu { .. }

@@ -66,7 +66,8 @@ fn taints_forbid_or_discourage_unless_they_are_tolerated() {
     let check = |tolerations: Vec<Toleration>, taints: &[Taint]| {
         let rules = NodeRules { tolerations, ..NodeRules::default() };
         let labels = labels(&[]);
-        (rules.obstacle(NodeFacts { name: &name, labels: &labels, taints }), rules.avoids(taints))
+        let node = NodeFacts { name: &name, labels: &labels, taints };
+        (rules.obstacle(node), rules.avoids(node))
     };
     let schedule = taint("a", TaintEffect::NoSchedule);
     let execute = taint("a", TaintEffect::NoExecute);

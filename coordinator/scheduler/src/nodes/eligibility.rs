@@ -30,7 +30,7 @@ impl Access {
     pub(super) fn of(rules: &NodeRules, node: Option<&NodeView>) -> Self {
         match node {
             Some(node) if rules.obstacle(node.facts()).is_none() => {
-                if rules.avoids(&node.taints) || rules.avoided_nodes.contains(&node.name) {
+                if rules.avoids(node.facts()) {
                     Self::Avoided
                 } else {
                     Self::Allowed

@@ -7,6 +7,7 @@ use muster_model::{
 };
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
+use crate::cuda;
 use crate::curves;
 use crate::downloads;
 use crate::draft::Draft;
@@ -107,6 +108,10 @@ fn exited(
             && registry_logins::try_again(draft, id, reason)
         {
             exit.after_stop = true;
+        }
+        if let Some(StartFailure::NeedsCuda(major)) = *cause {
+            *cause = None;
+            exit.after_stop |= cuda::try_newer_driver(draft, id, major);
         }
 
         // The message contains the same information, so the job's owner needs no warning.

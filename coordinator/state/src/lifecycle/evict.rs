@@ -14,7 +14,9 @@ use muster_model::{
 };
 
 use super::{array, placement, set_condition, set_job_phase, stop};
+use crate::downloads;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::messages;
 use crate::record::{Gang, Node, Replica, TimerKind, admitted_rules};
 use crate::training::LocalCheckpoints;
@@ -123,6 +125,18 @@ pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Op
         }
         GangPhase::Stopping { .. } => shorten_grace(draft, job, grace),
     }
+}
+
+/// Queues the gang or the index of a replica that could not start, without counting a restart.
+pub(crate) fn evict_unstarted(draft: &mut Draft<'_>, id: ReplicaId, reason: String) {
+    if draft.replica(id).is_some_and(|replica| replica.index.is_some()) {
+        return array::evict(draft, &[id], &reason, None);
+    }
+    if draft.expect_gang(id.job).phase == GangPhase::Preparing && draft.supports(Feature::Downloads)
+    {
+        downloads::edit(draft, id.job, |downloads| downloads.spent_generations += 1);
+    }
+    evict(draft, id.job, reason, None);
 }
 
 /// Whether only some replicas have to move, and the nodes of the others have the checkpoints. The

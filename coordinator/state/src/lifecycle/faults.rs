@@ -17,7 +17,7 @@ use crate::record::Failure;
 /// and must not break one card after the other.
 const MAX_FAULT_RESTARTS: u32 = 5;
 
-pub(super) fn edit_health(draft: &mut Draft<'_>, job: JobId, edit: impl FnOnce(&mut GangHealth)) {
+pub(crate) fn edit_health(draft: &mut Draft<'_>, job: JobId, edit: impl FnOnce(&mut GangHealth)) {
     let mut gang = draft.expect_gang(job).clone();
     edit(&mut gang.health);
     draft.set_gang(job, Some(gang));

@@ -25,13 +25,15 @@ mod suspend;
 pub(crate) mod threads;
 mod timers;
 
-pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, update_eviction_timers};
+pub(crate) use evict::{
+    due as eviction_due, evict, evict_from_tainted, evict_unstarted, update_eviction_timers,
+};
 pub(crate) use finish::{abandon, delete, fail, purge_if_released};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};
 pub(crate) use preempt::{merge_given_up, preempt, shrinkable_replicas};
 pub(crate) use reopen::reopen;
-pub(crate) use repair::kept_slots;
+pub(crate) use repair::{kept_slots, whole_request};
 pub(crate) use replica::set_replica_phase;
 pub(crate) use resize::{grow, resize};
 pub(crate) use settle::settle;

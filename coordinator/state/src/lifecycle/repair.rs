@@ -92,7 +92,7 @@ pub(super) fn is_overcommitted(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -
 }
 
 /// Returns the request of a replica, in which a fraction of a GPU counts as a whole one.
-pub(super) fn whole_request(role: &RoleSpec) -> Resources {
+pub(crate) fn whole_request(role: &RoleSpec) -> Resources {
     let mut request = role.pod.request();
     if role.gpu_share() > 0 {
         request.set(ResourceName::nvidia_gpu(), 1);

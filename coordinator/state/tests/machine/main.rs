@@ -8,6 +8,7 @@ mod cancellation;
 mod checkpoints;
 mod claims;
 mod contents;
+mod cuda;
 mod cut_off;
 mod dependencies;
 mod downloads;

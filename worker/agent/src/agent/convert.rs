@@ -152,6 +152,7 @@ fn exited(exit: &Exit) -> wire::Exited {
                 }
                 StartFailure::NeedsDownload => wire::start_failed::Cause::NeedsDownload(true),
                 StartFailure::LoginRefused => wire::start_failed::Cause::LoginRefused(true),
+                StartFailure::NeedsCuda(major) => wire::start_failed::Cause::NeedsCuda(major),
                 StartFailure::CheckpointsNotHandedOver => {
                     wire::start_failed::Cause::CheckpointsNotHandedOver(true)
                 }

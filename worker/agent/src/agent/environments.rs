@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use muster_environments::{
     BuildContext, Environment, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu,
-    ImageMap, MapError, Phase, Resolution, Target, Version,
+    ImageMap, MapError, Phase, Resolution, Target,
 };
 use muster_machine::Machine;
 use muster_model::LaunchSpec;
@@ -54,25 +54,12 @@ pub fn gpu_target(machine: &Machine) -> Gpu {
     if !machine.gpus.iter().any(|gpu| offered.contains(&gpu.index)) {
         return Gpu::None;
     }
-    match machine.driver.as_deref().and_then(driver_version) {
-        Some(driver) => {
-            let is_before_turing = machine.gpus.iter().any(|gpu| gpu.is_before_turing);
-            Gpu::Cuda { driver, is_before_turing }
-        }
-        None => {
-            warn!(driver = ?machine.driver, "cannot parse the NVIDIA driver's version; \
-                environments are built without CUDA");
-            Gpu::None
-        }
-    }
-}
-
-/// Parses the leading number of a driver version, such as `550.54.15` in `550.54.15-grid`.
-fn driver_version(text: &str) -> Option<Version> {
-    let number = |c: char| c.is_ascii_digit() || c == '.';
-    let text = text.trim();
-    let end = text.find(|c| !number(c)).unwrap_or(text.len());
-    Version::parse(text[..end].trim_end_matches('.'))
+    let Some(cuda) = machine.cuda else {
+        warn!("the NVIDIA driver reports no version; environments are built without CUDA");
+        return Gpu::None;
+    };
+    let is_before_turing = machine.gpus.iter().any(|gpu| gpu.is_before_turing);
+    Gpu::Cuda { major: cuda.major, is_before_turing }
 }
 
 /// Maps images to environments and builds missing environments.
@@ -190,6 +177,11 @@ impl Images for MappedImages {
 
     fn folder_store(&self) -> Option<muster_folders::Store> {
         self.folders.as_ref()?.store().ok()
+    }
+
+    fn cuda_for_builtin_rule(&self, image: &str) -> Option<u32> {
+        let cuda = self.gpu.lock().usable_cuda()?;
+        self.map.has_only_builtin_rule(image).then_some(cuda)
     }
 
     fn has_engine(&self) -> bool {
@@ -356,6 +348,7 @@ impl MappedImages {
             Target::Environment(spec) => {
                 let context = BuildContext {
                     gpu: self.gpu.lock().clone(),
+                    uses_gpus: request.uses_gpus,
                     cancel: request.cancel.cloned().unwrap_or_default(),
                     history: request.history.cloned().unwrap_or_default(),
                     skips_failing_build: true,
@@ -401,13 +394,13 @@ impl MappedImages {
 mod tests {
     use std::collections::BTreeMap;
 
-    use muster_model::Resources;
+    use muster_model::{CudaVersion, Resources};
 
     use super::*;
     use muster_machine as machine;
 
     /// Returns a machine that has the GPUs `indices` and offers `offered` GPUs.
-    fn machine(indices: &[u32], offered: u64, driver: Option<&str>) -> Machine {
+    fn machine(indices: &[u32], offered: u64, cuda: Option<u32>) -> Machine {
         let gpu = |index: &u32| machine::Gpu {
             index: *index,
             card: *index,
@@ -421,7 +414,8 @@ mod tests {
             labels: BTreeMap::new(),
             boot_id: String::new(),
             gpus: indices.iter().map(gpu).collect(),
-            driver: driver.map(str::to_owned),
+            driver: None,
+            cuda: cuda.map(|major| CudaVersion { major, minor: 0 }),
             needs_gpu_uuids: false,
             amd_gpus: Vec::new(),
         }
@@ -429,20 +423,15 @@ mod tests {
 
     #[test]
     fn environments_are_built_for_the_gpus_that_replicas_may_use() {
-        let cuda = |text| Gpu::Cuda {
-            driver: Version::parse(text).expect("a version"),
-            is_before_turing: false,
-        };
+        let cuda = |major| Gpu::Cuda { major, is_before_turing: false };
         for (machine, expected) in [
-            (machine(&[0, 1], 2, Some("550.54.15")), cuda("550.54.15")),
-            (machine(&[0, 1], 1, Some("580.65.06\n")), cuda("580.65.6")),
-            (machine(&[3], 1, Some("535.183.01-grid")), cuda("535.183.1")),
-            // No GPUs, hidden GPUs, declared GPUs only, and unusable driver versions.
+            (machine(&[0, 1], 2, Some(12)), cuda(12)),
+            (machine(&[3], 1, Some(13)), cuda(13)),
+            // No GPUs, hidden GPUs, declared GPUs only, and a driver without a version.
             (machine(&[], 0, None), Gpu::None),
-            (machine(&[0, 1], 0, Some("550.54.15")), Gpu::None),
+            (machine(&[0, 1], 0, Some(12)), Gpu::None),
             (machine(&[], 4, None), Gpu::None),
             (machine(&[0], 1, None), Gpu::None),
-            (machine(&[0], 1, Some("N/A")), Gpu::None),
         ] {
             assert_eq!(gpu_target(&machine), expected, "{machine:?}");
         }

@@ -32,6 +32,12 @@ pub trait Images: Send + Sync + 'static {
         progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError>;
 
+    /// Returns the newest major version of CUDA that the node's GPUs run, if it is known and a
+    /// built-in rule decides what `image` contains.
+    fn cuda_for_builtin_rule(&self, _image: &str) -> Option<u32> {
+        None
+    }
+
     /// Writes the folder that was sent with a replica's job to `target`, which already holds the
     /// folder `previous` if that is given. It is called on a thread that may block.
     ///
@@ -151,6 +157,8 @@ pub struct ImageRequest<'a> {
     /// Whether the pod is a replica of a service. It may get its image from an engine, but does not
     /// run in one, because the shim cannot make the ports of an engine's containers private.
     pub is_service: bool,
+    /// Whether the pod holds GPUs.
+    pub uses_gpus: bool,
 }
 
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -172,6 +180,7 @@ impl<'a> ImageRequest<'a> {
             rights: None,
             allows_engine: true,
             is_service: false,
+            uses_gpus: false,
         }
     }
 

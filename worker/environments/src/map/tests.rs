@@ -58,10 +58,7 @@ fn nvidias_months_stand_for_a_torch() {
 
 #[test]
 fn a_gpu_machine_gets_the_gpu_packages() {
-    let gpu = crate::spec::Gpu::Cuda {
-        driver: crate::version::Version::parse("550.54.15").expect("a version"),
-        is_before_turing: false,
-    };
+    let gpu = crate::spec::Gpu::Cuda { major: 12, is_before_turing: false };
     let Target::Environment(spec) = resolve("tensorflow/tensorflow:2.17.0-gpu").target else {
         panic!("an environment");
     };

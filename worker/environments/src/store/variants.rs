@@ -53,14 +53,18 @@ impl EnsureCall<'_> {
         if !self.context.skips_failing_build {
             return Ok(None);
         }
-        let recipes: Vec<Recipe> = backends.iter().map(|torch| self.recipe(torch)).collect();
-        let recent_failure = |recipe: &Recipe| {
-            FailedBuild::read(&EnvironmentState::locate(self.store_context.root, &recipe.key()))
+        let Some(failed) = self.recent_failure(backends) else { return Ok(None) };
+        let substitute =
+            |torch| self.find_substitute(&self.recipe(torch), &failed.message).transpose();
+        backends.iter().find_map(substitute).transpose()
+    }
+
+    pub(super) fn recent_failure(&self, backends: &[TorchBackend]) -> Option<FailedBuild> {
+        backends.iter().find_map(|torch| {
+            let key = self.recipe(torch).key();
+            FailedBuild::read(&EnvironmentState::locate(self.store_context.root, &key))
                 .filter(|failed| failed.at.abs_diff(unix_nanos()) < RETRY_INTERVAL.as_nanos())
-        };
-        let Some(failed) = recipes.iter().find_map(recent_failure) else { return Ok(None) };
-        let substitute = |recipe| self.find_substitute(recipe, &failed.message).transpose();
-        recipes.iter().find_map(substitute).transpose()
+        })
     }
 
     /// Returns an environment with other versions, after the build of `recipe` has failed.

@@ -1,4 +1,4 @@
-//! The choice of torch for a driver, with an index of empty packages.
+//! The choice of packages for a driver, with an index of empty packages.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use muster_environments::{BuildContext, Environment, EnvironmentStore, Gpu, Machine, Version};
+use muster_environments::{BuildContext, Environment, EnvironmentStore, Gpu, JobHistory, Machine};
 use tempfile::TempDir;
 
 use crate::support::{TestStore, spec, this_machine, uv};
@@ -17,6 +17,9 @@ for name, version, needs in [
     ("pip", "25", ""), ("torch", "2.10.0", ""), ("torch", "2.16.0", ""),
     ("server", "1", "torch==2.10.0"), ("server", "2", "torch==2.16.0"),
     ("legacy", "2", "torch==2.16.0"),
+    ("nvidia_nccl_cu12", "2", ""), ("nvidia_nccl_cu13", "2", ""), ("nvidia_cuda_runtime", "13", ""),
+    ("trees", "1", "nvidia-nccl-cu12"), ("trees", "2", "nvidia-nccl-cu13"),
+    ("graphs", "1", ""), ("graphs", "2", "nvidia-cuda-runtime"),
 ]:
     info = f"{name}-{version}.dist-info/"
     with zipfile.ZipFile(f"{name}-{version}-py3-none-any.whl", "w") as wheel:
@@ -47,26 +50,87 @@ fn an_environment_gets_the_newest_torch_that_the_driver_runs() {
     let index = format!("file://{folder}");
     let variables = [("UV_DEFAULT_INDEX", &*index), ("UV_FIND_LINKS", folder), ("UV_OFFLINE", "1")];
     let Some(fixture) = TestStore::with(&variables) else { return };
-    let ensure = |driver: &str, packages: &str| {
-        let driver = Version::parse(driver).expect("a version");
-        let gpu = Gpu::Cuda { driver, is_before_turing: false };
+    let ensure = |major: u32, packages: &str| {
+        let gpu = Gpu::Cuda { major, is_before_turing: false };
         let context = BuildContext { gpu, ..BuildContext::default() };
         fixture.store.ensure(&spec(packages), &context, &mut |_| {}).expect("an environment")
     };
 
-    assert_eq!(ensure("580.65", "torch").packages["torch"], "2.16.0");
-    assert_eq!(ensure("550.54", "torch").packages["torch"], "2.10.0");
-    assert_eq!(ensure("550.54", "server").packages["server"], "1");
+    assert_eq!(ensure(13, "torch").packages["torch"], "2.16.0");
+    assert_eq!(ensure(12, "torch").packages["torch"], "2.10.0");
+    assert_eq!(ensure(12, "server").packages["server"], "1");
     // Jobs without GPUs can still use what needs a newer torch.
-    assert_eq!(ensure("550.54", "server==2").packages["torch"], "2.16.0");
-    assert_eq!(ensure("550.54", "legacy").packages["legacy"], "2");
+    assert_eq!(ensure(12, "server==2").packages["torch"], "2.16.0");
+    assert_eq!(ensure(12, "legacy").packages["legacy"], "2");
 
-    assert!(ensure("580.65", "server==1").built_now);
-    assert!(!ensure("550.54", "server==1").built_now, "a suitable environment is kept");
+    assert!(ensure(13, "server==1").built_now);
+    assert!(!ensure(12, "server==1").built_now, "a suitable environment is kept");
 
-    ensure("580.65", "torch>=2");
+    ensure(13, "torch>=2");
     let kept = ensure_without_index(fixture.root(), "torch>=2");
     assert_eq!((kept.built_now, kept.packages["torch"].as_str()), (false, "2.16.0"));
+}
+
+#[test]
+#[ignore = "verify: needs a package index"]
+fn a_job_with_gpus_gets_the_packages_for_the_drivers_cuda() {
+    let wheels = write_wheels();
+    let folder = wheels.path().to_str().expect("text");
+    let index = format!("file://{folder}");
+    let variables = [("UV_DEFAULT_INDEX", &*index), ("UV_FIND_LINKS", folder), ("UV_OFFLINE", "1")];
+    let Some(fixture) = TestStore::with(&variables) else { return };
+    let ensure = |major: u32, uses_gpus: bool, packages: &str, history: JobHistory| {
+        let gpu = Gpu::Cuda { major, is_before_turing: false };
+        let context = BuildContext { gpu, uses_gpus, history, ..BuildContext::default() };
+        fixture.store.ensure(&spec(packages), &context, &mut |_| {}).expect("an environment")
+    };
+
+    for (major, uses_gpus, packages, cuda) in [
+        (13, true, "trees", 13),
+        (12, true, "trees", 12),
+        (12, false, "trees", 13),
+        (12, true, "trees==2", 13),
+        // Its older version has no support for GPUs.
+        (12, true, "graphs", 13),
+    ] {
+        let first = ensure(major, uses_gpus, packages, JobHistory::default());
+        assert_eq!(first.pin().cuda, Some(cuda), "{major} {uses_gpus} {packages}");
+
+        let pins = [(first.pin_key.clone(), first.pin())].into();
+        let restarted = ensure(major, true, packages, JobHistory { pins, has_run: true });
+        assert_eq!(restarted.key, first.key, "a job keeps its versions");
+    }
+}
+
+#[test]
+#[ignore = "verify: needs a package index"]
+fn a_node_with_gpus_builds_with_a_python_that_has_headers() {
+    // It claims to be the real Python, but without headers.
+    const WITHOUT_HEADERS: &str = r#"#!/bin/sh
+PATH=${PATH#*:} python3 "$@" | sed 's/"has_headers": true/"has_headers": false/'
+"#;
+    let wheels = write_wheels();
+    let folder = wheels.path().to_str().expect("text");
+    let wrapper = wheels.path().join("python3");
+    fs::write(&wrapper, WITHOUT_HEADERS).expect("a file");
+    fs::set_permissions(&wrapper, Permissions::from_mode(0o755)).expect("it is ours");
+    let path = format!("{folder}:{}", std::env::var("PATH").expect("a PATH"));
+    let index = format!("file://{folder}");
+    let local = [("UV_DEFAULT_INDEX", &*index), ("UV_FIND_LINKS", folder), ("UV_OFFLINE", "1")];
+    let Some(fixture) = TestStore::with(&[&local[..], &[("PATH", &*path)]].concat()) else {
+        return;
+    };
+
+    let has_headers = |gpu: Gpu, packages: &str| {
+        let context = BuildContext { gpu, ..BuildContext::default() };
+        let built = fixture.store.ensure(&spec(packages), &context, &mut |_| {});
+        let marker = built.expect("an environment").path.join("complete.json");
+        let marker: serde_json::Value =
+            serde_json::from_slice(&fs::read(marker).expect("a marker")).expect("JSON");
+        marker["interpreter"]["has_headers"] == true
+    };
+    assert!(!has_headers(Gpu::None, "graphs"));
+    assert!(has_headers(Gpu::Cuda { major: 13, is_before_turing: false }, "trees"));
 }
 
 /// Asks the store at `root` for an environment, with an old driver and an index that is down.
@@ -79,8 +143,7 @@ fn ensure_without_index(root: &Path, packages: &str) -> Environment {
     variables.insert("UV_HTTP_RETRIES".into(), "0".into());
     let store = EnvironmentStore::open_on(root, Machine::from_variables(variables));
 
-    let driver = Version::parse("550.54").expect("a version");
-    let gpu = Gpu::Cuda { driver, is_before_turing: false };
+    let gpu = Gpu::Cuda { major: 12, is_before_turing: false };
     let context = BuildContext { gpu, ..BuildContext::default() };
     store.expect("a store").ensure(&spec(packages), &context, &mut |_| {}).expect("an environment")
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_nccl::Libraries;
 use nvml_wrapper::error::NvmlError;
 
-use super::{Check, Finding};
+use super::{Check, Finding, compilers};
 use crate::cuda::start_cuda;
 use crate::gpu::{CardGpus, init_nvml, read_cards};
 use crate::gpu_health::{Fault, has_nvidia_card};
@@ -49,6 +49,7 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
     });
 
     findings.extend(check_device_files(Path::new("/dev")));
+    findings.extend(compilers::check());
 
     findings.push(match nccl {
         Ok(library) => NCCL.ok(format!("NCCL {} at {}", library.version, library.path.display())),

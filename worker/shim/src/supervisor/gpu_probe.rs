@@ -119,12 +119,16 @@ impl Supervisor {
                 "CUDA does not answer on node {node}; run `muster doctor` there"
             )));
         }
-        match read_answer(probe.stdout) {
+        let answer = read_answer(probe.stdout);
+        for tool in answer.iter().flat_map(|answer| &answer.missing_tools) {
+            self.control.notice(tool.describe(&node));
+        }
+        match answer {
             Some(Answer { problem: None, .. }) => {}
-            Some(Answer { problem: Some(problem), is_fatal: true }) => {
+            Some(Answer { problem: Some(problem), is_fatal: true, .. }) => {
                 return self.fail(problem.refusal(&node));
             }
-            Some(Answer { problem: Some(problem), is_fatal: false }) => {
+            Some(Answer { problem: Some(problem), is_fatal: false, .. }) => {
                 let problem = problem.describe(&node);
                 self.control.notice(format!("the job may not be able to use its GPUs: {problem}"));
             }

@@ -91,6 +91,7 @@ pub(super) async fn provide(
             variables: &variables,
             isolates_users: shared.config.isolates_users,
             rights: rights.as_ref(),
+            cuda_for_vllm: shared.images.cuda_for_builtin_rule(muster_models::VLLM_IMAGE),
             peer: peer.as_deref().and_then(|address| shared.images.peer(address)),
             unpack_folder: &|spec, folder, target| {
                 let unpacked = shared.images.materialize_folder(spec, folder, None, target);
@@ -101,12 +102,10 @@ pub(super) async fn provide(
             progress: &|text| shared.report_progress(key, text),
         };
 
-        let provided = muster_models::provide(&mut spec, &node).map_err(|error| {
-            if error.is_permanent() {
-                Failure::permanent(error.to_string())
-            } else {
-                Failure::transient(error.to_string())
-            }
+        let provided = muster_models::provide(&mut spec, &node).map_err(|error| Failure {
+            reason: error.to_string(),
+            permanent: error.is_permanent(),
+            cause: error.cause(),
         })?;
         if provided.has_grown {
             shared.images.enforce_budget();

@@ -164,6 +164,7 @@ async fn environment(
         has_run: spec.fence.generation.0 > 1 + spec.downloads.spent_generations,
     };
 
+    let uses_gpus = spec.role.uses_gpus();
     let is_alone = spec.witnesses.is_empty();
     let resolving = tokio::task::spawn_blocking(move || {
         // These are held here because the work continues briefly if the replica is stopped.
@@ -189,6 +190,7 @@ async fn environment(
             rights: rights.as_ref(),
             allows_engine,
             is_service,
+            uses_gpus,
         };
 
         task_shared.images.environment_for(&request, &mut progress)
