@@ -7,6 +7,7 @@ that were added on top of a notebook's environment are listed. `frozen.rs` docum
 from __future__ import annotations
 
 import json
+import mmap
 import os
 import re
 import site
@@ -21,6 +22,12 @@ FOLDER_PLACEHOLDER = "@MUSTER-FOLDER@"
 ALWAYS_PRESENT = re.compile(r"pip|distribute|pkg-resources")
 # The node chooses a build of torch for its driver, and that build requires its own.
 GPU_LIBRARIES = re.compile(r"triton|pytorch-triton.*|nvidia-.*|cuda-.*")
+# The labels of the builds that are published for each kind of GPU, and for none.
+GPU_BUILD = re.compile(r"cu\d+|rocm[\d.]+")
+PUBLISHED_BUILD = re.compile(rf"{GPU_BUILD.pattern}|cpu|xpu")
+# An extension that links to these can be built only where torch or CUDA's toolkit is installed.
+TORCH_LIBRARY = re.compile(rb"\0lib(c10|torch\w*)\.so\0")
+CUDA_LIBRARY = re.compile(rb"\0lib(cuda|cudart|cublas)\.so\.\d+\0")
 # These manage or accelerate a conda installation, and most are not on a package index.
 CONDA_TOOLS = re.compile(r"(ana)?conda(-.*)?|(lib)?mamba(py)?|menuinst|pycosat|mkl-.*|gmpy2")
 # The files through which a layer and a notebook's home see the packages below them.
@@ -50,6 +57,44 @@ def gpu_libraries_of_torch(packages: dict[str, metadata.Distribution]) -> set[st
                 found.add(name)
                 pending.append(name)
     return found
+
+
+def label_of(package: metadata.Distribution) -> str:
+    """Returns the `cu126` of version `2.14.0+cu126`."""
+    return package.version.partition("+")[2]
+
+
+def binaries_of(package: metadata.Distribution) -> list[Path]:
+    files = (file for file in package.files or [] if ".so" in file.suffixes)
+    paths = (Path(str(package.locate_file(file))) for file in files)
+    return [path for path in paths if path.is_file() and path.stat().st_size > 0]
+
+
+def links_to(package: metadata.Distribution, library: re.Pattern[bytes]) -> bool:
+    for path in binaries_of(package):
+        with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
+            if library.search(content):
+                return True
+    return False
+
+
+def is_own_build(package: metadata.Distribution, torch: metadata.Distribution | None) -> bool:
+    """Returns whether a node could not get an equivalent package by its name and version.
+
+    Other extensions that were built here are installed by name, because they may link to libraries
+    that only this machine has.
+    """
+    label = label_of(package)
+    comes_with_torch = torch is not None and label != "" and label == label_of(torch)
+    if package is torch or comes_with_torch or PUBLISHED_BUILD.fullmatch(label):
+        return False
+    if label and package.files and not binaries_of(package):
+        return True
+    # An index has only wheels with portable tags, such as manylinux.
+    is_built_here = re.search(r"^Tag: .*-linux_\w+$", package.read_text("WHEEL") or "", re.M)
+    return bool(label or is_built_here) and (
+        links_to(package, TORCH_LIBRARY) or links_to(package, CUDA_LIBRARY)
+    )
 
 
 class Listing:
@@ -86,6 +131,8 @@ class Listing:
                 packages.setdefault(normalize(name), package)
         conda, left_to_node = self.read_conda(), gpu_libraries_of_torch(packages)
         site_folders = [Path(path).resolve() for path in site.getsitepackages()]
+        torch = packages.get("torch")
+        needs_same_torch = False
         for name, package in sorted(packages.items()):
             if ALWAYS_PRESENT.fullmatch(name) or (name in left_to_node and not is_own_only):
                 continue
@@ -111,8 +158,17 @@ class Listing:
                 self.requirements.append(f"{name}=={conda[name] if is_altered else version}")
             elif origin:
                 self.add_installed_files(name, package, None)
+            elif is_own_build(package, torch):
+                self.add_installed_files(name, package, None)
+                needs_same_torch = needs_same_torch or links_to(package, TORCH_LIBRARY)
             else:
                 self.requirements.append(f"{name}=={version}")
+
+        if needs_same_torch and torch is not None and GPU_BUILD.fullmatch(label_of(torch)):
+            self.requirements = [
+                f"torch=={torch.version}" if line.startswith("torch==") else line
+                for line in self.requirements
+            ]
 
     def add_editable(self, name: str, package: metadata.Distribution, source: Path) -> None:
         if source.resolve().is_relative_to(self.folder):

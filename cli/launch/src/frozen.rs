@@ -1,8 +1,9 @@
 //! Freezes an environment of this machine, so that nodes that do not share it can build the same
 //! one.
 //!
-//! Packages from an index or from conda are installed there by name and version. All others are
-//! sent as they are installed here, so the nodes need neither their sources nor a build.
+//! Packages from an index or from conda are installed there by name and version. All others, and
+//! extensions that were built here for torch or CUDA, are sent as they are installed, so the nodes
+//! need neither their sources nor a build.
 
 use std::path::Path;
 use std::process::Command;
@@ -155,5 +156,44 @@ mod tests {
         let frozen = freeze(&prefix, folder.path(), "", &|_| {}).unwrap();
         let packages = &frozen.environment.annotations[0].1;
         assert_eq!(packages, "nvidia-ml-py==1, setuptools==1, six==1, torch==1");
+    }
+
+    #[test]
+    fn builds_that_no_index_has_are_sent_and_keep_the_build_of_torch() {
+        let folder = tempfile::tempdir().unwrap();
+        let prefix = folder.path().join("environment");
+        let mut create = Command::new("python3");
+        assert!(
+            create.args(["-m", "venv", "--without-pip"]).arg(&prefix).status().unwrap().success()
+        );
+        let library = fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path();
+        let site = library.join("site-packages");
+        let install = |name: &str, version: &str, platform: &str, needed: &str| {
+            let info = site.join(format!("{name}-{version}.dist-info"));
+            let file = format!("{name}.{}", if needed.is_empty() { "py" } else { "abi3.so" });
+            fs::create_dir(&info).unwrap();
+            fs::write(site.join(&file), format!("\0{needed}\0")).unwrap();
+            fs::write(info.join("RECORD"), format!("{file},,\n")).unwrap();
+            fs::write(info.join("WHEEL"), format!("Tag: cp39-abi3-{platform}\n")).unwrap();
+            fs::write(info.join("METADATA"), format!("Name: {name}\nVersion: {version}\n"))
+                .unwrap();
+        };
+        let frozen = || {
+            let listing = list(&prefix, folder.path(), &[]).unwrap();
+            [listing.requirements.join(" "), listing.local.join(" ")]
+        };
+
+        install("torch", "2+cu126", "linux_x86_64", "libc10.so");
+        install("torchvision", "1+cu126", "linux_x86_64", "libc10.so");
+        install("xformers", "1", "manylinux_2_28_x86_64", "libc10.so");
+        install("mpi4py", "4", "linux_x86_64", "libmpi.so.40");
+        install("llama", "1", "linux_x86_64", "libcudart.so.12");
+        install("tools", "1+g1f2e", "any", "");
+        assert_eq!(frozen(), ["mpi4py==4 torch==2 torchvision==1 xformers==1", "llama tools"]);
+
+        install("flash", "2", "linux_x86_64", "libtorch_cpu.so");
+        install("scatter", "2+pt2cu126", "manylinux_2_28_x86_64", "libc10.so");
+        let required = "mpi4py==4 torch==2+cu126 torchvision==1 xformers==1";
+        assert_eq!(frozen(), [required, "flash llama scatter tools"]);
     }
 }
