@@ -1,7 +1,8 @@
 //! Runs the unmodified example of every job kind. The programs find each other through the settings
 //! that the kind's operator would provide.
 
-use muster_tests::Instance;
+use muster_tests::{Instance, until};
+use serde_json::json;
 
 /// Returns the path of a file in `examples`.
 pub(crate) fn example(file: &str) -> String {
@@ -30,6 +31,32 @@ fn all_tasks_of_a_tfjob_reach_each_other() {
         let met = stdout.lines().any(|line| line.contains(task) && line.ends_with("met 3 tasks"));
         assert!(met, "{task}: {stdout}");
     }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_parameter_server_that_is_stopped_after_success_is_completed() {
+    let instance = Instance::up();
+    let role = |script: &str| {
+        let container =
+            json!({"name": "tensorflow", "image": "busybox", "command": ["sh", "-c", script]});
+        json!({"replicas": 1, "template": {"spec": {"containers": [container]}}})
+    };
+    let manifest = json!({
+        "apiVersion": "kubeflow.org/v1", "kind": "TFJob", "metadata": {"name": "train"},
+        "spec": {"tfReplicaSpecs": {"Chief": role("true"), "PS": role("exec sleep 3000")}},
+    });
+    let file = instance.data().join("job.json");
+    std::fs::write(&file, manifest.to_string()).unwrap();
+    instance.muster(&["run", file.to_str().unwrap()]).ok();
+
+    let status = until("the parameter server has ended", || {
+        let mut pod = instance.muster(&["get", "pod", "train-ps-0", "-o", "json"]).ok().json();
+        let state = &pod["status"]["containerStatuses"][0]["state"];
+        state["terminated"].is_object().then(|| pod["status"].take())
+    });
+    assert_eq!(status["phase"], "Succeeded");
+    assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["reason"], "Completed");
 }
 
 #[test]

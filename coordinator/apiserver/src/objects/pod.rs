@@ -1,11 +1,12 @@
 //! Renders a replica as the pod that a Kubernetes operator would have created for it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, MissingRef, Rank,
+    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, JobPhase, MissingRef, Rank,
     ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration,
     Wait,
 };
@@ -342,6 +343,8 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
     let gang = state.gang(id.job)?;
     let PlacedReplica { gang: gang_spec, rank, replica, restarts, finished } =
         PlacedReplica::find(state, id)?;
+    let has_succeeded = finished.is_some() || state.status(id.job)?.phase == JobPhase::Succeeded;
+    let replica = &*as_shown(replica, has_succeeded);
     let role = gang_spec.role(replica.role);
     let index = gang_spec.place(rank).map_or(0, |(_, index)| index);
     let labels = own_labels(job, gang_spec, role, rank);
@@ -424,6 +427,24 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
             "initContainerStatuses": init_statuses,
         },
     }))
+}
+
+/// Shows a replica as completed if Muster stopped it because its gang had succeeded, such as an MPI
+/// Worker or a parameter server. Upstream deletes such pods or leaves them running.
+fn as_shown(replica: &Replica, has_succeeded: bool) -> Cow<'_, Replica> {
+    let mut shown = Cow::Borrowed(replica);
+    let was_stopped =
+        replica.phase.exit().is_some_and(|exit| exit.after_stop && !exit.status.is_success());
+    // The indexes of an array are also stopped for reasons of their own.
+    if has_succeeded
+        && was_stopped
+        && replica.index.is_none()
+        && let ReplicaPhase::Exited { exit, .. } = &mut shown.to_mut().phase
+    {
+        exit.message = Some(format!("stopped after the job had succeeded: {}", exit.status));
+        exit.status = ExitStatus::Code(0);
+    }
+    shown
 }
 
 /// Renders the statuses of the main container and, after it, of the sidecars.
