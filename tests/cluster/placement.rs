@@ -12,6 +12,15 @@ fn start(name: &str) -> Instance {
     Instance::up_with(&["--node-name", name, "--capacity", CAPACITY])
 }
 
+fn join(instance: &Instance, name: &str) -> Instance {
+    let mut other = Instance::new();
+    other.flags = ["--node-name", name, "--capacity", CAPACITY].map(String::from).into();
+    other.servers = Some(instance.server());
+    other.token = Some(instance.data().join("token"));
+    other.start(Role::Agent);
+    other
+}
+
 /// Returns a job whose replicas print their GPUs and keep running.
 fn job(name: &str, workers: u32, annotations: &Value, limits: &Value) -> Job {
     let script = "echo \"<$CUDA_VISIBLE_DEVICES:$MUSTER_GPU_FRACTION>\"; exec sleep 3000";
@@ -68,11 +77,7 @@ fn fractions_share_a_gpu_across_a_restart_of_the_agent() {
 #[ignore = "verify: starts daemons"]
 fn a_gang_waits_until_one_rack_has_room_for_it() {
     let instance = start("first");
-    let mut other = Instance::new();
-    other.flags = ["--node-name", "second", "--capacity", CAPACITY].map(String::from).into();
-    other.servers = Some(instance.server());
-    other.token = Some(instance.data().join("token"));
-    other.start(Role::Agent);
+    let _other = join(&instance, "second");
     let label =
         |node, rack| instance.muster(&["nodes", "label", "--overwrite", node, rack]).code == 0;
     until("both nodes are there", || {
@@ -101,4 +106,39 @@ fn a_job_without_gpus_leaves_cpu_for_the_free_ones() {
     wait_for_reason(&instance, "greedy", "KeptForGpus");
     submit(&instance, job("training", 0, &json!({}), &json!({"cpu": 4, "nvidia.com/gpu": 2})));
     assert_eq!(printed_gpus(&instance, "training"), "0,1:");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn workers_that_avoid_each_other_share_a_node_only_if_there_is_no_other() {
+    let instance = start("first");
+    // Returns whether the Workers have different nodes, and whether the job was warned.
+    let place = |name: &str| {
+        let selector = json!({"matchLabels": {"training.kubeflow.org/replica-type": "worker"}});
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": selector});
+        let rule = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+        let mut manifest = Job::shell(name, 2, "exec sleep 3000").manifest();
+        manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["spec"]["affinity"] =
+            json!({"podAntiAffinity": rule});
+        let file = instance.data().join("job.json");
+        std::fs::write(&file, manifest.to_string()).unwrap();
+        instance.muster(&["apply", "-f", file.to_str().unwrap()]).ok();
+        instance.wait_for_phase(name, "Running");
+
+        let nodes = [0, 1].map(|index| {
+            let pod = format!("{name}-worker-{index}");
+            instance.muster(&["get", "pod", &pod, "-o", "json"]).ok().json()["spec"]["nodeName"]
+                .take()
+        });
+        let description = instance.muster(&["describe", name, "-o", "json"]).ok().stdout;
+        (nodes[0] != nodes[1], description.contains("\"SharedNode\""))
+    };
+    assert_eq!(place("together"), (false, true));
+
+    let _other = join(&instance, "second");
+    until("the second node is ready", || {
+        let nodes = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
+        (nodes["items"].as_array()?.len() == 2).then_some(())
+    });
+    assert_eq!(place("apart"), (true, false));
 }

@@ -275,6 +275,7 @@ fn admit_job(
     let name = JobName::new(&*metadata.name).ok();
     let policies = kind.policies(&spec, &mut findings);
     let job = Job {
+        kind_info,
         name: name.as_ref().map_or("", |name| name.as_str()),
         namespace: metadata.namespace.as_ref().map_or("", |namespace| namespace.as_str()),
         metadata: root.field("metadata"),
@@ -303,6 +304,7 @@ fn admit_job(
 
     if let Some(gang) = &gang {
         check_launcher(kind, gang, &mut findings);
+        crate::jobs::anti_affinity::describe_effect(gang, &mut findings);
         findings.on_muster_only(|findings| restart_arguments::check(gang, findings));
         group::warn_about_differences(&job.group, gang, &mut findings);
     }

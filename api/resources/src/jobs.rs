@@ -1,5 +1,6 @@
 //! The kinds of jobs: their defaults, validation, expansion into gangs, and status.
 
+pub(crate) mod anti_affinity;
 pub(crate) mod cluster_training_runtime;
 pub(crate) mod injection;
 pub(crate) mod jax;

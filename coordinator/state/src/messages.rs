@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::RESTART_ARGS;
 use muster_model::{
-    AfterStop, Cause, ConditionType, Exit, ExitStatus, GpuVendor, JobId, JobKey, JobOrigin, Millis,
-    NodeId, NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot,
-    Victim,
+    AfterStop, Cause, ConditionType, Exit, ExitStatus, GangSpec, GpuVendor, JobId, JobKey,
+    JobOrigin, Millis, NodeId, NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy,
+    Severity, Slot, Victim,
 };
 
 use crate::draft::Draft;
@@ -83,11 +83,11 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
 
-    let replicas = places.len();
-    if draft.expect_job(job).gang.roles.iter().any(|role| role.pod.options().spread())
-        && counts.len() < replicas
-    {
-        let nodes = if counts.len() == 1 { "1 node" } else { &*format!("{} nodes", counts.len()) };
+    let spread = nodes_of_spread_replicas(&draft.expect_job(job).gang, places);
+    let replicas = spread.len();
+    let count = BTreeSet::from_iter(spread).len();
+    if count < replicas {
+        let nodes = if count == 1 { "1 node" } else { &*format!("{count} nodes") };
         let message =
             format!("{replicas} replicas share {nodes}, because no other node can run them now.");
         draft.event(job, Severity::Warning, "SharedNode".into(), message);
@@ -98,6 +98,15 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
     {
         draft.event(job, Severity::Warning, "MixedGpuModels".into(), message);
     }
+}
+
+/// Returns the node of each replica that should have one to itself.
+fn nodes_of_spread_replicas(gang: &GangSpec, places: &[Slot]) -> Vec<NodeId> {
+    // The optional replicas of an elastic gang belong to its last role.
+    let roles = gang.ranks().map(|(_, role, _)| gang.role(role));
+    let roles = roles.chain(gang.roles.last().into_iter().cycle());
+    let spread = places.iter().zip(roles).filter(|(_, role)| role.pod.options().spread());
+    spread.map(|(slot, _)| slot.node).collect()
 }
 
 /// Describes the GPU models of a gang that has several without having asked for them.

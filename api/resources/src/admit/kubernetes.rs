@@ -62,6 +62,7 @@ impl Resource {
             runtimes: &context.runtimes,
             pod_defaults: &context.pod_defaults,
             dependency_kind,
+            kind_info: kind.kind_info(),
         };
 
         let templates = kind.pod_templates(&job, &admitted.gang);

@@ -46,6 +46,7 @@ const TRAINING_MUTABLE_SUSPENDED: [&str; 7] = [
 
 /// The input from which a kind expands a job.
 pub(crate) struct Job<'m> {
+    pub(crate) kind_info: &'static KindInfo,
     /// The job's name; empty if it is invalid, which is reported separately.
     pub(crate) name: &'m str,
     /// The job's namespace; empty if it is invalid.

@@ -7,6 +7,7 @@ use muster_model::{
     SuccessRule,
 };
 
+use crate::jobs::anti_affinity;
 use crate::jobs::injection::Injection;
 use crate::jobs::kind::Job;
 use crate::parse::cursor::JsonCursor;
@@ -240,7 +241,7 @@ pub(crate) fn assemble<'m>(
     let success = success?;
 
     let parallelism = None;
-    Some(GangSpec {
+    let mut gang = GangSpec {
         roles,
         rendezvous,
         success,
@@ -250,7 +251,11 @@ pub(crate) fn assemble<'m>(
         metrics: None,
         elastic: None,
         steps: None,
-    })
+    };
+    if !findings.is_on_kubernetes() {
+        anti_affinity::apply(job, &mut gang, &pod_specs);
+    }
+    Some(gang)
 }
 
 /// Parses a `restartPolicy` field.

@@ -294,6 +294,17 @@ impl Findings {
         self.warn(path, WarningKind::NotActedOn { others: 0, advice });
     }
 
+    /// Replaces the warnings that the fields called `name` have no effect.
+    pub(crate) fn acted_on_in_part(&mut self, name: &str, sentence: &str) {
+        for warning in &mut self.warnings {
+            if matches!(warning.kind, WarningKind::NotActedOn { .. })
+                && warning.path.to_string().rsplit('.').next() == Some(name)
+            {
+                warning.kind = WarningKind::Note(sentence.to_owned());
+            }
+        }
+    }
+
     /// Warns about an overridden variable, once per name.
     pub(crate) fn overridden(&mut self, path: &FieldPath, name: &str) {
         if let Some(&index) = self.overridden.get(name) {

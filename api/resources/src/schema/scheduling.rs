@@ -2,7 +2,7 @@
 //! the rest is only validated.
 
 use super::Type::{self, Int32, Int64, List, Map, Object as Obj, Text};
-use super::{Object, ignored, used};
+use super::{Object, ignored, ignored_with_advice, used};
 
 pub(crate) static TOLERATION: Object = Object {
     name: "Toleration",
@@ -34,7 +34,13 @@ pub(crate) static AFFINITY: Object = Object {
     fields: &[
         used("nodeAffinity", Obj(&NODE_AFFINITY)),
         ignored("podAffinity", Obj(&POD_AFFINITY)),
-        ignored("podAntiAffinity", Obj(&POD_AFFINITY)),
+        // See `jobs::anti_affinity` for the exception.
+        ignored_with_advice(
+            "podAntiAffinity",
+            Obj(&POD_AFFINITY),
+            "only a required term by host name among the replicas of a job without claims spreads \
+             them; for other jobs, set the annotation muster.dev/spread",
+        ),
     ],
 };
 
