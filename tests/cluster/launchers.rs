@@ -251,6 +251,24 @@ fn a_save_under_torchrun_may_take_longer_than_torchrun_waits() {
 
 #[test]
 #[ignore = "long: needs PyTorch and the libraries around it"]
+fn a_launch_script_of_openmmlab_forms_one_group() {
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(
+        "torchrun --nnodes=${{NNODES:-1}} --node_rank=${{NODE_RANK:-0}} --master_port={} \
+         --master_addr=$MASTER_ADDR --no-python sh -c 'echo trained with $WORLD_SIZE'",
+        free_port()
+    );
+    fs::write(folder.path().join("dist_train.sh"), script).unwrap();
+
+    let options = ["--image", "python", "--packages", TeamCluster::PACKAGES, "--nodes", "2"];
+    let run = ["run", "--workdir", folder.path().to_str().unwrap()];
+    let done = instance.muster(&[&run[..], &options, &["--", "sh", "dist_train.sh"]].concat()).ok();
+    assert_eq!(done.stdout.matches("trained with 2").count(), 2, "{done:#?}");
+}
+
+#[test]
+#[ignore = "long: needs PyTorch and the libraries around it"]
 fn a_script_may_call_torchrun_repeatedly_and_with_its_own_rendezvous() {
     let instance = Instance::up();
     let train = "--nproc-per-node 2 --no-python sh -c 'echo trained with $WORLD_SIZE'";

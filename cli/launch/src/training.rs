@@ -100,12 +100,7 @@ pub fn build(
     hints::give(flags, &directory, notify);
     hints::about_default_gpus(known, default_gpus, size.gpus, notify);
     hints::about_missing_gpus(known, size.gpus, notify);
-    if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
-        notify(
-            "warning: these GPUs are MIG slices, between which NCCL works only experimentally; use \
-             gloo, or whole cards with --gpu-model",
-        );
-    }
+    warn_about_slices(are_slices, &size, notify);
     processes::announce(flags, &size, &program.command, &directory, notify);
     hints::about_rank_variables(flags, &given, notify);
     hints::about_secrets("job", &program.command, notify);
@@ -113,6 +108,10 @@ pub fn build(
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };
     let env = all_variables(given, &attachments, chosen, rules, notify);
+    let warning = processes::node_count_warning(size.nodes, &program.command, &directory, &env);
+    if let Some(text) = warning {
+        notify(&text);
+    }
 
     let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
@@ -152,6 +151,15 @@ pub fn build(
         // flags.
         origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
+}
+
+fn warn_about_slices(are_slices: bool, size: &Size, notify: &dyn Fn(&str)) {
+    if are_slices && size.gpus > 0 && size.processes * size.nodes > 1 {
+        notify(
+            "warning: these GPUs are MIG slices, between which NCCL works only experimentally; use \
+             gloo, or whole cards with --gpu-model",
+        );
+    }
 }
 
 fn job_name(flags: &options::Program, program: &Program, scheduling: &Scheduling) -> String {

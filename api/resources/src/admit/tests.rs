@@ -92,6 +92,7 @@ fn unknown_kinds_say_what_was_meant_or_where_to_look() {
         assert_eq!(found, expected);
     }
 
+    assert!(kind("v1", "Service").contains("rdzvBackend"));
     assert_eq!(errors(&json!([1])), [unnamed]);
 }
 

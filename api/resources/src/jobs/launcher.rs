@@ -10,6 +10,8 @@ mod shell;
 #[cfg(test)]
 mod tests;
 
+use std::net::IpAddr;
+
 use crate::jobs::roles::{self, ReplicaSpec};
 use crate::parse::findings::Findings;
 
@@ -41,6 +43,12 @@ pub enum SingleNodeLaunch {
     /// torchrun has this option.
     #[error("torchrun {0} does not connect the job's nodes; remove that option")]
     Torchrun(&'static str),
+    /// torchrun looks for the other nodes on its own.
+    #[error(
+        "torchrun's --rdzv-endpoint is a loopback address, at which different machines cannot meet; \
+         remove that option, because Muster sets the rendezvous"
+    )]
+    LoopbackRendezvous,
     /// `accelerate launch` is not told its node's rank.
     #[error(
         "accelerate launch has no --machine_rank that differs between the job's nodes; run the \
@@ -64,6 +72,23 @@ pub enum SingleNodeLaunch {
 /// Programs that start processes, and need none of torchrun's variables to do so.
 pub const MPI_LAUNCHERS: [&str; 4] = ["horovodrun", "mpiexec", "mpirun", "prterun"];
 
+/// The variable from which many launch scripts take the number of nodes. Not every job gets it,
+/// because other programs, such as ms-swift and xtuner, start torchrun whenever it is set.
+pub const NODE_COUNT_VARIABLE: &str = "NNODES";
+
+/// The programs of LLaMA-Factory and OpenMMLab that start torchrun for a single node unless
+/// [`NODE_COUNT_VARIABLE`] is set.
+const NODE_COUNT_READERS: [&str; 4] = ["llamafactory-cli", "lmf", "dist_train.sh", "dist_test.sh"];
+
+/// What a command does with [`NODE_COUNT_VARIABLE`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NodeCount {
+    /// It needs the variable from its environment.
+    Needed,
+    /// It sets the variable itself.
+    Assigned,
+}
+
 /// The result of inspecting a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Inspection {
@@ -77,6 +102,7 @@ pub(crate) struct Inspection {
     pub(crate) single_node: Option<SingleNodeLaunch>,
     /// Whether any of its launches can span nodes. A script may choose between several.
     pub(crate) can_span_nodes: bool,
+    node_count: Option<NodeCount>,
 }
 
 /// Maximum nesting of wrappers and shells that is followed.
@@ -139,6 +165,17 @@ pub fn single_node_launch(command: &[String]) -> Option<SingleNodeLaunch> {
     if found.can_span_nodes { None } else { found.single_node }
 }
 
+/// Whether a command is known to span nodes only if [`NODE_COUNT_VARIABLE`] is set.
+pub fn needs_node_count(command: &[String]) -> bool {
+    inspect(command).node_count == Some(NodeCount::Needed)
+}
+
+/// Whether a gang has several replicas, and the command of a role needs their number.
+pub(crate) fn gang_needs_node_count(replica_specs: &[ReplicaSpec<'_>]) -> bool {
+    roles::total(replica_specs) > 1
+        && replica_specs.iter().any(|role| needs_node_count(&main_command(role)))
+}
+
 /// Warns about a gang of several replicas whose command would not connect them.
 pub(crate) fn warn_about_single_node(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
     // Under torchft, each replica is a group of its own.
@@ -160,7 +197,7 @@ pub(crate) fn warn_about_single_node(replica_specs: &[ReplicaSpec<'_>], findings
     }
 }
 
-fn main_command(role: &ReplicaSpec<'_>) -> Vec<String> {
+pub(crate) fn main_command(role: &ReplicaSpec<'_>) -> Vec<String> {
     let main = role.pod.containers.get(role.pod.main);
     main.map(|main| [&main.command[..], &main.args[..]].concat()).unwrap_or_default()
 }
@@ -214,11 +251,11 @@ impl Inspection {
             "accelerate-launch" => self.launch(Launcher::Accelerate, rest),
             "export" | "declare" | "local" | "readonly" => self.assignments(rest),
             "eval" => self.script(&rest.join(" "), levels),
-            name if is_shell(name) => {
-                if let Some(script) = shell::script_of(rest) {
-                    self.script(script, levels);
-                }
-            }
+            name if is_shell(name) => match shell::script_of(rest) {
+                Some(script) => self.script(script, levels),
+                None => self.script_file(rest),
+            },
+            name if NODE_COUNT_READERS.contains(&name) => self.need_node_count(),
             name if is_python(name) => self.python(rest, levels),
             name if MPI_LAUNCHERS.contains(&name) => self.single_node = Some(SingleNodeLaunch::Mpi),
             name if WRAPPERS.contains(&name) => self.wrapped(rest, levels),
@@ -232,7 +269,11 @@ impl Inspection {
     fn wrapped(&mut self, rest: &[&str], levels: usize) {
         let program = rest.iter().position(|word| {
             let name = base_name(word);
-            is_launcher_name(name) || is_shell(name) || is_python(name) || WRAPPERS.contains(&name)
+            is_launcher_name(name)
+                || is_shell(name)
+                || is_python(name)
+                || WRAPPERS.contains(&name)
+                || NODE_COUNT_READERS.contains(&name)
         });
         let (before, command) = rest.split_at(program.unwrap_or(rest.len()));
         if before.iter().any(|word| MPI_LAUNCHERS.contains(&base_name(word))) {
@@ -264,6 +305,8 @@ impl Inspection {
                     let rest = rest.get(after..).unwrap_or_default();
                     if let Some(launcher) = launcher_of_module(module) {
                         self.launch(launcher, rest);
+                    } else if module == "llamafactory.cli" {
+                        self.need_node_count();
                     }
                     return;
                 }
@@ -289,6 +332,18 @@ impl Inspection {
         }
     }
 
+    /// Inspects the arguments of a shell that runs a file.
+    fn script_file(&mut self, arguments: &[&str]) {
+        let file = arguments.iter().find(|word| !word.starts_with('-'));
+        if file.is_some_and(|file| NODE_COUNT_READERS.contains(&base_name(file))) {
+            self.need_node_count();
+        }
+    }
+
+    fn need_node_count(&mut self) {
+        self.node_count.get_or_insert(NodeCount::Needed);
+    }
+
     fn launch(&mut self, launcher: Launcher, arguments: &[&str]) {
         self.launcher.get_or_insert(launcher);
         // Arguments after the training script belong to the script.
@@ -304,6 +359,10 @@ impl Inspection {
             || has("--rdzv-conf")
             || backends.iter().any(|backend| *backend != "c10d");
 
+        if values("--nnodes").into_iter().any(expands_node_count) {
+            self.need_node_count();
+        }
+
         // A variable may hold the options that seem to be missing.
         let is_literal = !launcher_args.iter().any(|word| word.starts_with('$'));
         let varies = |name: &str| values(name).iter().any(|value| value.parse::<u32>().is_err());
@@ -311,6 +370,9 @@ impl Inspection {
             Launcher::Torchrun if has("--standalone") => SingleNodeLaunch::Torchrun("--standalone"),
             Launcher::Torchrun if values("--nnodes") == ["1"] => {
                 SingleNodeLaunch::Torchrun("--nnodes 1")
+            }
+            Launcher::Torchrun if values("--rdzv-endpoint").into_iter().any(is_loopback) => {
+                SingleNodeLaunch::LoopbackRendezvous
             }
             Launcher::Accelerate
                 if is_literal && !varies("--machine-rank") && backends != ["c10d"] =>
@@ -331,8 +393,29 @@ impl Inspection {
     fn assignments(&mut self, words: &[&str]) {
         for (name, value) in words.iter().filter_map(|word| assignment(word)) {
             self.own_rendezvous |= chooses_rendezvous(name, Some(value));
+            if name == NODE_COUNT_VARIABLE && !expands_node_count(value) {
+                self.node_count.get_or_insert(NodeCount::Assigned);
+            }
         }
     }
+}
+
+/// Whether a word is the value of [`NODE_COUNT_VARIABLE`], with no default other than 1.
+fn expands_node_count(word: &str) -> bool {
+    let name = word.strip_prefix('$').map(|rest| rest.trim_matches(['{', '}', '(', ')']));
+    let default = name.and_then(|name| name.strip_prefix(NODE_COUNT_VARIABLE));
+    matches!(default, Some("" | ":-1" | ":=1" | "-1"))
+}
+
+/// Whether `HOST` or `HOST:PORT` names the machine on which it is used.
+fn is_loopback(endpoint: &str) -> bool {
+    let host = match endpoint.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => endpoint.split(':').next(),
+    };
+    host.is_some_and(|host| {
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    })
 }
 
 /// Returns the value of each occurrence of an option, which may be spelled with underscores. For a

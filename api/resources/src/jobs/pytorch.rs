@@ -105,6 +105,8 @@ impl Kind for PyTorchJob {
             nproc: &nproc,
             elastic: elastic.as_ref(),
             backoff_limit: job.policies.run.backoff_limit,
+            needs_node_count: !findings.is_on_kubernetes()
+                && launcher::gang_needs_node_count(&replica_specs),
             has_lighthouse: replica_specs
                 .iter()
                 .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
@@ -123,7 +125,7 @@ impl Kind for PyTorchJob {
         let success = success(&replica_specs, is_one_worker_enough);
         let elastic = elastic
             .as_ref()
-            .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(launch)));
+            .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(&plan)));
         let processes = launch.processes();
         let injection = Injection { env, processes, ..Injection::new() };
         let plan = Plan {

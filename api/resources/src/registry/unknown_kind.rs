@@ -33,8 +33,13 @@ pub enum Hint {
 
 /// What takes the place of a kind of another system.
 fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
-    let (group, _) = api_version.split_once('/')?;
+    let group = api_version.split_once('/').map_or(api_version, |(group, _)| group);
     Some(match (group, kind) {
+        ("v1", "Service") => {
+            "remove it, because the replicas of a job reach each other without one; if it is the \
+             etcd of an elasticPolicy, also remove the etcd, rdzvBackend, rdzvHost and rdzvPort, \
+             because Muster has its own rendezvous"
+        }
         ("scheduling.volcano.sh", "Queue") => {
             "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: deserved \
              is nominalQuota, capability is nominalQuota plus borrowingLimit, parent is \

@@ -156,12 +156,16 @@ fn hostile_commands_end_quickly() {
 
 #[test]
 fn commands_that_cannot_span_nodes_are_recognized() {
-    use SingleNodeLaunch::{Accelerate, DeepSpeed, Mpi, Torchrun};
+    use SingleNodeLaunch::{Accelerate, DeepSpeed, LoopbackRendezvous, Mpi, Torchrun};
 
     for (script, expected) in [
         ("torchrun --standalone x.py", Some(Torchrun("--standalone"))),
         ("torchrun --nnodes=1 x.py", Some(Torchrun("--nnodes 1"))),
         ("torchrun --nnodes 1:4 x.py --standalone", None),
+        ("torchrun --rdzv_endpoint=\"localhost:0\" -m train", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint 127.0.0.1 x.py", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint [::1]:29400 x.py", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint ${HOST:-localhost}:29400 x.py", None),
         ("accelerate launch --config_file two.yaml x.py", Some(Accelerate)),
         ("accelerate launch --machine_rank=$RANK x.py", None),
         ("accelerate launch --rdzv_backend c10d x.py", None),
@@ -184,11 +188,37 @@ fn commands_that_cannot_span_nodes_are_recognized() {
 fn only_torchrun_is_wrong_in_a_single_replica_of_a_gang() {
     for (script, is_wrong) in [
         ("torchrun --standalone x.py", true),
+        ("torchrun --rdzv-endpoint localhost:29400 x.py", false),
         ("mpirun -np 2 python x.py", false),
         ("deepspeed --hostfile hosts x.py", false),
         ("accelerate launch --config_file master.yaml x.py", false),
     ] {
         let command = ["sh", "-c", script].map(str::to_owned);
         assert_eq!(unconnected_launch(&command, 1).is_some(), is_wrong, "{script}");
+    }
+}
+
+#[test]
+fn only_known_commands_need_the_number_of_nodes() {
+    for (script, expected) in [
+        ("FORCE_TORCHRUN=1 llamafactory-cli train a.yaml", true),
+        ("uv run lmf train a.yaml", true),
+        ("python -m llamafactory.cli train a.yaml", true),
+        ("bash -e tools/dist_train.sh config.py 8", true),
+        ("./tools/dist_test.sh config.py 8", true),
+        ("torchrun --nnodes=\"${NNODES:-1}\" x.py", true),
+        ("NNODES=${NNODES:-1}; torchrun --nnodes $NNODES x.py", true),
+        ("NNODES=$WORLD_SIZE; torchrun --nnodes $NNODES x.py", false),
+        ("torchrun --nnodes=${NNODES:-$WORLD_SIZE} x.py", false),
+        ("swift sft --model a", false),
+        ("xtuner train config.py", false),
+        ("bash run.sh dist_train.sh", false),
+        ("torchrun x.py", false),
+    ] {
+        assert_eq!(
+            needs_node_count(&["sh", "-c", script].map(str::to_owned)),
+            expected,
+            "{script}"
+        );
     }
 }

@@ -8,6 +8,7 @@ use muster_model::{EnvTemplate, Template, Variable};
 use super::elastic::Elastic;
 use super::launch::{Launch, Nproc};
 use super::rendezvous::{Plan, injected};
+use crate::jobs::launcher::NODE_COUNT_VARIABLE;
 use crate::parse::cursor::JsonCursor;
 
 /// The variables that do not make a program take itself for a rank.
@@ -27,6 +28,8 @@ pub(super) struct EnvPlan<'p> {
     pub(super) backoff_limit: Option<u32>,
     /// torchft expects a running store, also in a group of one process.
     pub(super) has_lighthouse: bool,
+    /// Whether the command needs [`NODE_COUNT_VARIABLE`] to span the replicas.
+    pub(super) needs_node_count: bool,
 }
 
 impl EnvPlan<'_> {
@@ -37,6 +40,11 @@ impl EnvPlan<'_> {
             && !self.has_lighthouse
             && self.launch.processes() == 1
             && self.elastic.is_none_or(|elastic| elastic.max == 1)
+    }
+
+    /// If the agent starts several processes, each would start a launcher with the same node rank.
+    fn has_node_count(&self) -> bool {
+        self.needs_node_count && !self.has_lighthouse && self.launch.processes() == 1
     }
 }
 
@@ -105,33 +113,33 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         env.into_iter().map(|(name, value)| injected(name, value)).collect();
     // Otherwise torchrun looks up the machine's full name (`socket.getfqdn`), which can be slow and
     // may not resolve on other nodes. `--local-addr` overrides this.
-    env.push(EnvTemplate {
-        name: "PET_LOCAL_ADDR".to_owned(),
-        value: hole(Variable::NodeAddress),
-        user_wins: true,
-    });
+    env.push(overridable("PET_LOCAL_ADDR", hole(Variable::NodeAddress)));
+
+    if plan.has_node_count() {
+        env.push(overridable(NODE_COUNT_VARIABLE, text(&plan.total)));
+        if is_launcher {
+            env.push(overridable("NODE_RANK", hole(Variable::Rank)));
+        }
+    }
 
     // After its own restart, torchrun would let the new ranks see stale keys in the store that it
     // shares with them (pytorch/pytorch issue 135712).
     if is_launcher && plan.elastic.is_some() && uses_gang_store {
-        env.push(EnvTemplate {
-            name: "TORCH_DISABLE_SHARE_RDZV_TCP_STORE".to_owned(),
-            value: text(&1),
-            user_wins: true,
-        });
+        env.push(overridable("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", text(&1)));
     }
 
     // A launcher's processes share the replica's cores, and torchrun gives each one thread unless
     // this variable is set.
     if !is_launcher || plan.nproc.text == "1" {
-        env.push(EnvTemplate {
-            name: "OMP_NUM_THREADS".to_owned(),
-            value: hole(Variable::Threads),
-            user_wins: true,
-        });
+        env.push(overridable("OMP_NUM_THREADS", hole(Variable::Threads)));
     }
 
     env
+}
+
+/// Returns a variable that the manifest may set instead.
+fn overridable(name: &str, value: Template) -> EnvTemplate {
+    EnvTemplate { name: name.to_owned(), value, user_wins: true }
 }
 
 /// Removes torchrun's variables if the job's `metadata` turns them off.
@@ -144,11 +152,13 @@ pub(super) fn remove_unwanted(env: &mut Vec<EnvTemplate>, metadata: &JsonCursor<
 
 /// Returns the variables that scale with an elastic gang, each with its factor per replica.
 /// torchrun gets the exact node count, or it would wait 30 s for more nodes.
-pub(super) fn size_dependent_variables(launch: Launch) -> BTreeMap<String, u32> {
-    let ranks = launch.ranks_per_replica();
+pub(super) fn size_dependent_variables(plan: &EnvPlan<'_>) -> BTreeMap<String, u32> {
+    let ranks = plan.launch.ranks_per_replica();
     [("WORLD_SIZE", ranks), ("ROLE_WORLD_SIZE", ranks), ("GROUP_WORLD_SIZE", 1), ("PET_NNODES", 1)]
+        .into_iter()
+        .chain(plan.has_node_count().then_some((NODE_COUNT_VARIABLE, 1)))
         .map(|(name, factor)| (name.to_owned(), factor))
-        .into()
+        .collect()
 }
 
 /// Returns the variables that torchrun sets for each process

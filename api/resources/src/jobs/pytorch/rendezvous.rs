@@ -47,6 +47,10 @@ pub(super) fn plan(
     let mut conf: Vec<_> =
         elastic.map_or(&[][..], |elastic| &elastic.conf).iter().map(own).collect();
 
+    if let Some(elastic) = elastic {
+        findings.on_muster_only(|findings| warn_about_missing_server(job, elastic, findings));
+    }
+
     let chosen = !has_store || inspect(replica_specs).any(|found| found.own_rendezvous);
     // A script file may call torchrun several times, and with any options.
     let is_opaque = !matches!(launch, Launch::Launcher { .. }) && !findings.is_on_kubernetes();
@@ -79,6 +83,42 @@ pub(super) fn plan(
             conf.push(("is_host".to_owned(), "false".to_owned()));
             Plan::Store { conf, id }
         }
+    }
+}
+
+/// Warns about a rendezvous server that exists only in the Kubernetes cluster for which the manifest
+/// was written. A node may still know the name, so the job is not refused.
+fn warn_about_missing_server(job: &Job<'_>, elastic: &Elastic<'_>, findings: &mut Findings) {
+    let (field, problem) = match (elastic.host, elastic.backend) {
+        (Some(host), _) if is_service_name(host, job) => (
+            "rdzvHost",
+            format!("{host} looks like the name of a Service, which does not resolve in Muster"),
+        ),
+        (None, Some("etcd" | "etcd-v2")) => ("rdzvBackend", "Muster starts no etcd".to_owned()),
+        _ => return,
+    };
+    findings.note(
+        job.spec.field("elasticPolicy").field(field).path(),
+        format!(
+            "{problem}; remove rdzvBackend, rdzvHost, rdzvPort and the etcd, because Muster has \
+             its own rendezvous"
+        ),
+    );
+}
+
+/// Whether a host is `SERVICE`, `SERVICE.NAMESPACE` or `SERVICE.NAMESPACE.svc...`, and is not one
+/// of the job's replicas.
+fn is_service_name(host: &str, job: &Job<'_>) -> bool {
+    let is_replica = [MASTER, WORKER]
+        .iter()
+        .any(|role| host.starts_with(&format!("{}-{}-", job.name, role.to_ascii_lowercase())));
+    let labels: Vec<&str> = host.split('.').collect();
+    match labels[..] {
+        _ if is_replica => false,
+        [name] => name != "localhost" && !name.contains(':'),
+        [_, namespace] => namespace == job.namespace,
+        [_, _, "svc", ..] => true,
+        _ => false,
     }
 }
 

@@ -486,3 +486,39 @@ fn an_elastic_job_from_the_command_line_needs_all_its_workers() {
     template["metadata"]["annotations"]["muster.dev/origin"] = "command-line".into();
     assert_eq!(admitted(&manifest).gang.success, SuccessRule::All(RoleIndex(0)));
 }
+
+#[test]
+fn only_replicas_of_one_process_whose_command_needs_it_get_the_number_of_nodes() {
+    let factory = with(workers(), &[("C.command", json!(["llamafactory-cli", "train", "a.yaml"]))]);
+    assert_eq!(changed(&factory, &workers()), "+ NNODES?=2");
+
+    let policy = ("spec.elasticPolicy", json!({"minReplicas": 1, "maxReplicas": 2}));
+    let sizes = admitted(&with(factory.clone(), &[policy])).gang.elastic.unwrap();
+    assert_eq!(sizes.variables["NNODES"], 1);
+
+    for changes in [
+        vec![("C.command", json!(["swift", "sft"]))],
+        vec![("spec.pytorchReplicaSpecs.Worker.replicas", json!(1))],
+        vec![(AGENT.0, json!(AGENT.1)), (NPROC, json!("2"))],
+    ] {
+        let variables = env(&with(factory.clone(), &changes));
+        assert!(variables.lines().all(|line| !line.starts_with("NNODES")), "{changes:?}");
+    }
+}
+
+#[test]
+fn a_rendezvous_at_a_service_of_kubernetes_is_warned_of() {
+    for (policy, expected) in [
+        (json!({"rdzvBackend": "etcd", "rdzvHost": "etcd"}), Some("rdzvHost")),
+        (json!({"rdzvHost": "etcd.elastic.svc.cluster.local"}), Some("rdzvHost")),
+        (json!({"rdzvBackend": "etcd-v2"}), Some("rdzvBackend")),
+        (json!({"rdzvBackend": "etcd", "rdzvHost": "etcd.example.com"}), None),
+        (json!({"rdzvBackend": "etcd", "rdzvHost": "fd00::7"}), None),
+        (json!({"rdzvHost": "ddp-worker-0"}), None),
+    ] {
+        let found = admitted(&elastic(policy.clone())).warnings;
+        let paths: Vec<String> = found.iter().map(|warning| warning.path.to_string()).collect();
+        let expected = expected.map(|field| format!("spec.elasticPolicy.{field}"));
+        assert_eq!(paths, Vec::from_iter(expected), "{policy}");
+    }
+}
