@@ -7,6 +7,7 @@ mod amd_gpus;
 mod applied_folders;
 mod artifacts;
 mod browser;
+mod claim_merges;
 mod clocks;
 mod closed_network;
 mod curves;

@@ -1,6 +1,6 @@
 //! Data that lives on the disks of nodes, and the reasons why it holds back a job or a command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,7 @@ use crate::annotations::PER_NODE;
 use crate::container::{PodSpec, VolumeSource};
 use crate::ids::Generation;
 use crate::model_source::ModelLocation;
+use crate::{MergeOrder, Timestamp};
 
 /// The claim with the artifacts of a namespace's pipelines. They travel between nodes, so it does
 /// not tie a job to a node.
@@ -94,6 +95,20 @@ pub struct ClaimCopy {
     /// The files that earlier steps of the job have left on other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<ClaimInputs>,
+    /// Present if the ranks on several nodes may write to the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge: Option<ClaimMerge>,
+}
+
+/// The order to merge what a job has written in its nodes' directories of a claim (ADR 73).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimMerge {
+    /// The nodes whose replicas mount the claim, and this node's part.
+    pub order: MergeOrder,
+    /// The paths in the claim below which the job can write. An empty one is the whole claim.
+    pub paths: BTreeSet<String>,
+    /// When the gang first started. `None` if it has not yet.
+    pub first_start: Option<Timestamp>,
 }
 
 /// The directories of a claim that a node copies into its own before a replica starts.

@@ -6,6 +6,7 @@
 mod claims;
 mod commands;
 mod inventory;
+mod merges;
 mod placement;
 mod steps;
 

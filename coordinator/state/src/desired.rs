@@ -416,7 +416,7 @@ impl State {
                 .filter(|address| !address.is_empty()),
             shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
-            claims: self.claims_on(job, role, replica.node),
+            claims: self.claims_on(job, replica),
             downloads: self.download_order(job, &role.pod, replica.node),
             submit_dir: job.submit_dir.clone(),
             deadline: timer.map(|timer| timer.at).into_iter().chain(index_deadline).min(),

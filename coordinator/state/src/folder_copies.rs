@@ -30,8 +30,10 @@ impl State {
         let has_copy =
             |replica: &Replica| job.gang.role(replica.role).pod.options().folder().is_some();
         let own = self.node(replica.node)?;
-        let is_gang = replica.index.is_none() && !job.gang.is_service() && !takes_turns(job);
-        if !has_copy(replica) || !is_gang || !own.supports(Feature::FolderMerges) {
+        if !has_copy(replica)
+            || !restarts_as_gang(job, replica)
+            || !own.supports(Feature::FolderMerges)
+        {
             return None;
         }
 
@@ -55,7 +57,7 @@ impl State {
         let first = *nodes.first()?;
         let task = if self.earlier_starts(job).is_none() {
             MergeTask::Record
-        } else if let Some(reason) = obstacle(&nodes, has_survivors) {
+        } else if let Some(reason) = obstacle(&nodes, has_survivors, Feature::FolderMerges) {
             // One warning is enough, and the module resumes without a merge.
             let speaker = nodes.iter().find(|node| node.supports(Feature::FolderMerges))?;
             let warns = speaker.name == own.name && checkpoints.is_none();
@@ -80,7 +82,7 @@ impl State {
     }
 
     /// Returns `None` unless the job may have checkpoints of the module, wherever they are.
-    fn checkpoints_in_copies(&self, job: &Job) -> Option<MergeCheckpoints> {
+    pub(crate) fn checkpoints_in_copies(&self, job: &Job) -> Option<MergeCheckpoints> {
         let training = self.tables().trainings.get(&job.id)?;
         if training.last_with_checkpoints().is_none() && !training.must_search() {
             return None;
@@ -150,13 +152,18 @@ impl Node {
     }
 }
 
-/// Returns why the nodes of a gang cannot merge their copies.
-fn obstacle(nodes: &[&Node], has_survivors: bool) -> Option<String> {
+/// Whether all replicas of the job are prepared together, which a merge relies on.
+pub(crate) fn restarts_as_gang(job: &Job, replica: &Replica) -> bool {
+    replica.index.is_none() && !job.gang.is_service() && !takes_turns(job)
+}
+
+/// Returns why the nodes of a gang cannot merge their copies, if agents need `feature` for it.
+pub(crate) fn obstacle(nodes: &[&Node], has_survivors: bool, feature: Feature) -> Option<String> {
     if nodes.len() == 1 {
         return None;
     }
-    if let Some(node) = nodes.iter().find(|node| !node.supports(Feature::FolderMerges)) {
-        return Some(format!("the agent of node {} is older than 0.4", node.name));
+    if let Some(node) = nodes.iter().find(|node| !node.supports(feature)) {
+        return Some(format!("the agent of node {} is older than {}", node.name, feature.level()));
     }
     if let Some(node) = nodes.iter().find(|node| node.peer_address.is_empty()) {
         return Some(format!("node {} has no address for other agents", node.name));
@@ -164,6 +171,6 @@ fn obstacle(nodes: &[&Node], has_survivors: bool) -> Option<String> {
     has_survivors.then(|| "some of its processes have survived the restart".to_owned())
 }
 
-fn peer(node: &Node) -> MergePeer {
+pub(crate) fn peer(node: &Node) -> MergePeer {
     MergePeer { node: node.name.to_string(), address: node.peer_address.clone() }
 }

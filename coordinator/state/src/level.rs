@@ -174,6 +174,8 @@ pub enum Feature {
     FailureHistory,
     /// The number of threads that a job's processes keep.
     FixedThreads,
+    /// Agents that merge what a job has written in the directories of a claim.
+    ClaimMerges,
     /// Agents that merge the copies of a job's folder.
     FolderMerges,
     /// The annotation that selects GPU models. Older members store it, but ignore it.
@@ -332,7 +334,7 @@ impl Feature {
             | Self::SignInTimes
             | Self::EarlierRuns
             | Self::Downloads => Level::V0_5,
-            Self::CudaNeeds | Self::NameReuse => Level::V0_6,
+            Self::CudaNeeds | Self::ClaimMerges | Self::NameReuse => Level::V0_6,
         }
     }
 
@@ -372,6 +374,7 @@ impl fmt::Display for Feature {
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::CheckpointSearch => "the checkpoints that are newer than a backup",
             Self::CudaNeeds => "a placement by the version of CUDA",
+            Self::ClaimMerges => "merged directories of its claims",
             Self::Curves => "curves of its values",
             Self::CurveSummaries => "curves of its output and event files",
             Self::DataRecords => "the records of data on nodes",

@@ -4,10 +4,10 @@ use muster_tests::{TeamCluster, until};
 
 use super::run;
 
-const SCRIPT: &str = include_str!("saves_on_rank_0.py");
+pub(super) const SCRIPT: &str = include_str!("saves_on_rank_0.py");
 
 /// The result of an undisturbed run, computed as the script does.
-fn reference() -> u64 {
+pub(super) fn reference() -> u64 {
     (1..=20).fold(1, |weight, step| weight * (2 * step + 1) % 1_000_003)
 }
 

@@ -32,7 +32,7 @@ def add_up(value: int) -> int:
     return value + int(received.readline())
 
 
-out = Path("out")
+out = Path(os.environ.get("OUT", "out"))
 saved = sorted(out.glob("ckpt-*"))
 assert len(saved) <= 1, saved
 done, weight = map(int, saved[0].read_text().split()) if saved else (0, 1)

@@ -10,14 +10,14 @@ use muster_model::data::{ClaimCopy, ClaimProblem, ClaimWait};
 use muster_model::downloads::ClaimSource;
 use muster_model::{
     Demand, GangSpec, JobId, JobView, NameRule, Namespace, NodeId, NodeTerm, PodSpec, Reason,
-    RoleIndex, RoleName, RoleSpec, RoleView, Severity, Slot, TopologyRequest, Wait,
+    RoleIndex, RoleName, RoleView, Severity, Slot, TopologyRequest, Wait,
 };
 
 use super::claims::{Claim, Sites, selects};
 use super::steps::{follows_step, is_written_earlier, lacks_inputs, nodes_for_training};
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
 use crate::draft::Draft;
-use crate::record::Job;
+use crate::record::{Job, Replica};
 use crate::state::State;
 use crate::training::LocalCheckpoints;
 
@@ -400,12 +400,8 @@ impl State {
     }
 
     /// What a node must know about the claims of a replica.
-    pub(crate) fn claims_on(
-        &self,
-        job: &Job,
-        role: &RoleSpec,
-        node: NodeId,
-    ) -> BTreeMap<String, ClaimCopy> {
+    pub(crate) fn claims_on(&self, job: &Job, replica: &Replica) -> BTreeMap<String, ClaimCopy> {
+        let node = replica.node;
         let copy = |name: &str| {
             let key = self.claim_key_on(job.key.namespace.as_str(), name, node);
             let record = self.tables().data.get(&key)?;
@@ -415,9 +411,10 @@ impl State {
             }
             let is_extra = record.role == DataRole::Extra;
             let must_exist = !is_extra && record.phase != DataPhase::Reserved && record.has_files();
-            Some((name.to_owned(), ClaimCopy { must_exist, is_extra, inputs }))
+            let merge = self.claim_merge(job, replica, name);
+            Some((name.to_owned(), ClaimCopy { must_exist, is_extra, inputs, merge }))
         };
-        role.pod.claims().into_keys().filter_map(copy).collect()
+        job.gang.role(replica.role).pod.claims().into_keys().filter_map(copy).collect()
     }
 
     /// Returns where a node finds the claims that a job only reads, unless it has their main copy.

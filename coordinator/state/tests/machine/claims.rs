@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::data::{ClaimProblem, DataKind, DataRefusal};
+use muster_model::data::{ClaimMerge, ClaimProblem, DataKind, DataRefusal};
 use muster_model::{
-    Action, Admission, Demand, ExitStatus, GangPhase, JobId, Namespace, NodeId, ObjectKey,
-    Placement, Reason, Uid, Volume, VolumeSource, Wait,
+    Action, Admission, Demand, ExitStatus, GangPhase, JobId, MergeTask, Namespace, NodeId,
+    ObjectKey, Order, Placement, Reason, Uid, Volume, VolumeMount, VolumeSource, Wait,
 };
 use muster_state::{
     Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Place, PutObject,
@@ -625,4 +625,58 @@ fn outputs_stay_on_their_node_while_their_job_is_prepared_on_another() {
 
     settle(&mut world);
     data(&mut world, finish).unwrap();
+}
+
+/// Returns the orders to merge the claim at the first two starts of a gang with a rank on each of
+/// two nodes. Each node has an agent of a version, and a volume for its claims.
+fn merges(agents: [(&str, &str); 2], mount: &VolumeMount) -> [Vec<ClaimMerge>; 2] {
+    let (mut world, nodes) = unlisted_world(&[1, 1]);
+    for (node, (version, volume)) in nodes.into_iter().zip(agents) {
+        register(&mut world, node, version);
+        list_volume(&mut world, node, None, volume);
+    }
+    let mut body = world.create("train", &Shape::ddp(1));
+    let Body::Apply(manifests) = &mut body else { panic!("a job is applied") };
+    let Apply::Create(job) = &mut manifests[0] else { panic!("a job is created") };
+    for pod in job.gang.roles.iter_mut().map(|role| &mut role.pod) {
+        let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: false };
+        pod.volumes.push(Volume { name: String::new(), source });
+        pod.containers[0].mounts.push(mount.clone());
+    }
+    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+
+    [(); 2].map(|()| {
+        world.plan();
+        let replicas: Vec<_> = world.state.replicas_of(ids[0]).map(|(id, _)| id).collect();
+        let mut merges = Vec::new();
+        for id in &replicas {
+            let (_, ordered) = world.state.order(*id).unwrap();
+            let Order::Prepare(spec) = ordered.order else { panic!("{ordered:?}") };
+            merges.extend(spec.claims[CLAIM].merge.clone());
+        }
+        settle(&mut world);
+        crate::own_checkpoints::suspend_and_resume(&mut world);
+        merges
+    })
+}
+
+#[test]
+fn the_directories_of_a_claim_are_merged_where_a_gang_can_write() {
+    let mount =
+        VolumeMount { sub_path: "./a/$(POD)/b".into(), expands: true, ..Default::default() };
+    let [first, second] = merges([("0.6.0", "one"), ("0.6.0", "two")], &mount);
+    let tasks = |merges: Vec<ClaimMerge>| -> Vec<MergeTask> {
+        merges.into_iter().map(|merge| merge.order.task).collect()
+    };
+    assert_eq!(second[0].paths, ["a".to_owned()].into());
+    assert!(first[0].first_start.is_none() && second[0].first_start.is_some());
+    assert_eq!(tasks(first), [MergeTask::Record, MergeTask::Record]);
+    assert!(matches!(tasks(second)[..], [MergeTask::Collect { .. }, MergeTask::Receive(_)]));
+
+    let [_, with_older_agent] = merges([("0.5.0", "one"), ("0.6.0", "two")], &mount);
+    assert!(matches!(tasks(with_older_agent)[..], [MergeTask::Warn { .. }]));
+
+    assert_eq!(merges([("0.6.0", "shared"); 2], &mount), [[], []]);
+    let read_only = VolumeMount { read_only: true, ..mount };
+    assert_eq!(merges([("0.6.0", "one"), ("0.6.0", "two")], &read_only), [[], []]);
 }

@@ -50,7 +50,7 @@ fn start(world: &mut World, id: ReplicaId) -> Start {
     Start { arguments: pod.main_container().args.clone(), set_aside }
 }
 
-fn suspend_and_resume(world: &mut World) {
+pub(crate) fn suspend_and_resume(world: &mut World) {
     world.suspend("train", true).unwrap();
     world.settle();
     world.advance(Millis(1000));

@@ -12,6 +12,7 @@
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
 //! folders/<job uid>/tmp/<role>-<index>/
 //!                                 what a replica left in its `/tmp`; stays as long as its logs
+//! claim-merges/<job uid>/<claim>/ when the job has used a claim, and the files of its last merge
 //! bases/<digest>-<uid>-<suffix>/  an unpacked folder that the copies of several jobs share
 //! base-users/<job uid>/           which base a job's copy uses, and how
 //! mount-points.json               where jobs have found other file systems
@@ -106,6 +107,14 @@ impl DataDirectory {
     /// The directory with a job's copy of its folder, and with what the job writes next to it.
     pub(super) fn copies_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("copy")
+    }
+
+    pub(super) fn claim_merges(&self) -> PathBuf {
+        self.0.join("claim-merges")
+    }
+
+    pub(super) fn claim_merges_of(&self, job: &Uid) -> PathBuf {
+        self.claim_merges().join(&job.0)
     }
 
     pub(super) fn bases(&self) -> PathBuf {

@@ -161,7 +161,7 @@ fn has_claims(spec: &LaunchSpec) -> bool {
 }
 
 /// Makes sure that the directory `claims` in `root` belongs to the group of the job's namespace.
-fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Result<()> {
+pub(super) fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Result<()> {
     let group = chosen.namespace_group;
     let create = || {
         DirBuilder::new().mode(0o700).create(claims)?;

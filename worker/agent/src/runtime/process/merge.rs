@@ -1,5 +1,5 @@
 //! Gives all nodes of a restarting gang the files that its ranks have written in their copies of
-//! the job's folder (ADR 73).
+//! the job's folder, and in their directories of its claims (ADR 73).
 //!
 //! The gang's first node collects the files of the others, which then take over its result. A
 //! replica is not ready before its node has done so, and no rank starts before all are ready.
@@ -15,6 +15,7 @@ mod peers;
 #[cfg(test)]
 mod tests;
 mod update;
+pub(super) mod written_claims;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,6 +66,8 @@ enum Error {
     NoRoom { needed: u64, spare: u64 },
     #[error("node {node} has not handed over the job's checkpoints ({reason})")]
     NoCheckpoints { node: String, reason: String },
+    #[error("node {node} cannot reach the agent of another node of the job")]
+    NotMerged { node: String },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -105,6 +108,7 @@ pub(super) async fn run(
         job: spec.job_uid.clone(),
         name: name.into(),
         account: chosen.map(|chosen| chosen.account.clone()),
+        claim: None,
         _lock: Some(lock.lock_owned().await),
     };
     let merge = Merge {
@@ -152,7 +156,7 @@ impl Merge<'_> {
         }
 
         // Later readers need the account even if this start fails.
-        if self.copy.shared.config.isolates_users {
+        if self.copy.shared.config.isolates_users && self.copy.claim.is_none() {
             let recording = self.copy.blocking(|copy| {
                 isolation::record_account(&copy.shared.data, &copy.job, copy.account.as_ref())
             });
@@ -176,11 +180,14 @@ impl Merge<'_> {
                 }
                 false
             }
+            Err(error @ Error::NoRoom { .. }) if self.copy.claim.is_some() => return Err(error),
             // Another attempt would end alike, and the job may not need the files. Nothing has been
             // changed on this node, and if it is the first one, the others change nothing either.
             Err(error @ (Error::NoAnswer { .. } | Error::NoRoom { .. })) => {
                 let node = &self.copy.shared.config.node.name;
-                self.warn(&format!("node {node} cannot fetch them: {error}")).await;
+                let reason = format!("node {node} cannot fetch them: {error}");
+                self.fail_if_claim_has_files(error).await?;
+                self.warn(&reason).await;
                 false
             }
             result => result?,
@@ -236,7 +243,11 @@ impl Merge<'_> {
         });
 
         let last_starts = self.last_starts(&starts, &found);
-        if let Some(text) = loss_notice(&last_starts, self.checkpoints.is_some()) {
+        // A claim that is new to its first node has been moved there with the job's files.
+        let is_moved_claim = self.copy.claim.is_some() && starts.last.is_none();
+        if let Some(text) = loss_notice(&last_starts, &self.place(), self.checkpoints.is_some())
+            && !is_moved_claim
+        {
             self.notify(text).await;
         }
         let is_joined = starts.last.as_ref().is_some_and(|start| !start.taken_over.is_empty());
@@ -347,6 +358,7 @@ impl Merge<'_> {
         let remote = RemoteCopy::new(&self.copy, first)?;
         let merged = remote.wait_for(Question::Merged(self.spec.fence)).await?;
         if !merged.last.is_some_and(|start| start.is_merged) {
+            self.fail_if_claim_has_files(Error::NotMerged { node: remote.node }).await?;
             return Ok(false);
         }
 
@@ -416,11 +428,24 @@ impl Merge<'_> {
 
     async fn warn(&self, reason: &str) {
         self.notify(format!(
-            "the files that the job has written are not copied between its nodes, because \
+            "the files that the job has written{} are not copied between its nodes, because \
              {reason}. Ranks that resume from these files may fail, or start from different \
-             states; write checkpoints to a volume that all nodes share, or use muster.checkpoint()"
+             states; write checkpoints to a volume that all nodes share, or use muster.checkpoint()",
+            self.in_claim()
         ))
         .await;
+    }
+
+    /// Names what is merged, for a message.
+    fn place(&self) -> String {
+        let claim = self.copy.claim.as_ref();
+        claim.map_or_else(|| "its folder".to_owned(), |claim| format!("claim {}", claim.name))
+    }
+
+    /// Follows the names of files in a message. They are in the folder unless it says otherwise.
+    fn in_claim(&self) -> String {
+        let claim = self.copy.claim.as_ref();
+        claim.map(|claim| format!(" in claim {}", claim.name)).unwrap_or_default()
     }
 
     async fn notify(&self, text: String) {
@@ -452,7 +477,11 @@ fn latest_start(last_starts: &BTreeMap<String, Option<Start>>) -> Option<&Start>
 }
 
 /// Says which nodes' files are missing, given the latest start of each node that has answered.
-fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>, uses_module: bool) -> Option<String> {
+fn loss_notice(
+    last_starts: &BTreeMap<String, Option<Start>>,
+    place: &str,
+    uses_module: bool,
+) -> Option<String> {
     let Some(latest) = latest_start(last_starts) else {
         return Some(
             "no node with a record of the job's earlier starts can be reached, so all ranks may \
@@ -474,7 +503,7 @@ fn loss_notice(last_starts: &BTreeMap<String, Option<Start>>, uses_module: bool)
          back to an earlier one, or finds none"
     };
     Some(format!(
-        "what the job wrote in its folder on {} in generation {} cannot be reached{}. {consequence}",
+        "what the job wrote in {place} on {} in generation {} cannot be reached{}. {consequence}",
         lost.join(", "),
         latest.fence.generation,
         if has_lost_first { ", including the files of rank 0" } else { "" }

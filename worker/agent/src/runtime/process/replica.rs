@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Child;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use muster_agent_core::{Observation, Update};
 use muster_model::downloads::DownloadMode;
@@ -131,6 +131,8 @@ const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     async fn run(mut self, origin: Origin) {
+        let spec = origin.spec();
+        let job_with_claims = (!spec.claims.is_empty()).then(|| spec.job_uid.clone());
         let exit = match origin {
             Origin::New(spec) => Some(Box::pin(self.prepare(*spec)).await),
             Origin::Live { launch, link, last_state } => {
@@ -146,6 +148,7 @@ impl Replica {
             }
             Origin::Ended(_) => None,
         };
+        let end = SystemTime::now();
         if let Some(exit) = exit {
             // A start that has failed is repeated cold.
             let has_failed_to_start = matches!(exit.status, ExitStatus::StartFailed { .. });
@@ -154,6 +157,9 @@ impl Replica {
             }
             self.shared.devices().free(self.key);
             self.shared.emit_exit(self.key, &self.ended, exit).await;
+        }
+        if let Some(job) = job_with_claims {
+            merge::written_claims::record_end(&self.shared, &job, self.key, end).await;
         }
         reap(self.exiting_shim.take()).await;
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();
@@ -225,6 +231,8 @@ impl Replica {
             }
             let mut spec =
                 super::inputs::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
+            // What earlier steps have left in a claim must not count as written by this one.
+            Box::pin(merge::written_claims::run(&self.shared, &mut spec, chosen.as_ref())).await?;
             let environments =
                 prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
             spec.downloads.packages = prepare::packages_of(&environments, &spec.downloads.packages);

@@ -294,7 +294,8 @@ impl Shared {
         }
         let _ = fs::remove_file(self.data.account_of(job));
         // Remove the logs last, so that the next agent repeats an interrupted removal.
-        let folders = [self.data.folder_of(job), self.data.logs_of(job)];
+        let folders =
+            [self.data.folder_of(job), self.data.claim_merges_of(job), self.data.logs_of(job)];
         let data = self.data.clone();
         let job = job.clone();
         self.tasks.spawn(LOG_CLEANER, async move {

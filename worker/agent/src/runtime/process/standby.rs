@@ -203,6 +203,8 @@ async fn take_over(
     launch.spec.fetch_from.clone_from(&spec.fetch_from);
     // The environments themselves are compared below.
     launch.spec.downloads.packages.clone_from(&spec.downloads.packages);
+    // A new claim has files by now. The mounted directories themselves are compared below.
+    launch.spec.claims.clone_from(&spec.claims);
     // Each Python compares its variables with those of its standby interpreter.
     launch.spec.role.env.clone_from(&spec.role.env);
     if launch.spec != *spec {
@@ -216,7 +218,7 @@ async fn take_over(
     if prepared_account != chosen.map(|chosen| (&chosen.account, chosen.namespace_group)) {
         return Err(Some("the job's account has changed"));
     }
-    if prepared.mount_sources != mount_sources::identify(spec).await {
+    if prepared.mount_sources != mount_sources::identify(spec, &shared.config.claims).await {
         return Err(Some("a folder of the job was replaced"));
     }
 

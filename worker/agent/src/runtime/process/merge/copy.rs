@@ -1,4 +1,4 @@
-//! A node's copy of a job's folder, and the agent's records about it.
+//! A node's copy of a job's folder or of one of its claims, and the agent's records about it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -21,6 +21,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::files;
 use super::moved::moved_list;
+use super::written_claims::{ClaimDirectory, Record};
 use crate::runtime::process::folder::NAME_FILE;
 use crate::runtime::process::isolation;
 use crate::runtime::process::shared::Shared;
@@ -84,6 +85,8 @@ pub(super) struct FolderCopy {
     pub(super) name: PathBuf,
     /// The account that owns the files, unless the agent's user does.
     pub(super) account: Option<Account>,
+    /// Present if the copy is the node's directory of a claim. That is then the root.
+    pub(super) claim: Option<ClaimDirectory>,
     /// Keeps other replicas out until the last thread has stopped changing the copy.
     pub(super) _lock: Option<OwnedMutexGuard<()>>,
 }
@@ -95,7 +98,23 @@ impl FolderCopy {
             isolation::recorded_account(&shared.data, &job).unwrap_or_else(Account::anonymous)
         });
         let account = account.filter(|account| account.uid != 0);
-        Self { shared: Arc::clone(shared), job, name, account, _lock: None }
+        Self { shared: Arc::clone(shared), job, name, account, claim: None, _lock: None }
+    }
+
+    pub(super) fn of_claim(shared: &Arc<Shared>, job: Uid, claim: ClaimDirectory) -> Self {
+        let shared = Arc::clone(shared);
+        let account = claim.owner.clone();
+        Self { shared, job, name: PathBuf::new(), account, claim: Some(claim), _lock: None }
+    }
+
+    /// Opens the directory of a claim for reading. Returns `None` if the job has not used it.
+    pub(super) fn open_claim(
+        shared: &Arc<Shared>,
+        job: Uid,
+        claim: &str,
+    ) -> io::Result<Option<Self>> {
+        let record = Record::read(&shared.data.claim_merges_of(&job).join(claim))?;
+        Ok(record.map(|record| Self::of_claim(shared, job, record.claim)))
     }
 
     /// Runs `work` on a thread that may block.
@@ -112,6 +131,9 @@ impl FolderCopy {
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send,
     ) -> io::Result<T> {
+        if let Some(claim) = &self.claim {
+            return claim.access(&[], work);
+        }
         let rights: Option<Confinement> = self
             .account
             .clone()
@@ -122,12 +144,16 @@ impl FolderCopy {
 
     /// The directory that holds the copy, and what the job has written next to it.
     pub(super) fn root(&self) -> PathBuf {
-        self.shared.data.copies_of(&self.job)
+        let claim = self.claim.as_ref();
+        claim.map_or_else(|| self.shared.data.copies_of(&self.job), ClaimDirectory::path)
     }
 
     /// The directory with the records, which the job cannot reach.
     pub(super) fn records(&self) -> PathBuf {
-        self.shared.data.folder_of(&self.job)
+        match &self.claim {
+            Some(claim) => self.shared.data.claim_merges_of(&self.job).join(&claim.name),
+            None => self.shared.data.folder_of(&self.job),
+        }
     }
 
     pub(super) fn starts(&self) -> io::Result<Starts> {
@@ -155,7 +181,10 @@ impl FolderCopy {
     }
 
     pub(super) fn exists(&self) -> bool {
-        self.records().join(NAME_FILE).exists()
+        match &self.claim {
+            Some(claim) => claim.path().exists(),
+            None => self.records().join(NAME_FILE).exists(),
+        }
     }
 
     pub(super) fn sent_files(&self, folder: &str) -> Option<List> {
@@ -173,17 +202,18 @@ impl FolderCopy {
     /// Searches the copy for what the job has changed.
     pub(super) fn inventory(&self) -> io::Result<Inventory> {
         let last = self.starts()?.last;
+        let node = &self.shared.config.node.name;
+        if let Some(claim) = &self.claim {
+            let last_start = last.as_ref().map(|start| start.fence);
+            let history = History { merged: self.merged()?, last_start, node: node.clone() };
+            let (versions, unreadable) = claim.scan(&self.records(), history)?;
+            let warning = unreadable_warning(node, &unreadable);
+            return Ok(Inventory { last, versions, warning, ..Inventory::default() });
+        }
+
         let records = self.read_records()?;
         let (versions, unreadable) = self.as_job(|root| files::scan(root, &records))?;
-        let warning = unreadable.iter().min().map(|first| {
-            format!(
-                "files that the job cannot read on node {} are not copied to its other nodes ({} \
-                 in all, such as {}); change their modes if the ranks need them",
-                records.history.node,
-                unreadable.len(),
-                first.display()
-            )
-        });
+        let warning = unreadable_warning(node, &unreadable);
 
         let original = |path: &PathBuf| {
             let inside = path.strip_prefix(&self.name).ok()?;
@@ -211,6 +241,15 @@ impl FolderCopy {
             Ok(digests)
         })
     }
+}
+
+fn unreadable_warning(node: &str, unreadable: &[PathBuf]) -> Option<String> {
+    Some(format!(
+        "files that the job cannot read on node {node} are not copied to its other nodes ({} in \
+         all, such as {}); change their modes if the ranks need them",
+        unreadable.len(),
+        unreadable.iter().min()?.display()
+    ))
 }
 
 /// Reads the records in the directory of a job whose copy is called `name`.

@@ -20,7 +20,14 @@ pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 pub(super) const REPLACED_DIR: &str = ".muster-replaced";
 /// The number of restarts whose replaced files are kept.
 const KEPT_RESTARTS: usize = 10;
+/// The number of jobs whose replaced files a claim keeps.
+const KEPT_JOBS: usize = 10;
 const OWNER_MAY_READ: u32 = 0o400;
+
+/// Returns the name of [`INCOMING_DIR`]. `job` is given if several jobs use the root.
+pub(super) fn incoming_name(job: Option<&str>) -> String {
+    job.map_or_else(|| INCOMING_DIR.to_owned(), |job| format!("{INCOMING_DIR}-{job}"))
+}
 
 /// Returns what a job has changed in a copy, and the paths that are left out because the job itself
 /// cannot read them.
@@ -61,6 +68,11 @@ pub(super) fn without_skipped(root: &Path, name: &Path, mut choices: Choices) ->
     choices
 }
 
+/// Whether the file of a version is gone, as it can be in a claim that other jobs are using.
+pub(super) fn has_vanished(root: &Path, path: &Path, version: &Version) -> bool {
+    matches!(version.kind, Kind::File { .. }) && fs::symlink_metadata(root.join(path)).is_err()
+}
+
 /// Returns the record of a merge, with the times of this node's files.
 pub(super) fn record(root: &Path, choices: Choices) -> io::Result<Versions> {
     let mut versions = Versions::default();
@@ -86,6 +98,8 @@ pub(super) struct Staged {
 pub(super) struct Installation<'a> {
     pub(super) root: &'a Path,
     pub(super) name: &'a Path,
+    /// Names the job's own directories, if several jobs use the root.
+    pub(super) job: Option<&'a str>,
     pub(super) generation: Generation,
 }
 
@@ -104,9 +118,10 @@ impl Installation<'_> {
             }
         }
 
-        remove_directory(&self.root.join(INCOMING_DIR))?;
+        remove_directory(&self.root.join(incoming_name(self.job)))?;
         if !kept.is_empty() {
             self.remove_oldest_replaced()?;
+            self.remove_oldest_jobs()?;
         }
         Ok(kept)
     }
@@ -141,18 +156,22 @@ impl Installation<'_> {
             match fs::hard_link(&target, self.place_to_keep(path)?) {
                 // An interrupted merge has kept it.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                // The kernel lets an account rename more files of others than it may link.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    fs::rename(&target, self.place_to_keep(path)?)?;
+                }
                 linked => linked?,
             }
         }
 
-        let incoming = self.root.join(INCOMING_DIR);
+        let incoming = self.root.join(incoming_name(self.job));
         let new = incoming.join(staged.file.as_deref().unwrap_or(Path::new("link")));
         match kind {
             Kind::File { .. } => {}
             Kind::Link(to) => symlink(to, &new)?,
             Kind::InnerLink(to) => symlink(self.root.join(to), &new)?,
             Kind::Directory | Kind::Deleted => {
-                if existing.is_some() {
+                if fs::symlink_metadata(&target).is_ok() {
                     fs::remove_file(&target)?;
                 }
                 if *kind == Kind::Directory {
@@ -167,7 +186,7 @@ impl Installation<'_> {
     }
 
     fn replaced(&self) -> PathBuf {
-        self.root.join(self.name).join(REPLACED_DIR)
+        self.root.join(self.name).join(REPLACED_DIR).join(self.job.unwrap_or_default())
     }
 
     fn place_to_keep(&self, path: &Path) -> io::Result<PathBuf> {
@@ -192,5 +211,22 @@ impl Installation<'_> {
         }
         restarts.sort();
         restarts.iter().rev().skip(KEPT_RESTARTS).try_for_each(|(_, path)| remove_directory(path))
+    }
+
+    fn remove_oldest_jobs(&self) -> io::Result<()> {
+        let Some(own) = self.job else { return Ok(()) };
+        let mut others = Vec::new();
+        for entry in fs::read_dir(self.root.join(REPLACED_DIR))? {
+            let entry = entry?;
+            if entry.file_name() != own {
+                others.push((entry.metadata()?.modified()?, entry.path()));
+            }
+        }
+        others.sort();
+        for (_, path) in others.iter().rev().skip(KEPT_JOBS - 1) {
+            // It may belong to another account, whose next merge removes it.
+            let _ = remove_directory(path);
+        }
+        Ok(())
     }
 }

@@ -25,7 +25,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::copy::{FolderCopy, Inventory};
-use super::{Error, checkpoints, claims, mounted};
+use super::{Error, checkpoints, claims, files, mounted};
 use crate::runtime::process::directory::is_safe_component;
 use crate::runtime::process::shared::Shared;
 
@@ -39,6 +39,9 @@ struct Request {
     job: Uid,
     /// The name of the copy.
     name: PathBuf,
+    /// The claim whose directory is meant instead of the job's folder. Agents of 0.5 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    claim: Option<String>,
     question: Question,
 }
 
@@ -69,13 +72,25 @@ pub(in crate::runtime::process) struct CopySource(pub(in crate::runtime::process
 #[tonic::async_trait]
 impl Source for CopySource {
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
-        let Some(Request { job, name, question }) = parse(&request.selection) else {
+        let Some(Request { job, name, claim, question }) = parse(&request.selection) else {
             return Err(Status::invalid_argument("this version does not know that request"));
         };
+        let refusal = |error: io::Error| Status::failed_precondition(error.to_string());
         if let Question::Claim(call) = question {
             return Ok(claims::answer_agent(Arc::clone(&self.0), call));
         }
-        let copy = Arc::new(FolderCopy::open(&self.0, job, name));
+        let copy = match claim {
+            None => FolderCopy::open(&self.0, job, name),
+            Some(claim) => {
+                let shared = Arc::clone(&self.0);
+                let opening = spawn_blocking(move || FolderCopy::open_claim(&shared, job, &claim));
+                let copy = opening.await.map_err(io::Error::from).flatten().map_err(refusal)?;
+                // The job has not been prepared here yet.
+                let Some(copy) = copy else { return Ok(json_chunks(b"null")) };
+                copy
+            }
+        };
+        let copy = Arc::new(copy);
 
         if let Question::Files(paths) = question {
             return Ok(tree::send(move |sender| {
@@ -89,21 +104,24 @@ impl Source for CopySource {
         }
 
         let json = copy.blocking(move |copy| answer(copy, &question)).await;
-        let json = json.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let mut chunks: Vec<Result<BlobChunk, Status>> = Vec::new();
-        for data in json.chunks(CHUNK_BYTES) {
-            chunks
-                .push(Ok(BlobChunk { data: Bytes::copy_from_slice(data), ..BlobChunk::default() }));
-        }
-        let chunks: Chunks = Box::pin(tokio_stream::iter(chunks));
-        Ok(chunks)
+        Ok(json_chunks(&json.map_err(refusal)?))
     }
+}
+
+fn json_chunks(json: &[u8]) -> Chunks {
+    let mut chunks: Vec<Result<BlobChunk, Status>> = Vec::new();
+    for data in json.chunks(CHUNK_BYTES) {
+        chunks.push(Ok(BlobChunk { data: Bytes::copy_from_slice(data), ..BlobChunk::default() }));
+    }
+    Box::pin(tokio_stream::iter(chunks))
 }
 
 fn parse(selection: &Selection) -> Option<Request> {
     let Selection::Name(name) = selection else { return None };
     let request: Request = serde_json::from_str(name.strip_prefix(MERGE_REQUEST_PREFIX)?).ok()?;
-    is_safe_component(&request.job.0).then_some(request)
+    let is_name = |claim: &String| !claim.starts_with('.') && !claim.contains('/');
+    let is_safe = is_safe_component(&request.job.0) && request.claim.as_ref().is_none_or(is_name);
+    is_safe.then_some(request)
 }
 
 /// Returns the answer as JSON. Blocks.
@@ -120,7 +138,13 @@ fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
         }
         Question::AnyInventory if copy.exists() => Some(copy.inventory()?),
         Question::Merged(fence) if starts.last_fence() == Some(*fence) => {
-            let versions = copy.merged()?;
+            let mut versions = copy.merged()?;
+            if copy.claim.is_some() {
+                copy.as_job(|root| {
+                    versions.0.retain(|path, version| !files::has_vanished(root, path, version));
+                    Ok(())
+                })?;
+            }
             let absorbed = copy.absorbed()?;
             Some(Inventory { last: starts.last, versions, absorbed, ..Inventory::default() })
         }
@@ -136,17 +160,22 @@ pub(super) struct RemoteCopy {
     source: Arc<dyn Source>,
     job: Uid,
     name: PathBuf,
+    claim: Option<String>,
 }
 
 impl RemoteCopy {
     pub(super) fn new(own: &FolderCopy, peer: &MergePeer) -> Result<Self, Error> {
         let source = own.shared.images.peer(&peer.address).ok_or(Error::NotServed)?;
-        Ok(Self { node: peer.node.clone(), source, job: own.job.clone(), name: own.name.clone() })
+        let claim = own.claim.as_ref().map(|claim| claim.name.clone());
+        Ok(Self {
+            claim,
+            ..Self::of_job(peer.node.clone(), source, own.job.clone(), own.name.clone())
+        })
     }
 
     /// Reads the copy of another job through any source, which may be this node's own.
     pub(super) fn of_job(node: String, source: Arc<dyn Source>, job: Uid, name: PathBuf) -> Self {
-        Self { node, source, job, name }
+        Self { node, source, job, name, claim: None }
     }
 
     /// Repeats a question until the node has an answer. The coordinator stops the replica if the
@@ -222,7 +251,8 @@ impl RemoteCopy {
         question: Question,
         limit: Duration,
     ) -> Result<Chunks, tree::Error> {
-        let request = Request { job: self.job.clone(), name: self.name.clone(), question };
+        let Self { job, name, claim, .. } = self.clone();
+        let request = Request { job, name, claim, question };
         let json = serde_json::to_string(&request)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let selection = Selection::Name(format!("{MERGE_REQUEST_PREFIX}{json}"));

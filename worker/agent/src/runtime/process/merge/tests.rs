@@ -88,7 +88,7 @@ impl Node {
             staged.push(Staged { change, file });
         }
 
-        Installation { root, name: Path::new(NAME), generation }.run(&staged).unwrap();
+        Installation { root, name: Path::new(NAME), job: None, generation }.run(&staged).unwrap();
         self.merged = files::record(root, choices).unwrap();
         self.last_start = Some(fence(generation));
         staged.iter().filter(|staged| staged.file.is_some()).count()
@@ -279,12 +279,15 @@ fn the_nodes_of_the_latest_start_that_do_not_answer_are_named() {
     let has_run = |node: &str| (node.to_owned(), Some(start.clone()));
     let is_new = |node: &str| (node.to_owned(), None);
 
-    assert_eq!(loss_notice(&[has_run("a"), has_run("b"), is_new("c")].into(), false), None);
-    let notice = loss_notice(&[has_run("b"), is_new("c")].into(), false).unwrap();
+    assert_eq!(
+        loss_notice(&[has_run("a"), has_run("b"), is_new("c")].into(), "its folder", false),
+        None
+    );
+    let notice = loss_notice(&[has_run("b"), is_new("c")].into(), "its folder", false).unwrap();
     assert!(notice.contains("on a in generation 3") && notice.contains("rank 0"), "{notice}");
-    let notice = loss_notice(&[has_run("a")].into(), false).unwrap();
+    let notice = loss_notice(&[has_run("a")].into(), "its folder", false).unwrap();
     assert!(notice.contains("on b in generation 3") && !notice.contains("rank 0"), "{notice}");
-    assert!(loss_notice(&[is_new("c")].into(), false).is_some());
+    assert!(loss_notice(&[is_new("c")].into(), "its folder", false).is_some());
 
     let complete = [has_run("a"), has_run("b")].into();
     assert!(has_previous_gang(&complete, fence(Generation(4))));

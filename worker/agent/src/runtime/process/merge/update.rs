@@ -4,15 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use muster_disk::{FileSystem, human_size, sync_file_system};
+use muster_model::Generation;
 use muster_privileges::{Confinement, access_files, ownership};
+use rustix::fs::{CWD, Mode, OFlags};
+use rustix::io::Errno;
 
 use super::copy::{FolderCopy, Inventory};
-use super::files::{self, INCOMING_DIR, Installation, REPLACED_DIR, Staged};
+use super::files::{self, Installation, REPLACED_DIR, Staged};
 use super::peers::RemoteCopy;
 use super::versions::{self, Change, Choices, Kind, PerNodePaths};
+use super::written_claims::ClaimDirectory;
 use super::{Error, Merge};
 use crate::runtime::process::directory::create_private;
 use crate::runtime::process::set_aside::{namespace_option, some_names};
@@ -48,10 +53,8 @@ impl Merge<'_> {
         let filtering = self.copy.blocking(move |copy| {
             copy.as_job(|root| Ok(files::without_skipped(root, &copy.name, choices)))
         });
-        let mut choices = filtering.await?;
-
         let last_start = own.last.as_ref().map(|start| start.fence);
-        let mut changes = versions::changes(&own.versions, last_start, &choices);
+        let (mut choices, mut changes) = self.plan(own, filtering.await?).await?;
         let equal = self.find_equal(&changes, sources).await?;
         changes.retain(|change| !equal.contains(change.path.as_os_str()));
         let node = &self.copy.shared.config.node.name;
@@ -60,32 +63,74 @@ impl Merge<'_> {
 
         let generation = self.spec.fence.generation;
         let staged = self.fetch(changes, sources).await?;
-        let installing = self.copy.blocking(move |copy| {
-            let mut kept = Vec::new();
-            if !staged.is_empty() {
-                hand_over(copy)?;
-                let name = copy.name.as_path();
-                kept = copy.as_job(|root| Installation { root, name, generation }.run(&staged))?;
-            }
-            copy.write_merged(&copy.as_job(|root| files::record(root, choices))?)?;
-            Ok(kept)
-        });
-
+        let installing =
+            self.copy.blocking(move |copy| install(copy, generation, &staged, choices));
         let kept = installing.await?;
         self.warn_about_per_node_paths(&per_node).await;
         if !kept.is_empty() {
+            self.warn_about_replaced(&kept).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the choices that this node takes over, and the changes that lead there.
+    async fn plan(
+        &self,
+        own: &Inventory,
+        mut choices: Choices,
+    ) -> Result<(Choices, Vec<Change>), Error> {
+        let last_start = own.last.as_ref().map(|start| start.fence);
+        let Some(claim) = self.copy.claim.clone() else {
+            let changes = versions::changes(&own.versions, last_start, &choices);
+            return Ok((choices, changes));
+        };
+
+        let own = own.versions.clone();
+        let planning = self.copy.blocking(move |copy| {
+            let protection = claim.protection(&copy.records(), &own)?;
+            copy.as_job(|_| {
+                let conflicts = protection.restrict(&mut choices);
+                let mut changes = versions::changes(&own, last_start, &choices);
+                protection.adapt(&copy.shared.config.node.name, &mut changes);
+                Ok((choices, changes, conflicts))
+            })
+        });
+        let (choices, changes, conflicts) = planning.await?;
+        if !conflicts.is_empty() {
             let text = format!(
-                "another node has a different version of {}, which replaces this one; fetch the \
-                 version of {1} with `muster cp {2}{3}/{1}:{REPLACED_DIR}/before-{generation} .`. \
-                 Ranks that need files of their own must put their rank into the name",
-                some_names(&kept),
-                self.spec.short_name,
-                namespace_option(self.spec),
-                self.spec.job.name,
+                "node {} does not get what the job has written at {}, because that is a directory \
+                 on only one of the nodes. Ranks that resume from there may start from different \
+                 states",
+                self.copy.shared.config.node.name,
+                self.names_in_copy(&conflicts)
             );
             self.notify(text).await;
         }
-        Ok(())
+        Ok((choices, changes))
+    }
+
+    async fn warn_about_replaced(&self, kept: &[PathBuf]) {
+        let generation = self.spec.fence.generation;
+        let place = match &self.copy.claim {
+            Some(claim) => format!(
+                "node {} keeps its version in {REPLACED_DIR}/{}/before-{generation} of the claim",
+                self.copy.shared.config.node.name, claim.job
+            ),
+            None => format!(
+                "fetch the version of {0} with `muster cp \
+                 {1}{2}/{0}:{REPLACED_DIR}/before-{generation} .`",
+                self.spec.short_name,
+                namespace_option(self.spec),
+                self.spec.job.name,
+            ),
+        };
+        let text = format!(
+            "another node has a different version of {}{}, which replaces this one; {place}. Ranks \
+             that need files of their own must put their rank into the name",
+            some_names(kept),
+            self.in_claim()
+        );
+        self.notify(text).await;
     }
 
     async fn warn_about_per_node_paths(&self, paths: &PerNodePaths) {
@@ -132,7 +177,7 @@ impl Merge<'_> {
         for path in paths {
             inside.push(path.strip_prefix(&self.copy.name).unwrap_or(path.as_path()).to_owned());
         }
-        some_names(&inside)
+        some_names(&inside) + &self.in_claim()
     }
 
     /// Returns the files that several nodes have written with the same content, such as a data set.
@@ -172,7 +217,11 @@ impl Merge<'_> {
         let preparing = self.copy.blocking(|copy| {
             remove_directory(&download_directory(copy))?;
             create_private(&download_directory(copy))?;
-            Ok(FileSystem::of(&copy.records())?.spare())
+            let spare = FileSystem::of(&copy.records())?.spare();
+            match &copy.claim {
+                Some(claim) => Ok(spare.min(FileSystem::of(&claim.path())?.spare())),
+                None => Ok(spare),
+            }
         });
         let spare = preparing.await?;
 
@@ -231,6 +280,44 @@ fn download_directory(copy: &FolderCopy) -> PathBuf {
     copy.records().join("incoming")
 }
 
+/// Applies the changes and records the result. Returns the paths whose files were kept. Blocks.
+fn install(
+    copy: &FolderCopy,
+    generation: Generation,
+    staged: &[Staged],
+    mut choices: Choices,
+) -> io::Result<Vec<PathBuf>> {
+    let job = copy.claim.as_ref().map(|claim| claim.job.as_str());
+    let run = |root: &Path| Installation { root, name: &copy.name, job, generation }.run(staged);
+    let kept = match &copy.claim {
+        _ if staged.is_empty() => Vec::new(),
+        None => {
+            hand_over(copy)?;
+            copy.as_job(run)?
+        }
+        Some(claim) => {
+            claim.announce(&copy.shared.data.claim_merges(), &download_directory(copy), staged)?;
+            hand_over(copy)?;
+            let kept = claim.install(staged, run)?;
+            // The records may be on another disk, and must not get ahead of the files.
+            sync_file_system(&claim.path().join("."))?;
+            kept
+        }
+    };
+
+    let merged = copy.as_job(|root| {
+        if copy.claim.is_some() {
+            choices.retain(|path, choice| !files::has_vanished(root, path, &choice.version));
+        }
+        files::record(root, choices)
+    })?;
+    copy.write_merged(&merged)?;
+    if copy.claim.is_some() {
+        ClaimDirectory::forget_deliveries(&copy.records(), &merged)?;
+    }
+    Ok(kept)
+}
+
 /// Moves the fetched files to where the job's account can put them into place. Blocks.
 pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     let downloads = download_directory(copy);
@@ -240,18 +327,26 @@ pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     // A file that a power cut has torn would count as the newest version.
     sync_file_system(&downloads)?;
 
-    copy.as_job(|root: &Path| remove_directory(&root.join(INCOMING_DIR)))?;
-    let incoming = copy.root().join(INCOMING_DIR);
-    match fs::rename(&downloads, &incoming) {
-        // The copy is an overlay.
-        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
-        renamed => return renamed,
+    let name = files::incoming_name(copy.claim.as_ref().map(|claim| claim.job.as_str()));
+    copy.as_job(|root: &Path| remove_directory(&root.join(&name)))?;
+    // A job can replace the directory of a claim by a link, which the agent must not follow.
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let root = rustix::fs::open(copy.root(), flags, Mode::empty());
+    match root.and_then(|root| rustix::fs::renameat(CWD, &downloads, root, &name)) {
+        // The copy is an overlay, or the claim is on another disk.
+        Err(Errno::XDEV | Errno::NOTDIR) => {}
+        renamed => return Ok(renamed?),
     }
 
-    let paths = vec![copy.root(), downloads.clone()];
-    let rights = copy.account.clone().map(|account| Confinement::new(account, paths));
-    access_files(rights.as_ref(), || move_files(&downloads, &incoming))??;
-    sync_file_system(&downloads)?;
+    let incoming = copy.root().join(name);
+    if let Some(claim) = &copy.claim {
+        claim.access(std::slice::from_ref(&downloads), |_| move_files(&downloads, &incoming))?;
+    } else {
+        let paths = vec![copy.root(), downloads.clone()];
+        let rights = copy.account.clone().map(|account| Confinement::new(account, paths));
+        access_files(rights.as_ref(), || move_files(&downloads, &incoming))??;
+    }
+    sync_file_system(&copy.root().join("."))?;
     remove_directory(&downloads)
 }
 
@@ -266,6 +361,10 @@ fn move_files(from: &Path, to: &Path) -> io::Result<()> {
             move_files(&entry.path(), &target)?;
         } else {
             fs::copy(entry.path(), &target)?;
+            // Root may move the files of a job that also runs as an account.
+            if rustix::process::geteuid().is_root() {
+                lchown(&target, Some(metadata.uid()), Some(metadata.gid()))?;
+            }
             fs::File::open(target)?.set_modified(metadata.modified()?)?;
             fs::remove_file(entry.path())?;
         }

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use muster_model::{LaunchSpec, VolumeSource};
 
@@ -12,16 +13,25 @@ pub(super) struct FileId {
     inode: u64,
 }
 
-/// Returns the ids of the submit directory and of the `hostPath` volumes, where they can be read.
-pub(super) async fn identify(spec: &LaunchSpec) -> Vec<Option<FileId>> {
-    let mut paths: Vec<String> = spec.submit_dir.iter().cloned().collect();
-    for volume in &spec.role.pod.volumes {
-        if let VolumeSource::HostPath { path, .. } = &volume.source {
-            paths.push(path.clone());
+/// Returns the ids of the submit directory, of the `hostPath` volumes and of the mounted paths of
+/// the claims below `claims`, where they can be read. A merge may replace the latter.
+pub(super) async fn identify(spec: &LaunchSpec, claims: &Path) -> Vec<Option<FileId>> {
+    let pod = &spec.role.pod;
+    let mut paths: Vec<PathBuf> = spec.submit_dir.iter().map(PathBuf::from).collect();
+    for volume in &pod.volumes {
+        match &volume.source {
+            VolumeSource::HostPath { path, .. } => paths.push(path.into()),
+            VolumeSource::Claim { name, .. } => {
+                let claim = claims.join(spec.job.namespace.as_str()).join(name);
+                let mounts = pod.containers.iter().flat_map(|container| &container.mounts);
+                let mounts = mounts.filter(|mount| mount.volume == volume.name);
+                paths.extend(mounts.map(|mount| claim.join(&mount.sub_path)));
+            }
+            _ => {}
         }
     }
 
-    let id_of = |path: &String| {
+    let id_of = |path: &PathBuf| {
         fs::metadata(path).ok().map(|found| FileId { device: found.dev(), inode: found.ino() })
     };
     let ids = tokio::task::spawn_blocking(move || paths.iter().map(id_of).collect());

@@ -138,7 +138,7 @@ async fn create(shared: &Arc<Shared>, plan: &Plan) -> Result<Prepared, Failure> 
     let offer = shared.devices().offer.clone();
     let gpus = shared.devices().by_resource(&plan.gpus);
     let path = shared.data.replica(&directory::name(&spec));
-    let mount_sources = mount_sources::identify(&spec).await;
+    let mount_sources = mount_sources::identify(&spec, &shared.config.claims).await;
     let request = prepare::Request { spec, environments, gpus, chosen, purpose: Purpose::Standby };
     let mut shim = prepare::start_shim(shared, request).await?;
     let order = Order::Preload(Box::new(plan.forecast.clone()));

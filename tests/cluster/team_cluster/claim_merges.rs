@@ -1,0 +1,219 @@
+//! A script with its own checkpoints resumes on nodes that each have a directory of its claim.
+
+use std::fs;
+
+use muster_tests::{Machines, TeamCluster, image_archive, skip, until};
+use serde_json::{Value, json};
+
+use super::folder_copies::{SCRIPT, reference};
+use super::{apply, run};
+
+/// Creates the claim, and the ConfigMap with the script.
+fn prepare(cluster: &TeamCluster) {
+    let spec =
+        json!({"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}});
+    let metadata = json!({"name": "train"});
+    apply(
+        cluster,
+        &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
+    );
+    let data = json!({"train.py": SCRIPT});
+    apply(
+        cluster,
+        &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
+    );
+}
+
+/// A job with one rank on each node, which saves into the directory `sub_path` of the claim.
+fn job(name: &str, sub_path: &str, variables: &[(&str, &str)]) -> Value {
+    let variables = [("OUT", "/mnt/claim/out")].iter().chain(variables);
+    let env: Vec<Value> =
+        variables.map(|(name, value)| json!({"name": name, "value": value})).collect();
+    let script = "cd /tmp; python /code/train.py; echo result $(cat result-$RANK)";
+    let pod = json!({
+        "containers": [{
+            "name": "pytorch", "image": "python", "command": ["sh", "-ec", script], "env": env,
+            "volumeMounts": [
+                {"name": "code", "mountPath": "/code"},
+                {"name": "claim", "mountPath": "/mnt/claim", "subPath": sub_path},
+            ],
+        }],
+        "volumes": [
+            {"name": "code", "configMap": {"name": "train"}},
+            {"name": "claim", "persistentVolumeClaim": {"claimName": "train"}},
+        ],
+    });
+    let metadata = json!({"annotations": {"muster.dev/spread": "true"}});
+    let template = json!({"metadata": metadata, "spec": pod});
+    let role = json!({"replicas": 1, "restartPolicy": "OnFailure", "template": template});
+    let roles = json!({"Master": role, "Worker": role});
+    json!({
+        "apiVersion": "kubeflow.org/v1", "kind": "PyTorchJob", "metadata": {"name": name},
+        "spec": {"pytorchReplicaSpecs": roles},
+    })
+}
+
+#[track_caller]
+fn assert_result(cluster: &TeamCluster, name: &str, resumed: u32) {
+    cluster.wait_for_phase(name, "Succeeded");
+    let logs = run(cluster, &format!("logs {name}")).stdout;
+    let result = format!("result {} from step {resumed}", reference());
+    assert_eq!(logs.matches(&result).count(), 2, "{logs}");
+}
+
+/// Starts a job that waits at step 7, and returns the machines of its ranks.
+fn train_until_step_7(cluster: &TeamCluster, mut job: Value) -> [usize; 2] {
+    for role in ["Master", "Worker"] {
+        let template = &mut job["spec"]["pytorchReplicaSpecs"][role]["template"];
+        let env = template["spec"]["containers"][0]["env"].as_array_mut().expect("a list");
+        env.push(json!({"name": "DISTURB", "value": "7"}));
+        env.push(json!({"name": "HOW", "value": "hold"}));
+    }
+    apply(cluster, &job);
+    let logs = cluster.wait_for_logs("train", "waits on ", 2);
+    let [one, two] = TeamCluster::NODES;
+    if logs.contains("rank 0 waits on node-1") { [one, two] } else { [two, one] }
+}
+
+fn files_on(cluster: &TeamCluster, machine: usize) -> String {
+    let claim = cluster.machines.data(machine).join("agent/claims/vision/train");
+    cluster.shell_on(machine, &format!("cd {}; find . -type f | sort", claim.display())).ok().stdout
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn all_ranks_resume_from_what_rank_0_has_saved_in_a_claim() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    apply(&cluster, &job("undisturbed", "undisturbed", &[]));
+    assert_result(&cluster, "undisturbed", 0);
+
+    let kills = [("DISTURB", "7:12"), ("HOW", "kill")];
+    apply(&cluster, &job("whole", "", &kills));
+    assert_result(&cluster, "whole", 10);
+    apply(&cluster, &job("part", "runs/part", &kills));
+    assert_result(&cluster, "part", 10);
+
+    let mut files = TeamCluster::NODES.map(|machine| files_on(&cluster, machine));
+    files.sort();
+    let main = "./out/ckpt-20\n./runs/part/out/ckpt-20\n./undisturbed/out/ckpt-20\n";
+    assert_eq!(files, ["./out/ckpt-10\n./runs/part/out/ckpt-10\n", main]);
+
+    run(&cluster, "delete undisturbed whole part");
+    for machine in TeamCluster::NODES {
+        let records = cluster.machines.data(machine).join("agent/claim-merges");
+        let left = || cluster.shell_on(machine, &format!("ls {}", records.display())).ok().stdout;
+        until("the records are deleted with their jobs", || left().is_empty().then_some(()));
+    }
+}
+
+#[test]
+#[ignore = "long: needs root"]
+fn no_rank_starts_until_its_node_has_the_files_of_a_claim() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    let [_, second] = train_until_step_7(&cluster, job("train", "", &[]));
+
+    // The job's account cannot put the checkpoint there.
+    let out = cluster.machines.data(second).join("agent/claims/vision/train/out");
+    cluster.shell_on(second, &format!("mkdir -m 755 {}", out.display())).ok();
+    run(&cluster, "suspend train");
+    cluster.wait_for_phase("train", "Suspended");
+    run(&cluster, "resume train");
+    until("the start has failed", || {
+        run(&cluster, "describe train").stdout.find("different files in claim train")
+    });
+    assert!(!cluster.muster(&["logs", "train"]).stdout.contains("starts after step 5"));
+
+    cluster.shell_on(second, &format!("chmod 777 {}", out.display())).ok();
+    assert_result(&cluster, "train", 5);
+}
+
+#[test]
+#[ignore = "long: needs root"]
+fn the_files_of_a_job_are_found_in_a_claim_that_was_moved() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    let [first, second] = train_until_step_7(&cluster, job("train", "", &[]));
+    run(&cluster, "suspend train");
+    cluster.wait_for_phase("train", "Suspended");
+
+    let target = format!("node-{second}");
+    cluster.admin(&["disk", "delete", "claim/train", "-n", "vision", "--node", &target]).ok();
+    cluster.admin(&["disk", "move", "claim/train", "-n", "vision", "--to", &target]).ok();
+    run(&cluster, "resume train");
+    assert_result(&cluster, "train", 5);
+    assert_eq!(files_on(&cluster, first), "./out/ckpt-05\n");
+}
+
+/// Starts three nodes, and a job in an image whose two ranks say what the claim has at each start.
+/// Returns the machines of the ranks.
+fn start_in_image(saves: bool) -> Option<(Machines, [usize; 2])> {
+    let machines = Machines::start_with(1, &[], 3, &["--runtime", "auto"])?;
+    let archive = image_archive(machines.shared(), json!({"Env": ["PATH=/bin"]}));
+    let archive =
+        archive.inspect_err(|reason| skip!(Package, "there is no image: {reason}")).ok()?;
+    let save = if saves { "[ $RANK = 1 ] || echo saved >/claim/last;" } else { "" };
+    let script = format!(
+        "seen=$(cat /claim/last || echo nothing); {save} \
+         echo rank $RANK on $MUSTER_NODE sees $seen in $MUSTER_GENERATION; sleep 1000"
+    );
+    let image = archive.to_string_lossy();
+    let options = ["run", "-d", "--name", "train", "--nodes", "2", "--volume", "train:/claim"];
+    machines.muster(&[&options[..], &["--image", &image, "--", "sh", "-c", &script]].concat()).ok();
+
+    let logs = wait_for_ranks(&machines, "sees nothing in 1");
+    let machine_of = |rank| {
+        let has_rank = |machine: &usize| logs.contains(&format!("rank {rank} on node-{machine}"));
+        machines.agents().find(has_rank).expect("the rank names its node")
+    };
+    let ranks = [machine_of(0), machine_of(1)];
+    assert_ne!(ranks[0], ranks[1]);
+    Some((machines, ranks))
+}
+
+#[track_caller]
+fn wait_for_ranks(machines: &Machines, text: &str) -> String {
+    until(&format!("both ranks print {text:?}"), || {
+        let logs = machines.muster(&["logs", "train"]).stdout;
+        (logs.matches(text).count() == 2).then_some(logs)
+    })
+}
+
+fn restart(machines: &Machines) {
+    machines.muster(&["suspend", "train"]).ok();
+    machines.wait_for_phase("train", "Suspended");
+    machines.muster(&["resume", "train"]).ok();
+}
+
+#[test]
+#[ignore = "long: needs root, and waits until a node counts as lost"]
+fn the_node_that_replaces_a_lost_one_gets_the_files_of_a_claim() {
+    let Some((machines, [_, lost])) = start_in_image(true) else { return };
+    let others: Vec<usize> = (0..machines.workstation()).filter(|other| *other != lost).collect();
+    machines.net.partition(&[lost], &others);
+
+    let logs = wait_for_ranks(&machines, "sees saved");
+    let spare = machines.agents().find(|machine| logs.contains(&format!("1 on node-{machine}")));
+    assert_ne!(spare, Some(lost));
+    let claim = machines.data(spare.expect("rank 1 runs")).join("agent/claims/default/train");
+    assert_eq!(fs::read_to_string(claim.join("last")).expect("it has arrived"), "saved\n");
+}
+
+#[test]
+#[ignore = "long: needs root, and waits for agents that do not answer"]
+fn a_firewall_between_the_nodes_holds_back_only_a_job_with_files_in_its_claim() {
+    for saves in [false, true] {
+        let Some((machines, [first, _])) = start_in_image(saves) else { return };
+        let others: Vec<usize> = machines.agents().filter(|other| *other != first).collect();
+        machines.net.partition(&[first], &others);
+        restart(&machines);
+        if saves {
+            until("the start has failed", || {
+                machines.muster(&["describe", "train"]).stdout.find("different files in claim")
+            });
+            machines.net.heal(&[first], &others);
+        }
+        wait_for_ranks(&machines, if saves { "sees saved" } else { "sees nothing in 2" });
+    }
+}

@@ -1,0 +1,277 @@
+//! Finds a job's files in a node's directory of a claim, and protects the others from its merge.
+//! Everything here blocks.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::lchown;
+use std::path::{Path, PathBuf};
+
+use muster_disk::optional;
+use muster_folders::outputs::{CopyRecords, Found, Scan, modification_time, with_path};
+use muster_outputs::Class;
+use muster_outputs::versions::{Change, Choices, History, Kind, Version, Versions, is_within};
+use muster_privileges::{Account, Confinement, access_files};
+use rustix::fs::{Access, AtFlags, CWD, Mode, accessat};
+use serde::{Deserialize, Serialize};
+
+use super::record::{self, Record};
+use crate::runtime::process::merge::files::Staged;
+
+/// A node's directory of a claim, as one job uses it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ClaimDirectory {
+    pub(crate) name: String,
+    /// The directory with the claims of the namespace.
+    pub(super) parent: PathBuf,
+    /// The paths in the claim below which the job can write.
+    pub(super) paths: Vec<PathBuf>,
+    /// Names the job's own directories in the claim.
+    pub(crate) job: String,
+    /// The account as which files are accessed, unless that is the agent's user.
+    pub(super) rights: Option<Account>,
+    /// Whom new files belong to, unless that is the agent's user.
+    pub(crate) owner: Option<Account>,
+}
+
+/// The job's view of the directory before a merge changes it.
+#[derive(Debug)]
+pub(crate) struct Protection<'a> {
+    root: PathBuf,
+    own: &'a Versions,
+    deliveries: Versions,
+}
+
+impl ClaimDirectory {
+    pub(crate) fn path(&self) -> PathBuf {
+        self.parent.join(&self.name)
+    }
+
+    /// Runs `work` with the job's rights. It also reaches the `further` paths.
+    pub(crate) fn access<T: Send>(
+        &self,
+        further: &[PathBuf],
+        work: impl FnOnce(&Path) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
+        let paths = [std::slice::from_ref(&self.parent), further].concat();
+        let rights = self.rights.clone().map(|account| Confinement::new(account, paths));
+        access_files(rights.as_ref(), || {
+            if rights.is_some() {
+                // The accounts of a namespace share its claims. A confined thread has its own mask.
+                rustix::process::umask(Mode::from_raw_mode(0o007));
+            }
+            // An admin may have made the directory a link to another disk.
+            work(&self.path().join("."))
+        })?
+    }
+
+    /// Returns what the job has written, and those of its files that it cannot read.
+    pub(crate) fn scan(
+        &self,
+        records: &Path,
+        history: History,
+    ) -> io::Result<(Versions, Vec<PathBuf>)> {
+        let Some(record) = Record::read(records)? else {
+            return Err(io::Error::other("its directory has been replaced"));
+        };
+        let deliveries = record::deliveries(records)?;
+        let records = CopyRecords { history, ..CopyRecords::default() };
+
+        self.access(&[], |root| {
+            let mut versions = Versions::default();
+            let mut unreadable = Vec::new();
+            let mut visit = |found: Found| {
+                let Found { path, version, is_closed, is_sent: is_root, .. } = found;
+                let absolute = root.join(&path);
+                let is_written = match records.history.merged.0.get(&path) {
+                    _ if is_root => false,
+                    Some(merged) if *merged == version => true,
+                    _ if is_delivered(&deliveries, &path, &version.kind, version.modified) => false,
+                    Some(_) => true,
+                    None => {
+                        fs::symlink_metadata(&absolute).is_ok_and(|entry| record.covers(&entry))
+                    }
+                };
+                if !is_written {
+                    return Ok(());
+                }
+
+                let is_file = matches!(version.kind, Kind::File { .. });
+                let may_read = || accessat(CWD, &absolute, Access::READ_OK, AtFlags::EACCESS);
+                if is_closed || (is_file && may_read() == Err(rustix::io::Errno::ACCESS)) {
+                    unreadable.push(path);
+                } else {
+                    versions.0.insert(path, version);
+                }
+                Ok(())
+            };
+            for top in self.tops(root)? {
+                let scan = Scan { root, top: &top, records: &records, is_wanted: Class::is_merged };
+                scan.run(&mut visit)?;
+            }
+            Ok((versions, unreadable))
+        })
+    }
+
+    /// Returns the paths that the job's mounts lead to, none of which is below another.
+    fn tops(&self, root: &Path) -> io::Result<Vec<PathBuf>> {
+        let root = fs::canonicalize(root).map_err(with_path(root))?;
+        let mut resolved = BTreeSet::new();
+        for path in &self.paths {
+            let absolute = root.join(path);
+            let found = optional(&absolute, fs::canonicalize(&absolute))?.unwrap_or(absolute);
+            resolved.extend(found.strip_prefix(&root).ok().map(Path::to_owned));
+        }
+        let is_outermost =
+            |path: &&PathBuf| !path.ancestors().skip(1).any(|parent| resolved.contains(parent));
+        Ok(resolved.iter().filter(is_outermost).cloned().collect())
+    }
+
+    /// Reads what [`Protection`] needs. Its methods must run with the job's rights.
+    pub(crate) fn protection<'a>(
+        &self,
+        records: &Path,
+        own: &'a Versions,
+    ) -> io::Result<Protection<'a>> {
+        Ok(Protection { root: self.path(), own, deliveries: record::deliveries(records)? })
+    }
+
+    /// Records that the `staged` files in `downloads` are about to be delivered, for this job and
+    /// for the others in `all_records`. None of them must take such a file for a write of its own:
+    /// it would then stay, as this node's state, when its writer has a later version.
+    pub(crate) fn announce(
+        &self,
+        all_records: &Path,
+        downloads: &Path,
+        staged: &[Staged],
+    ) -> io::Result<()> {
+        let mut files = Versions::default();
+        for Staged { change, file } in staged.iter().filter(|it| it.change.kind.is_file_or_link()) {
+            let modified = match file {
+                Some(file) => modification_time(&fs::metadata(downloads.join(file))?),
+                None => 0,
+            };
+            let version = History::default().version(&change.path, change.kind.clone(), modified);
+            files.0.insert(change.path.clone(), version);
+        }
+        record::announce(all_records, self, &files)
+    }
+
+    /// Forgets the deliveries that a complete merge accounts for.
+    pub(crate) fn forget_deliveries(records: &Path, merged: &Versions) -> io::Result<()> {
+        let is_needed = |path: &PathBuf, _: &mut Version| !merged.0.contains_key(path);
+        record::change_deliveries(records, |known| known.0.retain(is_needed))
+    }
+
+    /// Runs `install` with the job's rights, and gives its new directories to the owner.
+    pub(crate) fn install<T: Send>(
+        &self,
+        staged: &[Staged],
+        install: impl FnOnce(&Path) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
+        self.access(&[], |root| {
+            let (Some(owner), None) = (&self.owner, &self.rights) else { return install(root) };
+            let changes = staged.iter().map(|staged| &staged.change);
+            let mut new = directories_of(changes.map(|change| (&*change.path, &change.kind)));
+            new.retain(|path| !root.join(path).is_dir());
+            let installed = install(root)?;
+            for path in new {
+                lchown(root.join(path), Some(owner.uid), Some(owner.gid))?;
+            }
+            Ok(installed)
+        })
+    }
+}
+
+impl Protection<'_> {
+    /// Drops the choices that would delete what the job has not written, or put a directory in the
+    /// place of such a file or the reverse. Returns the paths of the latter kind.
+    pub(crate) fn restrict(&self, choices: &mut Choices) -> Vec<PathBuf> {
+        let kinds = choices.iter().map(|(path, choice)| (&**path, &choice.version.kind));
+        let mut conflicts = BTreeSet::new();
+        for path in directories_of(kinds.clone()) {
+            if self.foreign_entry(path).is_some_and(|entry| !entry.is_dir()) {
+                conflicts.insert(path.to_owned());
+            }
+        }
+        for (path, _) in kinds.filter(|(_, kind)| kind.is_file_or_link()) {
+            if self.foreign_entry(path).is_some_and(|entry| entry.is_dir()) {
+                conflicts.insert(path.to_owned());
+            }
+        }
+
+        choices.retain(|path, choice| {
+            let is_kept = choice.version.kind == Kind::Deleted
+                && self.foreign_entry(path).is_some_and(|entry| !self.is_copy(path, &entry));
+            !is_kept && !is_within(path, |parent| conflicts.contains(parent))
+        });
+        conflicts.into_iter().collect()
+    }
+
+    /// Makes the changes keep each version that `node` has not got from another, and drops those
+    /// that change nothing.
+    pub(crate) fn adapt(&self, node: &str, changes: &mut Vec<Change>) {
+        changes.retain_mut(|change| {
+            if let Some(own) = self.own.0.get(&change.path) {
+                change.keeps_own |= own.writer == node;
+                return true;
+            }
+            let Some(entry) = self.foreign_entry(&change.path) else {
+                // Another job may create it during the transfer.
+                change.keeps_own = true;
+                return change.kind != Kind::Deleted;
+            };
+            change.keeps_own = !self.is_copy(&change.path, &entry);
+            let kind = self.kind_of(&change.path, &entry);
+            if matches!(kind, Some(Kind::File { .. })) {
+                let readable = fs::File::open(self.root.join(&change.path));
+                change.may_be_equal = kind.as_ref() == Some(&change.kind) && readable.is_ok();
+                return true;
+            }
+            kind.as_ref() != Some(&change.kind)
+        });
+    }
+
+    /// Returns the entry at a path, unless the job has written it.
+    fn foreign_entry(&self, path: &Path) -> Option<fs::Metadata> {
+        if self.own.0.contains_key(path) {
+            return None;
+        }
+        fs::symlink_metadata(self.root.join(path)).ok()
+    }
+
+    fn kind_of(&self, path: &Path, entry: &fs::Metadata) -> Option<Kind> {
+        if entry.is_dir() {
+            Some(Kind::Directory)
+        } else if entry.is_file() {
+            Some(Kind::File { size: entry.len() })
+        } else {
+            fs::read_link(self.root.join(path)).ok().map(|target| Kind::Link(target.into()))
+        }
+    }
+
+    fn is_copy(&self, path: &Path, entry: &fs::Metadata) -> bool {
+        let kind = self.kind_of(path, entry);
+        kind.is_some_and(|kind| {
+            is_delivered(&self.deliveries, path, &kind, modification_time(entry))
+        })
+    }
+}
+
+fn is_delivered(deliveries: &Versions, path: &Path, kind: &Kind, modified: i64) -> bool {
+    deliveries.0.get(path).is_some_and(|delivered| match (&delivered.kind, kind) {
+        // A file may have grown between the search and the transfer.
+        (Kind::File { .. }, Kind::File { .. }) => delivered.modified == modified,
+        (delivered, kind) => delivered == kind,
+    })
+}
+
+/// Returns the directories that must exist for these entries.
+fn directories_of<'p>(entries: impl Iterator<Item = (&'p Path, &'p Kind)>) -> BTreeSet<&'p Path> {
+    let mut directories = BTreeSet::new();
+    for (path, kind) in entries.filter(|(_, kind)| **kind != Kind::Deleted) {
+        directories.extend(path.ancestors().skip(usize::from(*kind != Kind::Directory)));
+    }
+    directories.remove(Path::new(""));
+    directories
+}
