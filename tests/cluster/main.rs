@@ -83,6 +83,7 @@ mod teams;
 mod telemetry;
 mod torchft;
 mod tour;
+mod trainer_runtimes;
 mod training;
 mod troubles;
 mod trust;

@@ -110,6 +110,16 @@ fn changed_objects(instance: &Instance, version: &str) -> Vec<String> {
         "pods \"running-",
     ];
     found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
+    // Built-in runtimes come with the binary, not with the data, and these have other images now.
+    for framework in ["jax", "xgboost", "deepspeed"] {
+        let runtime = format!("clustertrainingruntimes \"{framework}-distributed\".");
+        found.retain(|difference| {
+            let field = difference.strip_prefix(&runtime).and_then(|it| it.split_once(": "));
+            !field.is_some_and(|(field, _)| {
+                field.ends_with(".image") || field.contains("].template.spec.template.metadata")
+            })
+        });
+    }
     found
 }
 

@@ -13,8 +13,16 @@ use serde_json::{Value, json};
 const TRAINER_GROUP: &str = "trainer.kubeflow.org";
 /// The images below this name are environments of a Muster cluster, which no registry has.
 const OWN_IMAGES: &str = "muster.dev/trainers/";
-const OWN_TORCHTUNE_IMAGE: &str = "muster.dev/trainers/torchtune";
 const UPSTREAM_TORCHTUNE_IMAGE: &str = "ghcr.io/kubeflow/trainer/torchtune-trainer";
+/// The images of built-in runtimes, with those of the same runtimes in Kubeflow Trainer.
+const UPSTREAM_IMAGES: [(&str, &str); 2] = [
+    ("muster.dev/trainers/torchtune", UPSTREAM_TORCHTUNE_IMAGE),
+    ("ghcr.io/nvidia/jax:jax", "nvcr.io/nvidia/jax:25.10-py3"),
+];
+/// This image has Open MPI, and an sshd for the user `mpiuser`.
+const DEEPSPEED_IMAGE: &str = "ghcr.io/kubeflow/trainer/deepspeed-runtime";
+const MPI_USER_ID: u32 = 1000;
+const SSH_PORT: u16 = 2222;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -44,22 +52,43 @@ fn runtimes() -> Vec<Value> {
 fn for_kubernetes(runtime: &Value) -> Option<Value> {
     let mut runtime = runtime.clone();
     let jobs = runtime.pointer_mut("/spec/template/spec/replicatedJobs")?.as_array_mut()?;
+    let mut has_sshd = false;
     for job in jobs {
+        let is_launcher = job["name"] == "launcher";
         let pod = job.pointer_mut("/template/spec/template")?;
+        if pod["spec"]["containers"][0]["image"] == DEEPSPEED_IMAGE {
+            has_sshd = true;
+            *pod = deepspeed_pod(is_launcher);
+        }
         if pod["metadata"]["annotations"].get(PACKAGES).is_some() {
             return None;
         }
 
         for container in pod.pointer_mut("/spec/containers")?.as_array_mut()? {
             let image = container["image"].as_str()?;
-            if image == OWN_TORCHTUNE_IMAGE {
-                container["image"] = UPSTREAM_TORCHTUNE_IMAGE.into();
-            } else if image.starts_with(OWN_IMAGES) {
-                return None;
+            match UPSTREAM_IMAGES.iter().find(|(own, _)| *own == image) {
+                Some((_, upstream)) => container["image"] = (*upstream).into(),
+                None if image.starts_with(OWN_IMAGES) => return None,
+                None => {}
             }
         }
     }
+    if has_sshd {
+        runtime["spec"]["mlPolicy"]["mpi"]["sshAuthMountPath"] = "/home/mpiuser/.ssh".into();
+    }
     Some(runtime)
+}
+
+/// Returns a pod template in which ranks are started over SSH, not through a Muster agent.
+fn deepspeed_pod(is_launcher: bool) -> Value {
+    let security = json!({"runAsUser": MPI_USER_ID});
+    let mut container =
+        json!({"name": "node", "image": DEEPSPEED_IMAGE, "securityContext": security});
+    if !is_launcher {
+        container["command"] = json!(["/usr/sbin/sshd", "-De", "-f", "/home/mpiuser/.sshd_config"]);
+        container["readinessProbe"] = json!({"tcpSocket": {"port": SSH_PORT}});
+    }
+    json!({"spec": {"securityContext": {"fsGroup": MPI_USER_ID}, "containers": [container]}})
 }
 
 fn print_list(items: &[Value]) -> ExitCode {
@@ -154,14 +183,21 @@ mod tests {
     #[test]
     fn the_runtimes_have_images_from_a_registry() {
         let runtimes = runtimes();
-        assert_eq!(runtimes.len(), 4);
-        assert_eq!(runtimes[0]["metadata"]["name"], "torch-distributed");
+        let named = |name: &str| runtimes.iter().find(|it| it["metadata"]["name"] == name);
+        for framework in ["torch", "jax", "xgboost", "deepspeed"] {
+            assert!(named(&format!("{framework}-distributed")).is_some(), "{framework}");
+        }
+        assert_eq!(runtimes.len(), 7);
         for runtime in &runtimes {
             let text = runtime.to_string();
             assert!(!text.contains(PACKAGES) && !text.contains(OWN_IMAGES), "{text}");
         }
-        for runtime in &runtimes[1..] {
-            assert!(runtime.to_string().contains(UPSTREAM_TORCHTUNE_IMAGE), "{runtime}");
+        for (name, text) in [
+            ("torchtune-llama3.2-1b", UPSTREAM_TORCHTUNE_IMAGE),
+            ("jax-distributed", "nvcr.io/nvidia/jax:"),
+            ("deepspeed-distributed", "/usr/sbin/sshd"),
+        ] {
+            assert!(named(name).unwrap().to_string().contains(text), "{name}");
         }
     }
 

@@ -51,7 +51,7 @@ enum Command {
     /// Print CustomResourceDefinitions that are compatible with Kubeflow's, for
     /// `kubectl apply --server-side -f -`.
     Crds(crds::Arguments),
-    /// Print the ClusterTrainingRuntime torch-distributed, which Kubeflow's SDK looks up.
+    /// Print the ClusterTrainingRuntimes, which Kubeflow's SDK looks up.
     Runtimes,
 }
 

@@ -12,6 +12,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use crate::cuda_home;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::local_packages;
@@ -66,6 +67,10 @@ impl Layer {
         open_mpi::wrap_launchers(base, &bin)?;
 
         let mut variables = base.variables.clone();
+        if let Some(home) = cuda_home::create(&base.packages, &base_packages, folder)? {
+            let home = home.display().to_string();
+            variables.entry(cuda_home::VARIABLE.to_owned()).or_insert(home);
+        }
         let layer_path = folder.display().to_string();
         variables.insert(scripts::LAYER_VARIABLE.to_owned(), layer_path.clone());
         variables.insert("VIRTUAL_ENV".to_owned(), layer_path);

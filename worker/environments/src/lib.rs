@@ -10,6 +10,7 @@ mod bytecode;
 mod cancel;
 mod check;
 mod cuda;
+mod cuda_home;
 mod environment;
 mod error;
 mod image;

@@ -111,8 +111,30 @@ impl EnvironmentSpec {
         self.tested.retain(|name| added.iter().all(|new| new.name() != name));
         let lists = std::iter::once(&mut self.packages).chain(self.gpu_packages.as_mut());
         for list in lists {
-            list.retain(|old| added.iter().all(|new| new.name() != old.name()));
+            list.retain(|old| added.iter().all(|new| module_of(new) != module_of(old)));
             list.extend(added.iter().cloned());
         }
+    }
+}
+
+/// Returns the same name for packages that install the same files, and so replace each other.
+fn module_of(package: &Requirement) -> &str {
+    match package.name() {
+        "xgboost-cpu" | "xgboost-cu12" => "xgboost",
+        name => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_build_of_xgboost_replaces_that_of_the_rule() {
+        let list = |text| Requirement::parse_list(text, None).unwrap();
+        let mut spec =
+            EnvironmentSpec { packages: list("xgboost-cpu, numpy"), ..Default::default() };
+        spec.add_packages(&list("xgboost==2.0.3"));
+        assert_eq!(spec.packages, list("numpy, xgboost==2.0.3"));
     }
 }

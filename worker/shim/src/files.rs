@@ -68,7 +68,8 @@ pub(super) fn missing_notice(folders: &Folders, launch: &Launch, reason: &str) -
         return None;
     }
     Some(format!(
-        "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables \
+        "the manifest names {}, which cannot be mounted on node {}: {reason}; the path is \
+         replaced in the command and the variables where possible; elsewhere, use the variables \
          that name the files (such as OMPI_MCA_orte_default_hostfile), or {}",
         target.display(),
         launch.node.name,

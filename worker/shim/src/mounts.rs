@@ -92,6 +92,15 @@ impl CommonMounts {
         let hosts = self.hosts.as_ref().map_or(Need::None, |hosts| hosts.need);
         scratch.max(hosts).max(self.files.as_ref().map_or(Need::None, |files| files.need))
     }
+
+    /// Returns the paths to replace in a container that gets none of the mounts.
+    fn relocations(&self, container: usize) -> impl Iterator<Item = Relocation> {
+        let folders = self.files.iter().flat_map(|files| &files.mounts);
+        folders
+            .filter_map(|(source, target)| target.to_str().zip(source.to_str()))
+            .chain(self.scratch.as_ref().and_then(Scratch::substitute))
+            .filter_map(move |(path, location)| Relocation::of_missing(container, path, location))
+    }
 }
 
 /// A file to mount at [`hosts::HOSTS_PATH`].
@@ -206,6 +215,8 @@ impl Namespaces {
                 // All replicas now have the machine's shared memory.
                 namespaces.notices.retain(|notice| Some(notice) != sharing_notice.as_ref());
                 namespaces.do_without(launch, &requests, &volumes, error)?;
+                let processes = (0..launch.containers.len()).filter(|index| is_mounted(*index));
+                namespaces.relocations.extend(processes.flat_map(|it| common.relocations(it)));
                 let reason = format!("the agent may not create mount namespaces ({error})");
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
                 namespaces.files_error = common.files.as_ref().map(|_| reason);

@@ -24,6 +24,7 @@ mod status;
 mod tests;
 mod torchtune;
 mod trainer;
+mod upstream_programs;
 mod workflow;
 
 use std::collections::BTreeMap;
@@ -218,12 +219,18 @@ fn assemble(
         claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name);
     }
 
+    let for_programs = if findings.is_on_kubernetes() {
+        Vec::new()
+    } else {
+        upstream_programs::variables(&blueprint.policy, &replica_specs).main_env
+    };
     let injection = |replica_spec: &ReplicaSpec<'_>| {
         let mut injection = if replica_spec.role == main_name(blueprint) {
             environment::for_trainer(job, &blueprint.policy, sizes)
         } else {
             environment::for_other_step(replica_spec.role, &blueprint.policy, sizes)
         };
+        injection.main_env.extend(for_programs.iter().cloned());
         // The pods are those of Indexed Jobs.
         injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
         Injection { naming: Naming::ReplicatedJob, ..injection }
@@ -380,7 +387,8 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
     };
 
     let extended = download::add_initializers(job, found, findings);
-    let blueprint = Blueprint::read(extended.as_ref().unwrap_or(found));
+    let mut blueprint = Blueprint::read(extended.as_ref().unwrap_or(found));
+    upstream_programs::keep_framework(job, found, &mut blueprint);
     if blueprint.is_deprecated {
         findings.note(name.path(), format!("the runtime {text} is deprecated"));
     }

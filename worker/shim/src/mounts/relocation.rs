@@ -80,6 +80,16 @@ impl Obstacle {
 }
 
 impl Relocation {
+    /// Replaces a path that does not exist on the node, so that no program can have relied on it.
+    /// Returns `None` if it exists, or if a shell would interpret `location`.
+    pub(super) fn of_missing(container: usize, path: &str, location: &str) -> Option<Self> {
+        (!Path::new(path).exists() && is_plain(location)).then(|| Self {
+            container,
+            mount_path: path.to_owned(),
+            location: location.to_owned(),
+        })
+    }
+
     pub(super) fn plan(
         spec: &LaunchSpec,
         index: usize,

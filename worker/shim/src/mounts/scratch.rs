@@ -1,5 +1,5 @@
 //! Private copies of the directories that host processes would otherwise share: `/tmp`, `/var/tmp`,
-//! `/dev/shm` and `/workspace`.
+//! `/dev/shm`, `/workspace` and `/home/mpiuser`.
 //!
 //! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
 //! stay visible, such as working directories, data, caches and sockets. Ranks of a gang keep the
@@ -27,6 +27,10 @@ const VAR_TMP_DIR: &str = "/var/tmp";
 const SHARED_MEMORY: &str = "/dev/shm";
 /// The working directory of many images.
 const WORKSPACE_DIR: &str = "/workspace";
+/// The home and working directory of Kubeflow's MPI images, where its SDK writes a function.
+const MPI_HOME_DIR: &str = "/home/mpiuser";
+/// The directories that programs expect from their image, each with its folder in [`SCRATCH_DIR`].
+const IMAGE_DIRS: [(&str, &str); 2] = [(WORKSPACE_DIR, "workspace"), (MPI_HOME_DIR, "mpi-home")];
 
 /// The folder in [`MOUNTS_DIR`] with the contents of the private directories.
 pub(super) const SCRATCH_DIR: &str = "own";
@@ -44,7 +48,8 @@ pub(crate) struct Scratch {
     launch_text: String,
     /// The machine's directories that are replaced.
     private: Vec<&'static str>,
-    needs_workspace: bool,
+    /// Those of [`IMAGE_DIRS`] that the replica mentions and the machine lacks.
+    missing: Vec<(&'static str, &'static str)>,
     /// Whether the directories are worth a user namespace.
     pub(super) need: Need,
     /// The replica's own file for [`termination_log::DEFAULT_PATH`], if the replica mentions that
@@ -58,18 +63,21 @@ impl Scratch {
         let text = serde_json::to_string(launch).unwrap_or_default();
         let launch_text = format!("{text} {}/ {}", directory.display(), ALWAYS_VISIBLE.join(" "));
         let pod = &launch.spec.role.pod;
-        let mut mounts = pod.init_containers.iter().chain(&pod.containers).flat_map(|c| &c.mounts);
-        let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE_DIR));
-        let needs_workspace = !is_mounted
-            && launch_text.contains(WORKSPACE_DIR)
-            && !Path::new(WORKSPACE_DIR).exists();
+        let is_missing = |(directory, _): &(&str, &str)| {
+            let mut mounts =
+                pod.init_containers.iter().chain(&pod.containers).flat_map(|c| &c.mounts);
+            launch_text.contains(directory)
+                && !mounts.any(|mount| Path::new(&mount.path).starts_with(directory))
+                && !Path::new(directory).exists()
+        };
+        let missing: Vec<_> = IMAGE_DIRS.into_iter().filter(is_missing).collect();
         let workspace = pod.annotations.get(WORKSPACE).and_then(|text| text.parse().ok());
-        let is_required = needs_workspace || workspace == Some(Workspace::Private);
+        let is_required = !missing.is_empty() || workspace == Some(Workspace::Private);
 
         let directories = [TMP_DIR, VAR_TMP_DIR, SHARED_MEMORY].into_iter();
         Self {
             private: directories.filter(|directory| !is_shared(launch, directory)).collect(),
-            needs_workspace,
+            missing,
             need: if is_required { Need::Required } else { Need::Preferred },
             termination_log: launch_text
                 .contains(termination_log::DEFAULT_PATH)
@@ -77,6 +85,12 @@ impl Scratch {
                 .flatten(),
             launch_text,
         }
+    }
+
+    /// Returns a path and what replaces it if nothing can be mounted. The substitute is relative,
+    /// because an MPI launcher passes its command on to ranks in other replicas.
+    pub(super) fn substitute(&self) -> Option<(&'static str, &'static str)> {
+        self.missing.iter().any(|(path, _)| *path == MPI_HOME_DIR).then_some((MPI_HOME_DIR, "."))
     }
 
     /// Mounts the directories in this thread's namespace. `folder` holds their contents and new
@@ -98,12 +112,10 @@ impl Scratch {
                 self.cover(directory, &folder.join(name), &mut table)?;
             }
         }
-        if self.needs_workspace {
-            let own = create(&folder.join("workspace"), 0o777)?;
-            table.bind(
-                Path::new(WORKSPACE_DIR),
-                &Bind { source: &own, own: true, read_only: false },
-            )?;
+        for (directory, name) in &self.missing {
+            let own = create(&folder.join(name), 0o777)?;
+            table
+                .bind(Path::new(directory), &Bind { source: &own, own: true, read_only: false })?;
         }
 
         // The notices are dropped: a private view of these directories is intended.

@@ -2,6 +2,7 @@ mod claims;
 mod fine_tuning;
 mod on_muster;
 mod processes;
+mod upstream_programs;
 mod workflow;
 
 use muster_model::{Condition, ConditionType, Conditions, EnvSource, Millis, Timestamp, Uid};
