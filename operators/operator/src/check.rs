@@ -87,6 +87,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     check.permissions(&Api::connect(arguments.user.as_deref()).await?, &served).await?;
     check.other_operators().await?;
     if let Some(jobs) = served.iter().find(|resource| resource.info().kind == "TrainJob") {
+        check.runtimes(&jobs.info().api_version()).await?;
         check.finalizers(&jobs.info().api_version()).await?;
     }
     let findings = check.findings;
@@ -404,6 +405,34 @@ impl Check<'_> {
             );
         }
 
+        Ok(())
+    }
+
+    /// Warns if the cluster has no runtime, without which `TrainerClient` cannot create a job.
+    async fn runtimes(&mut self, api_version: &str) -> Result<(), ApiError> {
+        const PLURAL: &str = "clustertrainingruntimes";
+        let mut names = Vec::new();
+        if self.serves(api_version, PLURAL).await? {
+            let mut collect =
+                |runtime: Value| names.push(text(&runtime["metadata"]["name"]).to_owned());
+            match self.api.list(&api_path(api_version, None, PLURAL), "", &mut collect).await {
+                Err(error) if error.is(ApiError::FORBIDDEN) => {
+                    let message =
+                        format!("not checked, because this account may not list {PLURAL}");
+                    self.add(Level::Warning, "runtimes", message);
+                    return Ok(());
+                }
+                result => drop(result?),
+            }
+        }
+
+        if names.is_empty() {
+            let message = "none, so Kubeflow's SDK cannot create TrainJobs; run `muster-operator \
+                           runtimes | kubectl apply --server-side -f -`";
+            self.add(Level::Warning, "runtimes", message.to_owned());
+        } else {
+            self.add(Level::Ok, "runtimes", names.join(", "));
+        }
         Ok(())
     }
 

@@ -190,7 +190,14 @@ fn kustomize_and_a_chart_for_one_namespace_need_few_rights() {
 fn an_editor_reads_what_the_sdk_needs_and_check_names_upstreams_finalizer() {
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.install_operator(&[]);
+    let level_of_runtimes = || {
+        let checked = in_operator_pod(&cluster, &["check", "-o", "json"]).ok().json();
+        let mut findings = checked["findings"].as_array().expect("a list").iter();
+        findings.find(|it| it["subject"] == "runtimes").map(|it| it["level"].clone())
+    };
+    assert_eq!(level_of_runtimes(), Some(json!("warning")));
     cluster.apply_generated(&["runtimes"]);
+    assert_eq!(level_of_runtimes(), Some(json!("ok")));
     cluster.kubectl(&["create", "rolebinding", "ada", "--clusterrole=edit", "--user=ada"]).ok();
     let as_editor = |line: &str| {
         let words: Vec<&str> = line.split(' ').chain(["--as=ada"]).collect();
