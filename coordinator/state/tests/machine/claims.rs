@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use muster_model::data::{ClaimMerge, ClaimProblem, DataKind, DataRefusal};
 use muster_model::{
     Action, Admission, Demand, ExitStatus, GangPhase, JobId, MergeTask, Namespace, NodeId,
-    ObjectKey, Order, Placement, Reason, Uid, Volume, VolumeMount, VolumeSource, Wait,
+    ObjectKey, Placement, Reason, Uid, Volume, VolumeMount, VolumeSource, Wait,
 };
 use muster_state::{
-    Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Place, PutObject,
-    RecordsByPlace, RegisterNode,
+    Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Order, Place,
+    PutObject, RecordsByPlace, RegisterNode,
 };
 use proptest::prelude::*;
 
