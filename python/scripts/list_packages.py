@@ -28,6 +28,8 @@ PUBLISHED_BUILD = re.compile(rf"{GPU_BUILD.pattern}|cpu|xpu")
 # An extension that links to these can be built only where torch or CUDA's toolkit is installed.
 TORCH_LIBRARY = re.compile(rb"\0lib(c10|torch\w*)\.so\0")
 CUDA_LIBRARY = re.compile(rb"\0lib(cuda|cudart|cublas)\.so\.\d+\0")
+# These are published only as source, whose build downloads a wheel for the installed torch.
+FETCHED_BY_SETUP = re.compile(r"flash-attn|mamba-ssm|causal-conv1d")
 # These manage or accelerate a conda installation, and most are not on a package index.
 CONDA_TOOLS = re.compile(r"(ana)?conda(-.*)?|(lib)?mamba(py)?|menuinst|pycosat|mkl-.*|gmpy2")
 # The files through which a layer and a notebook's home see the packages below them.
@@ -70,10 +72,10 @@ def binaries_of(package: metadata.Distribution) -> list[Path]:
     return [path for path in paths if path.is_file() and path.stat().st_size > 0]
 
 
-def links_to(package: metadata.Distribution, library: re.Pattern[bytes]) -> bool:
+def contains(package: metadata.Distribution, pattern: re.Pattern[bytes]) -> bool:
     for path in binaries_of(package):
         with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
-            if library.search(content):
+            if pattern.search(content):
                 return True
     return False
 
@@ -88,13 +90,18 @@ def is_own_build(package: metadata.Distribution, torch: metadata.Distribution | 
     comes_with_torch = torch is not None and label != "" and label == label_of(torch)
     if package is torch or comes_with_torch or PUBLISHED_BUILD.fullmatch(label):
         return False
-    if label and package.files and not binaries_of(package):
-        return True
-    # An index has only wheels with portable tags, such as manylinux.
-    is_built_here = re.search(r"^Tag: .*-linux_\w+$", package.read_text("WHEEL") or "", re.M)
-    return bool(label or is_built_here) and (
-        links_to(package, TORCH_LIBRARY) or links_to(package, CUDA_LIBRARY)
-    )
+    if label:
+        is_pure = bool(package.files) and not binaries_of(package)
+        return is_pure or contains(package, TORCH_LIBRARY) or contains(package, CUDA_LIBRARY)
+
+    # An index has only portable wheels, but those of torchvision and vLLM keep this tag inside.
+    has_local_tag = re.search(r"^Tag: .*-linux_\w+$", package.read_text("WHEEL") or "", re.M)
+    if torch is None or not has_local_tag:
+        return False
+    # The checks in torch's headers leave their paths in an extension.
+    headers = re.compile(re.escape(os.fsencode(str(torch.locate_file("torch/include")))))
+    name = normalize(package.metadata["Name"])
+    return FETCHED_BY_SETUP.fullmatch(name) is not None or contains(package, headers)
 
 
 class Listing:
@@ -160,7 +167,7 @@ class Listing:
                 self.add_installed_files(name, package, None)
             elif is_own_build(package, torch):
                 self.add_installed_files(name, package, None)
-                needs_same_torch = needs_same_torch or links_to(package, TORCH_LIBRARY)
+                needs_same_torch = needs_same_torch or contains(package, TORCH_LIBRARY)
             else:
                 self.requirements.append(f"{name}=={version}")
 

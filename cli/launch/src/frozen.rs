@@ -2,7 +2,7 @@
 //! one.
 //!
 //! Packages from an index or from conda are installed there by name and version. All others, and
-//! extensions that were built here for torch or CUDA, are sent as they are installed, so the nodes
+//! extensions that were built for this torch, are sent as they are installed, so the nodes
 //! need neither their sources nor a build.
 
 use std::path::Path;
@@ -185,15 +185,21 @@ mod tests {
 
         install("torch", "2+cu126", "linux_x86_64", "libc10.so");
         install("torchvision", "1+cu126", "linux_x86_64", "libc10.so");
+        // The published wheel has this tag inside.
+        install("vllm", "1", "linux_x86_64", "libc10.so");
         install("xformers", "1", "manylinux_2_28_x86_64", "libc10.so");
         install("mpi4py", "4", "linux_x86_64", "libmpi.so.40");
-        install("llama", "1", "linux_x86_64", "libcudart.so.12");
+        install("llama", "1+own", "linux_x86_64", "libcudart.so.12");
         install("tools", "1+g1f2e", "any", "");
-        assert_eq!(frozen(), ["mpi4py==4 torch==2 torchvision==1 xformers==1", "llama tools"]);
+        assert_eq!(
+            frozen(),
+            ["mpi4py==4 torch==2 torchvision==1 vllm==1 xformers==1", "llama tools"]
+        );
 
-        install("flash", "2", "linux_x86_64", "libtorch_cpu.so");
+        install("flash_attn", "2", "linux_x86_64", "libtorch_cpu.so");
+        install("kernels", "2", "linux_x86_64", &format!("{}/torch/include/a.h", site.display()));
         install("scatter", "2+pt2cu126", "manylinux_2_28_x86_64", "libc10.so");
-        let required = "mpi4py==4 torch==2+cu126 torchvision==1 xformers==1";
-        assert_eq!(frozen(), [required, "flash llama scatter tools"]);
+        let required = "mpi4py==4 torch==2+cu126 torchvision==1 vllm==1 xformers==1";
+        assert_eq!(frozen(), [required, "flash-attn kernels llama scatter tools"]);
     }
 }
