@@ -286,6 +286,29 @@ def find_missing_tools(command: list[str], is_amd: bool) -> list[dict[str, objec
     return missing
 
 
+def find_missing_verbs() -> list[dict[str, object]]:
+    """Looks for the library without which NCCL silently uses sockets between nodes."""
+    if os.environ.get("MUSTER_GANG_SIZE", "1") == "1" or os.environ.get("NCCL_IB_DISABLE") == "1":
+        return []
+    if not any(map(is_active_port, glob.glob("/sys/class/infiniband/*/ports/*/state"))):
+        return []
+    for name in ("libibverbs.so", "libibverbs.so.1"):
+        try:
+            ctypes.CDLL(name)
+        except OSError:
+            continue
+        return []
+    return [{"kind": "Verbs"}]
+
+
+def is_active_port(state_file: str) -> bool:
+    try:
+        with open(state_file) as file:
+            return file.read().startswith("4:")
+    except OSError:
+        return False
+
+
 def read_nvcc_version() -> int | None:
     home = os.environ.get("CUDA_HOME") or os.environ.get("CUDA_PATH")
     nvcc = f"{home}/bin/nvcc" if home else shutil.which("nvcc") or "/usr/local/cuda/bin/nvcc"
@@ -366,7 +389,7 @@ def main() -> None:
     # A job may hide its GPUs on purpose.
     if os.environ.get("CUDA_VISIBLE_DEVICES") not in ("", "-1"):
         problem = find_rocm_problem(command) if is_amd else find_cuda_problem(command)
-        missing_tools = find_missing_tools(command, is_amd)
+        missing_tools = find_missing_tools(command, is_amd) + find_missing_verbs()
 
     fatal = problem is not None and is_fatal(problem, command)
     answer = {"problem": problem, "is_fatal": fatal, "missing_tools": missing_tools}

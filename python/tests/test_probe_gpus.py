@@ -195,3 +195,28 @@ def test_a_program_that_compiles_code_is_told_which_tools_it_lacks(
     variables = {"PATH": str(tmp_path), "CUDA_HOME": str(tmp_path)}
     answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env=variables))
     assert [tool["kind"] for tool in answer["missing_tools"]] == kinds
+
+
+@pytest.mark.parametrize(
+    ("state", "replicas", "has_verbs", "kinds"),
+    [
+        ("4: ACTIVE", "2", False, ["Verbs"]),
+        ("4: ACTIVE", "2", True, []),
+        ("4: ACTIVE", "1", False, []),
+        ("1: DOWN", "2", False, []),
+    ],
+)
+def test_a_gang_beside_rdma_ports_is_told_if_it_lacks_libibverbs(
+    state: str, replicas: str, has_verbs: bool, kinds: list[str], tmp_path: Path
+) -> None:
+    port = tmp_path / "class/infiniband/mlx5_0/ports/1"
+    port.mkdir(parents=True)
+    (port / "state").write_text(state)
+
+    library = "libm.so.6" if has_verbs else "libabsent.so.1"
+    script = SCRIPT.read_text().replace('"/sys/class/infiniband', f'"{tmp_path}/class/infiniband')
+    script = script.replace("libibverbs.so.1", library).replace("libibverbs.so", "libabsent.so")
+    command = [sys.executable, "-S", "-c", script, "true"]
+    variables = {"MUSTER_GANG_SIZE": replicas}
+    answer = json.loads(subprocess.check_output(command, cwd=tmp_path, env=variables))
+    assert [tool["kind"] for tool in answer["missing_tools"]] == kinds

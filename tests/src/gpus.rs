@@ -60,6 +60,33 @@ impl Gpus {
             .expect("the library is not installed yet");
     }
 
+    /// Puts a libibverbs that loads, or one that does not, before any that the machine has.
+    pub fn provide_verbs(&self, loads: bool) {
+        for name in ["libibverbs.so", "libibverbs.so.1"] {
+            if loads {
+                self.install(name);
+            } else {
+                fs::write(self.libraries().join(name), "").expect("the directory is writable");
+            }
+        }
+    }
+
+    /// Creates a directory for `MUSTER_SYSFS` with one active InfiniBand port.
+    pub fn sysfs_with_infiniband(&self) -> PathBuf {
+        let sysfs = self.path().join("sys");
+        let adapter = sysfs.join("class/infiniband/mlx5_0");
+        let device = sysfs.join("devices/pci0000:00/0000:00:01.0");
+        for directory in [&adapter.join("ports/1"), &device] {
+            fs::create_dir_all(directory).expect("the directory is writable");
+        }
+        symlink(device, adapter.join("device")).expect("the link is new");
+        for (name, text) in [("state", "4: ACTIVE"), ("link_layer", "InfiniBand"), ("rate", "400")]
+        {
+            fs::write(adapter.join("ports/1").join(name), text).expect("it is writable");
+        }
+        sysfs
+    }
+
     /// Returns an instance without daemons, whose agent will find these GPUs.
     pub fn instance(&self) -> Instance {
         let mut instance = Instance::new();

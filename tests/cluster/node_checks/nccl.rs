@@ -175,7 +175,7 @@ fn differences_in_configuration_blame_no_node() {
     cluster.check(&["a", "b"], false, &[], &[rejected]);
 
     gpus(0).set("cuda-init", 100);
-    gpus(1).set("nccl-init", 1);
+    gpus(1).set("driver-major", 470);
     gpus(2).set("nccl-crash", 1);
     let notes = [
         "a: its GPUs are not checked: CUDA does not start: CUDA error 100",
@@ -183,6 +183,53 @@ fn differences_in_configuration_blame_no_node() {
         "c: its GPUs are not checked: the process has crashed",
     ];
     cluster.check(&[], true, &[], &notes);
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_node_fails_if_a_suitable_nccl_does_not_start_among_its_gpus() {
+    let cluster = Cluster::start([Node::new(2)]);
+    let gpus = &cluster.nodes[0].gpus;
+    // This version would write straight into the buffers of the other GPU.
+    gpus.set("nccl-version", 22_105);
+    cluster.check(&[], true, &[], &["passed over NCCL on 2 GPUs"]);
+
+    gpus.set("capability.1", 100);
+    cluster.check(&[], true, &[], &["a: its GPUs are not checked: GPU 1"]);
+    gpus.unset("capability.1");
+
+    // An error of the system is no proof of broken GPUs.
+    gpus.set("nccl-init", 2);
+    cluster.check(&[], false, &[], &["ncclSystemError"]);
+    gpus.set("nccl-init", 1);
+    cluster.check(&[], false, &["a"], &["ncclUnhandledCudaError"]);
+}
+
+#[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
+fn a_check_names_the_network_and_warns_about_sockets_beside_rdma_ports() {
+    let with_port = |has_verbs: bool| {
+        let node = Node::new(1);
+        node.gpus.set("rdma", 1);
+        node.gpus.provide_verbs(has_verbs);
+        let sysfs = node.gpus.sysfs_with_infiniband();
+        node.env("MUSTER_SYSFS", sysfs.display())
+    };
+    let cluster = Cluster::start([with_port(true), with_port(false), Node::new(1)]);
+    let networks = [
+        "\"a: NCCL's network is IB\"",
+        "\"b: NCCL's network is Socket, which is much slower",
+        "\"c: NCCL's network is Socket\"",
+    ];
+    cluster.check(&[], true, &[], &networks);
+    assert!(!cluster.main().logs().contains("NCCL INFO"));
+
+    let warnings = |node: &Node| {
+        let mut doctor = node.instance.command(&["doctor", "-o", "json"]);
+        let output = doctor.envs(node.instance.environment.clone()).output();
+        Outcome::of(output.expect("muster runs")).stdout.matches("libibverbs cannot").count()
+    };
+    assert_eq!([warnings(&cluster.nodes[0]), warnings(&cluster.nodes[1])], [0, 1]);
 }
 
 #[test]
@@ -317,13 +364,12 @@ fn the_real_nccl_loads_from_its_wheel_and_says_why_it_cannot_start() {
     let real = nccl_functions(&wheel_library().expect("the wheel is installed"));
     let stand_in = nccl_functions(&cluster.nodes[0].gpus.libraries().join("libcuda.so.1"));
     assert!(stand_in.contains("ncclAllReduce") && stand_in.is_subset(&real), "{stand_in:?}");
-    // NCCL's built-in CUDA runtime refuses the stand-in for the driver.
-    cluster.check(
-        &[],
-        true,
-        &[],
-        &["a: its GPUs are not checked: ", "ncclUnhandledCudaError: Cuda"],
-    );
+    // NCCL's built-in CUDA runtime refuses the stand-in for the driver. That counts as a fault
+    // unless the driver is too old for the version of CUDA that the library names.
+    let error = "ncclUnhandledCudaError: Cuda";
+    cluster.check(&[], false, &["a"], &[error]);
+    cluster.nodes[0].gpus.set("driver-major", 470);
+    cluster.check(&[], true, &[], &["a: its GPUs are not checked: ", error]);
 }
 
 #[test]

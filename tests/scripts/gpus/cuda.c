@@ -5,7 +5,9 @@
      cuda-init      the error of cuInit, such as 803 for a driver that does not match its kernel module
      driver-major   as in nvml.c; it determines the result of cuDriverGetVersion
      nccl-version   the result of ncclGetVersion; the default is 23007
-     nccl-init      the error of every ncclCommInitRank, such as 1 for a driver that is too old
+     nccl-init      the error of every ncclCommInitRank, such as 1 after a restart of the fabric manager; a driver
+                    before 525 always causes that one, because the library is built for CUDA 12
+     rdma           NCCL finds RDMA ports, and uses them if libibverbs loads
      nccl-crash     ncclGetUniqueId ends the process
      join           the error of ncclCommInitRank if other nodes take part
      network        the asynchronous error of an all-reduce with other nodes, such as 6
@@ -15,10 +17,12 @@
      exchange       a link to the directory in which the ranks of all nodes meet; without it, only this node's do
    Settings of a card:
      cuda           the error of creating a context, such as 214
+     capability     its compute capability times 10; the default is 90
      full           another process has taken all but this many MiB
      launch         a kernel fails with this error, which persists in the context, such as 719
      wrong          the card adds this to its sums */
 #include "node.h"
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
@@ -28,6 +32,7 @@
 #include <wchar.h>
 
 enum { CUDA_SUCCESS = 0, CUDA_NO_DEVICE = 100, CUDA_INVALID_DEVICE = 101, CUDA_NOT_READY = 600, CUDA_UNKNOWN = 999 };
+enum { CUDA_ILLEGAL_ADDRESS = 700, CAPABILITY_MAJOR = 75, CAPABILITY_MINOR = 76 };
 enum { NCCL_SUCCESS = 0, NCCL_CUDA_ERROR = 1, NCCL_SYSTEM_ERROR = 2, NCCL_INVALID_USAGE = 5, NCCL_REMOTE_ERROR = 6 };
 enum { NCCL_UINT32 = 3, NCCL_SUM = 0, ID_SIZE = 128, MAX_BUFFERS = 256, MAX_QUEUED = 64, POLL_MICROS = 2000 };
 
@@ -37,6 +42,8 @@ struct buffer {
     /* The number of leading bytes that hold `value`. The others are undefined. */
     size_t filled;
     uint32_t value;
+    /* Other cards may not access the memory of a pool, even with peer access. */
+    int is_from_pool;
 };
 
 struct id {
@@ -46,6 +53,8 @@ struct id {
 struct comm {
     struct id id;
     int card, rank, ranks, spans_nodes, error;
+    /* Whether the ranks write straight into each other's buffers. */
+    int is_direct;
     /* The number of finished exchanges, and whether this rank has published its part of the next. */
     int exchanges, has_published, reductions;
 };
@@ -71,6 +80,7 @@ static struct buffer buffers[MAX_BUFFERS];
 static _Atomic int buffer_count, id_count;
 static struct stream streams[MAX_CARDS];
 static char last_error[256];
+static const char version_text[] = "NCCL version 2.30.7+cuda12.4";
 /* The index of the thread's card plus 1. */
 static __thread long context;
 
@@ -133,7 +143,8 @@ static int all_agree(struct comm *comm, uint32_t own) {
 
 /* NCCL logs to the file in NCCL_DEBUG_FILE by lines, or else to standard output, which it never flushes. */
 static void log_line(const char *level, const char *text) {
-    if (!getenv("NCCL_DEBUG"))
+    const char *wanted = getenv("NCCL_DEBUG");
+    if (!wanted || (!strcmp(level, "INFO") && strcasecmp(wanted, "INFO")))
         return;
     FILE *file = getenv("NCCL_DEBUG_FILE") ? fopen(getenv("NCCL_DEBUG_FILE"), "w") : NULL;
     fprintf(file ?: stdout, "node:%d NCCL %s %s\n", getpid(), level, text);
@@ -184,6 +195,7 @@ int cuDriverGetVersion(int *version) {
 
 int cuGetErrorName(int error, const char **name) {
     *name = error == 214   ? "CUDA_ERROR_ECC_UNCORRECTABLE"
+            : error == 700 ? "CUDA_ERROR_ILLEGAL_ADDRESS"
             : error == 719 ? "CUDA_ERROR_LAUNCH_FAILED"
             : error == 802 ? "CUDA_ERROR_SYSTEM_NOT_READY"
             : error == 803 ? "CUDA_ERROR_SYSTEM_DRIVER_MISMATCH"
@@ -249,7 +261,8 @@ int cuDeviceGet(int *device, int ordinal) {
 }
 
 int cuDeviceGetAttribute(int *value, int attribute, int device) {
-    *value = 1;
+    long capability = setting("capability", device) ?: 90;
+    *value = attribute == CAPABILITY_MAJOR ? capability / 10 : attribute == CAPABILITY_MINOR ? capability % 10 : 1;
     return CUDA_SUCCESS;
 }
 
@@ -291,7 +304,7 @@ int cuMemGetInfo_v2(size_t *free_bytes, size_t *total_bytes) {
 int cuMemAllocAsync(uint64_t *pointer, size_t size, void *stream) {
     uint64_t number = ++buffer_count;
     RULE(number <= MAX_BUFFERS && size > 0 && size <= UINT32_MAX);
-    buffers[number - 1] = (struct buffer){current_card(), size};
+    buffers[number - 1] = (struct buffer){current_card(), size, .is_from_pool = 1};
     *pointer = number << 32;
     return CUDA_SUCCESS;
 }
@@ -375,13 +388,25 @@ static int nvml_error(void) {
     return error;
 }
 
+/* Without libibverbs, NCCL falls back to sockets, and says so only among its details. */
+static int has_verbs(void) {
+    return setting("rdma", WHOLE_NODE) && (dlopen("libibverbs.so", RTLD_NOW) || dlopen("libibverbs.so.1", RTLD_NOW));
+}
+
 int ncclCommInitRank(struct comm **created, int ranks, struct id id, int rank) {
-    int version;
+    int version, driver;
     RULE(0 <= rank && rank < ranks);
     struct comm *comm = *created = malloc(sizeof *comm);
     *comm = (struct comm){id, current_card(), rank, ranks};
+    log_line("INFO", version_text);
+    cuDriverGetVersion(&driver);
+    if (driver < 12000)
+        return nccl_error(NCCL_CUDA_ERROR, "CUDA driver version is insufficient for CUDA runtime version");
+    if (setting("capability", comm->card) >= 100)
+        return nccl_error(NCCL_CUDA_ERROR, "Cuda failure 'no kernel image is available for execution on the device'");
+    log_line("INFO", has_verbs() ? "Using network IB" : "Using network Socket");
     if (setting("nccl-init", WHOLE_NODE))
-        return nccl_error(setting("nccl-init", WHOLE_NODE), "CUDA driver version is insufficient for CUDA runtime version");
+        return nccl_error(setting("nccl-init", WHOLE_NODE), "Cuda failure 1 'invalid argument'");
     if (nvml_error())
         return nccl_error(NCCL_SYSTEM_ERROR, "nvmlDeviceGetHandleByIndex() failed");
     char claim[PATH_MAX];
@@ -392,6 +417,7 @@ int ncclCommInitRank(struct comm **created, int ranks, struct id id, int rank) {
     ncclGetVersion(&version);
     if (!all_agree(comm, version))
         return nccl_error(NCCL_INVALID_USAGE, "Mismatched NCCL version detected");
+    comm->is_direct = version < 22400 && ranks > 1 && !comm->spans_nodes && !atol(getenv("NCCL_P2P_DIRECT_DISABLE") ?: "0");
     if (comm->spans_nodes && setting("join", WHOLE_NODE))
         return nccl_error(setting("join", WHOLE_NODE), "Error: network IB not found");
     /* Enough lines to overflow the buffer of standard output in the middle of one. */
@@ -417,6 +443,10 @@ int ncclAllReduce(uint64_t from, uint64_t to, size_t count, int type, int operat
     RULE(input->filled == count * 4 && input->size == count * 4 && sums->size == count * 4 && stream->queued < MAX_QUEUED);
     if ((stream->error = setting("launch", comm->card)))
         return nccl_error(NCCL_CUDA_ERROR, "Cuda failure 'unspecified launch failure'");
+    if (comm->is_direct && sums->is_from_pool) {
+        stream->error = CUDA_ILLEGAL_ADDRESS;
+        return NCCL_SUCCESS;
+    }
     stream->queue[stream->queued++] = (struct reduction){comm, input, sums};
     return NCCL_SUCCESS;
 }

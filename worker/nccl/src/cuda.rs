@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code, reason = "cudarc's safe wrappers cannot poll a stream or a communicator")]
 
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{ptr, thread};
@@ -60,6 +60,16 @@ pub(crate) fn unique_id() -> Result<Vec<u8>, Error> {
     Ok(nccl::get_uniqueid()?.internal.iter().flat_map(|byte| byte.to_ne_bytes()).collect())
 }
 
+/// Passes on what NCCL has logged. It does not flush standard output, to which it falls back if
+/// its account cannot open the agent's pipe by name.
+pub(crate) fn flush_log() {
+    unsafe extern "C" {
+        fn fflush(stream: *mut c_void) -> c_int;
+    }
+    // SAFETY: a null pointer stands for all streams.
+    unsafe { fflush(ptr::null_mut()) };
+}
+
 impl Gpu {
     /// Opens the GPU at this position of `CUDA_VISIBLE_DEVICES`.
     pub(crate) fn open(ordinal: usize) -> Result<&'static mut Self, Error> {
@@ -75,6 +85,10 @@ impl Gpu {
         let votes = stream.alloc_zeros(1)?;
         stream.synchronize()?;
         Ok(Box::leak(Box::new(Self { stream, input, sums, vote, votes })))
+    }
+
+    pub(crate) fn compute_capability(&self) -> Result<(i32, i32), Error> {
+        Ok(self.stream.context().compute_capability()?)
     }
 
     /// Joins a communicator and checks one all-reduce, which also sets up the connections. Blocks

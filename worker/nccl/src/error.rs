@@ -44,19 +44,30 @@ pub(crate) enum Error {
     Start(DriverError),
     #[error("{code:?}: {reason}")]
     Nccl { code: ncclResult_t, reason: String },
+    /// Its build suits the driver and the GPUs, so jobs would fail in the same way.
+    #[error("NCCL does not start among its own GPUs: {0}")]
+    NcclStart(Box<Error>),
 }
 
 impl Error {
     fn cause(&self) -> &Self {
         match self {
-            Self::Gpu { source, .. } => source.cause(),
+            Self::Gpu { source, .. } | Self::NcclStart(source) => source.cause(),
             other => other,
         }
+    }
+
+    pub(crate) fn is_from_nccl(&self) -> bool {
+        matches!(self.cause(), Self::Nccl { .. })
     }
 
     /// Returns whether the hardware or its driver is at fault, as opposed to settings, packages or
     /// other users of the GPU.
     pub(crate) fn is_hardware_fault(&self) -> bool {
+        // This is how a restarted fabric manager shows. Other codes may stand for a full /dev/shm.
+        if let (Self::NcclStart(_), Self::Nccl { code, .. }) = (self, self.cause()) {
+            return *code == ncclResult_t::ncclUnhandledCudaError;
+        }
         matches!(
             self.cause(),
             Self::WrongSums
@@ -79,7 +90,7 @@ impl Error {
         )
     }
 
-    /// Returns the reply for an error that occurred while other nodes took part.
+    /// Returns the reply for an error that is not known to be a fault of this node's GPUs.
     pub(crate) fn ring_reply<T>(&self) -> Reply<T> {
         match self.cause() {
             Self::WrongSums => Reply::WrongSums(self.to_string()),

@@ -9,8 +9,9 @@ use muster_model::all_reduce::NcclPlan;
 
 use crate::cuda::{self, Gpu};
 use crate::error::Error;
-use crate::libraries::{Libraries, Version};
+use crate::libraries::Libraries;
 use crate::node::Setup;
+use crate::toolkit::Toolkit;
 
 /// How long after an error of one GPU another may report the fault that caused it.
 const FAULT_GRACE: Duration = Duration::from_secs(1);
@@ -33,21 +34,32 @@ impl Gpus {
     /// are not faulty are left out, with a line in `notes`.
     pub(crate) fn check(setup: &Setup, notes: &mut Vec<String>) -> Result<Option<Self>, Error> {
         let libraries = Libraries::load(&setup.job_environments, &setup.environments_root);
-        symlink(libraries.cuda?.path, setup.links.join("libcuda.so")).map_err(Error::Link)?;
+        let driver = libraries.cuda?;
+        symlink(driver.path, setup.links.join("libcuda.so")).map_err(Error::Link)?;
         cuda::start_driver()?;
         let members = open_all(&setup.gpus, notes)?;
         if members.is_empty() {
             return Ok(None);
         }
         let nccl = libraries.nccl?;
-        symlink(nccl.path, setup.links.join("libnccl.so")).map_err(Error::Link)?;
+        symlink(&nccl.path, setup.links.join("libnccl.so")).map_err(Error::Link)?;
         let id = cuda::unique_id()?;
         let ranks = members.len() as u32;
         let alone = NcclPlan { id, first_rank: 0, ranks, repeat: true };
-        let checked = on_each(members, move |gpu, position| gpu.join(&alone, position).map(drop))?;
+        let capabilities = members.iter().map(|member| member.gpu.compute_capability());
+        let capabilities: Vec<_> = capabilities.collect::<Result<_, _>>()?;
+        let is_suitable = |toolkit: Toolkit| {
+            toolkit.runs_on_driver(driver.version.code())
+                && capabilities.iter().all(|capability| toolkit.has_kernels_for(*capability))
+        };
+        let checked = on_each(members, move |gpu, position| gpu.join(&alone, position).map(drop));
+        let checked = checked.map_err(|error| {
+            let would_fail_jobs =
+                error.is_from_nccl() && Toolkit::of(&nccl.path).is_some_and(is_suitable);
+            if would_fail_jobs { Error::NcclStart(Box::new(error)) } else { error }
+        })?;
         let members = checked.into_iter().map(|(member, ())| member).collect();
-        let (Version::Nccl(nccl_version) | Version::Cuda(nccl_version)) = nccl.version;
-        Ok(Some(Self { members, nccl_id: cuda::unique_id()?, nccl_version }))
+        Ok(Some(Self { members, nccl_id: cuda::unique_id()?, nccl_version: nccl.version.code() }))
     }
 
     pub(crate) fn count(&self) -> u32 {

@@ -10,7 +10,8 @@ mod libraries;
 mod node;
 mod probe;
 mod ring;
+mod toolkit;
 
-pub use libraries::{Libraries, Library, LoadError, Version};
+pub use libraries::{Libraries, Library, LoadError, Version, load_verbs};
 pub use node::{Setup, run};
 pub use probe::{CudaStart, probe};

@@ -1,4 +1,4 @@
-//! Finds and loads the CUDA driver's library and NCCL.
+//! Finds and loads the CUDA driver's library, NCCL, and the library through which that uses RDMA.
 
 use std::cmp::Reverse;
 use std::error::Error as _;
@@ -53,6 +53,13 @@ pub enum LoadError {
     TooOld(Library),
 }
 
+impl Version {
+    pub(crate) fn code(self) -> u32 {
+        let (Self::Cuda(code) | Self::Nccl(code)) = self;
+        code
+    }
+}
+
 impl Libraries {
     /// Loads the libraries into this process, where they stay. No GPU is used.
     ///
@@ -76,6 +83,22 @@ impl Libraries {
         }
         Self { cuda, nccl: Err(errors.swap_remove(0)) }
     }
+}
+
+/// Loads libibverbs by the names that NCCL tries. Without it, NCCL silently uses sockets.
+///
+/// # Errors
+/// If neither name loads.
+#[allow(unsafe_code, reason = "only the dynamic loader knows whether a library loads")]
+pub fn load_verbs() -> Result<(), LoadError> {
+    // SAFETY: loading runs the initializers of rdma-core, as every use of it does.
+    let load = |name| unsafe { libloading::Library::new(name) };
+    let library = load("libibverbs.so").or_else(|_| load("libibverbs.so.1"));
+    library.map(std::mem::forget).map_err(|error| loader_error(&error))
+}
+
+fn loader_error(error: &libloading::Error) -> LoadError {
+    LoadError::Loader(error.source().map_or_else(|| error.to_string(), ToString::to_string))
 }
 
 impl fmt::Display for Version {
@@ -114,9 +137,7 @@ fn load_nccl(file: &Path) -> Result<Library, LoadError> {
 #[allow(unsafe_code, reason = "cudarc can neither load a given file nor say why it cannot")]
 fn load(file: &Path, function: &str, version: fn(u32) -> Version) -> Result<Library, LoadError> {
     type GetVersion = unsafe extern "C" fn(*mut c_int) -> c_int;
-    let failed = |error: libloading::Error| {
-        LoadError::Loader(error.source().map_or_else(|| error.to_string(), ToString::to_string))
-    };
+    let failed = |error| loader_error(&error);
     // SAFETY: loading runs the initializers of NVIDIA's libraries, as every use of them does.
     let library = unsafe { libloading::Library::new(file) }.map_err(failed)?;
     let library = Box::leak(Box::new(library));

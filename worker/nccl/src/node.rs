@@ -54,12 +54,14 @@ fn run_check(host: &str) -> Result<Reply<u64>, Error> {
     let gpus = match checked {
         Ok(gpus) => gpus,
         Err(error) if error.is_hardware_fault() => return Ok(Reply::FaultyGpu(error.to_string())),
+        Err(error @ Error::NcclStart(_)) => return Err(error),
         Err(error) => {
             notes.push(format!("its GPUs are not checked: {error}"));
             None
         }
     };
 
+    cuda::flush_log();
     send(&Reply::Ok(Listening {
         address,
         gpus: gpus.as_ref().map_or(0, Gpus::count),

@@ -21,11 +21,11 @@ pub(super) struct Answer {
     pub(super) problem: Option<Problem>,
     /// Whether the command is known to need what does not work.
     pub(super) is_fatal: bool,
-    /// What the program would miss if it compiled code while it runs.
+    /// What the program would miss if it compiled code while it runs, or used RDMA.
     pub(super) missing_tools: Vec<MissingTool>,
 }
 
-/// A tool with which Triton or DeepSpeed compiles code.
+/// A tool with which Triton or DeepSpeed compiles code, or with which NCCL uses RDMA.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind")]
 pub(super) enum MissingTool {
@@ -37,6 +37,7 @@ pub(super) enum MissingTool {
         /// The major version of CUDA that torch was built for.
         cuda: u32,
     },
+    Verbs,
 }
 
 impl MissingTool {
@@ -54,6 +55,11 @@ impl MissingTool {
             Self::CudaCompiler { cuda } => format!(
                 "the job has no nvcc for CUDA {cuda} on node {node}, so DeepSpeed cannot compile \
                  optimizers such as FusedAdam; install that CUDA toolkit, and name it in CUDA_HOME"
+            ),
+            Self::Verbs => format!(
+                "the job cannot load libibverbs on node {node}, so NCCL uses sockets instead of \
+                 the RDMA ports; install it there, or in the job's image (Debian and Ubuntu: \
+                 libibverbs1 and ibverbs-providers)"
             ),
         }
     }

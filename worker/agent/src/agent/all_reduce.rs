@@ -2,6 +2,7 @@
 //! own `muster-nccl` process.
 
 mod job;
+mod log;
 mod process;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,8 @@ pub(super) struct AllReduces {
     pub(super) health: NodeHealth,
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) isolates_users: bool,
+    /// Whether the node has an RDMA port with a link.
+    pub(super) has_rdma: bool,
     pub(super) active: Mutex<BTreeMap<Uid, Active>>,
 }
 
@@ -105,11 +108,14 @@ impl AllReduces {
         tasks.spawn(ALL_REDUCE, async move {
             match round {
                 Round::Listen { token, job, extended } => {
-                    let reply = self.listen(&token, job, extended, &spawner).await;
+                    let mut reply = self.listen(&token, job, extended, &spawner).await;
                     if job.is_none()
                         && let Ok(reply) = &reply
                     {
                         self.record_health(reply);
+                    }
+                    if let Ok(Reply::Ok(listening @ Listening { gpus: 1.., .. })) = &mut reply {
+                        self.name_network(&token, listening).await;
                     }
                     send(encode(reply, extended)).await;
                     tokio::time::sleep(PLAN_TIMEOUT).await;
@@ -170,6 +176,17 @@ impl AllReduces {
                 }
                 failure => return failure,
             }
+        }
+    }
+
+    /// Adds NCCL's network to the node's note, which leaders of all versions show.
+    async fn name_network(&self, token: &Uid, listening: &mut Listening) {
+        let network = self.active.lock().get(token).map(|active| active.process.network.clone());
+        if let Some(network) = network
+            && let Some(text) = log::describe_network(network, self.has_rdma).await
+        {
+            let notes: Vec<String> = listening.note.take().into_iter().chain([text]).collect();
+            listening.note = Some(notes.join("; "));
         }
     }
 
@@ -265,10 +282,19 @@ impl AllReduces {
             .env("NCCL_DEBUG_FILE", log)
             // It would replace the address in the ncclUniqueId.
             .env_remove("NCCL_COMM_ID")
+            // All ranks of the node are in one process, so NCCL before 2.24 would write straight
+            // into their buffers. Those come from a pool, which other GPUs may not access.
+            .env("NCCL_P2P_DIRECT_DISABLE", "1")
             .env("LD_LIBRARY_PATH", search_path)
             .env("CUDA_VISIBLE_DEVICES", Vec::from_iter(selection.uuids.into_values()).join(","));
 
-        let (process, channel) = Process::spawn(command, confinement.as_ref(), links, tasks)?;
+        let is_verbose = log::is_verbose(&job.variables, &self.variables);
+        if !is_verbose {
+            command.envs(log::VARIABLES);
+        }
+
+        let (process, channel) =
+            Process::spawn(command, confinement.as_ref(), links, is_verbose, tasks)?;
         Ok((process, channel, setup))
     }
 

@@ -89,7 +89,17 @@ pub(super) fn check_rdma(ports: &[RdmaPort]) -> Vec<Finding> {
     if ports.is_empty() {
         return vec![INFINIBAND.skipped("this machine has no InfiniBand or RoCE adapter")];
     }
-    ports.iter().map(check_port).collect()
+    let mut findings: Vec<Finding> = ports.iter().map(check_port).collect();
+    if ports.iter().any(RdmaPort::is_active)
+        && let Err(error) = muster_nccl::load_verbs()
+    {
+        findings.push(INFINIBAND.warning(
+            format!("libibverbs cannot be loaded ({error}), so NCCL uses slower sockets"),
+            "Install it (Debian and Ubuntu: libibverbs1 and ibverbs-providers), also in the images \
+             that jobs run in.",
+        ));
+    }
+    findings
 }
 
 /// These are warnings, because NCCL falls back to sockets.

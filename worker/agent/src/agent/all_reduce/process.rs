@@ -14,8 +14,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
+use tokio::sync::watch;
 
-use super::Error;
+use super::{Error, log};
 
 const NCCL_LOG: TaskKind =
     TaskKind { name: "nccl-log", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -25,6 +26,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The process is killed on drop.
 pub(super) struct Process {
     child: Child,
+    /// The network that NCCL has chosen, once it has.
+    pub(super) network: watch::Receiver<Option<String>>,
     _links: TempDir,
 }
 
@@ -36,6 +39,7 @@ impl Process {
         mut command: Command,
         confinement: Option<&Confinement>,
         links: TempDir,
+        is_verbose: bool,
         tasks: &Tasks,
     ) -> io::Result<(Self, Channel)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
@@ -59,16 +63,11 @@ impl Process {
             None => command.spawn()?,
         };
 
-        let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
-        tasks.spawn(NCCL_LOG, async move {
-            while let Some(line) = lines.next_segment().await? {
-                let line = String::from_utf8_lossy(&line);
-                tracing::info!(%line, "NCCL");
-            }
-            Ok::<(), io::Error>(())
-        });
+        let (named, network) = watch::channel(None);
+        let output = child.stdout.take().expect("it is piped");
+        tasks.spawn(NCCL_LOG, log::read(output, is_verbose, named));
 
-        Ok((Self { child, _links: links }, channel))
+        Ok((Self { child, network, _links: links }, channel))
     }
 
     /// Kills the process and waits for it to exit.

@@ -9,7 +9,7 @@ use muster_agent_core::launch::value_of;
 use muster_agent_core::{FencingPromise, LeaseTracker, Replicas};
 use muster_blobs::BlobService;
 use muster_machine::{self as machine, FatalXids, GpuOffer, Machine};
-use muster_model::{ISOLATION_LABEL, Millis, Topology};
+use muster_model::{ISOLATION_LABEL, Millis, Topology, Transport};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
@@ -117,7 +117,8 @@ impl Agent {
         };
 
         let gpus = checks.start(&config, machine, sysfs.clone(), &tasks).await;
-        let all_reduces = all_reduces(&config, &hello.address, variables, &gpus, &runtime);
+        let all_reduces =
+            all_reduces(&config, &hello.address, variables, &gpus, &topology, &runtime);
 
         let tunnels = tunnels(&config, &link, &runtime, &tasks);
         let kept = KeptFolders::new(folders.clone());
@@ -492,6 +493,7 @@ fn all_reduces(
     address: &str,
     variables: Vec<(String, String)>,
     gpus: &GpuWatch,
+    topology: &Topology,
     runtime: &Arc<dyn Runtime>,
 ) -> Arc<AllReduces> {
     let libraries = config.data.join("libraries");
@@ -508,6 +510,7 @@ fn all_reduces(
         health: gpus.health.clone(),
         runtime: Arc::clone(runtime),
         isolates_users: config.isolates_users,
+        has_rdma: topology.nics.iter().any(|nic| nic.transport != Transport::Socket),
         active: Mutex::default(),
     })
 }
