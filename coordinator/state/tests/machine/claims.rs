@@ -629,25 +629,31 @@ fn outputs_stay_on_their_node_while_their_job_is_prepared_on_another() {
 
 /// Returns the orders to merge the claim at the first two starts of a gang with a rank on each of
 /// two nodes. Each node has an agent of a version, and a volume for its claims.
-fn merges(agents: [(&str, &str); 2], mount: &VolumeMount) -> [Vec<ClaimMerge>; 2] {
+fn merges(
+    agents: [(&str, &str); 2],
+    mount: &VolumeMount,
+    prepare: fn(&mut World),
+) -> [Vec<ClaimMerge>; 2] {
     let (mut world, nodes) = unlisted_world(&[1, 1]);
     for (node, (version, volume)) in nodes.into_iter().zip(agents) {
         register(&mut world, node, version);
         list_volume(&mut world, node, None, volume);
     }
+    prepare(&mut world);
     let mut body = world.create("train", &Shape::ddp(1));
     let Body::Apply(manifests) = &mut body else { panic!("a job is applied") };
     let Apply::Create(job) = &mut manifests[0] else { panic!("a job is created") };
     for pod in job.gang.roles.iter_mut().map(|role| &mut role.pod) {
-        let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: false };
+        let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: true };
         pod.volumes.push(Volume { name: String::new(), source });
         pod.containers[0].mounts.push(mount.clone());
     }
     let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
 
     [(); 2].map(|()| {
-        world.plan();
+        while world.plan() {}
         let replicas: Vec<_> = world.state.replicas_of(ids[0]).map(|(id, _)| id).collect();
+        assert_eq!(replicas.len(), 2, "{:#?}", world.state.job_view(ids[0]));
         let mut merges = Vec::new();
         for id in &replicas {
             let (_, ordered) = world.state.order(*id).unwrap();
@@ -664,7 +670,7 @@ fn merges(agents: [(&str, &str); 2], mount: &VolumeMount) -> [Vec<ClaimMerge>; 2
 fn the_directories_of_a_claim_are_merged_where_a_gang_can_write() {
     let mount =
         VolumeMount { sub_path: "./a/$(POD)/b".into(), expands: true, ..Default::default() };
-    let [first, second] = merges([("0.6.0", "one"), ("0.6.0", "two")], &mount);
+    let [first, second] = merges([("0.6.0", "one"), ("0.6.0", "two")], &mount, |_| ());
     let tasks = |merges: Vec<ClaimMerge>| -> Vec<MergeTask> {
         merges.into_iter().map(|merge| merge.order.task).collect()
     };
@@ -673,10 +679,14 @@ fn the_directories_of_a_claim_are_merged_where_a_gang_can_write() {
     assert_eq!(tasks(first), [MergeTask::Record, MergeTask::Record]);
     assert!(matches!(tasks(second)[..], [MergeTask::Collect { .. }, MergeTask::Receive(_)]));
 
-    let [_, with_older_agent] = merges([("0.5.0", "one"), ("0.6.0", "two")], &mount);
+    let [_, with_older_agent] = merges([("0.5.0", "one"), ("0.6.0", "two")], &mount, |_| ());
     assert!(matches!(tasks(with_older_agent)[..], [MergeTask::Warn { .. }]));
 
-    assert_eq!(merges([("0.6.0", "shared"); 2], &mount), [[], []]);
+    assert_eq!(merges([("0.6.0", "shared"); 2], &mount, |_| ()), [[], []]);
+    assert_eq!(
+        merges([("0.6.0", "one"), ("0.6.0", "two")], &mount, annotate_as_per_node),
+        [[], []]
+    );
     let read_only = VolumeMount { read_only: true, ..mount };
-    assert_eq!(merges([("0.6.0", "one"), ("0.6.0", "two")], &read_only), [[], []]);
+    assert_eq!(merges([("0.6.0", "one"), ("0.6.0", "two")], &read_only, |_| ()), [[], []]);
 }
