@@ -50,7 +50,7 @@ pub fn main() -> ExitCode {
             _ => Err(Failure::usage("usage: muster copy-self FILE")),
         },
         Some(installer::COMMAND) => Ok(installer::run()),
-        Some("rsh") => muster_commands::commands::rsh(words()),
+        Some("rsh") => muster_commands::commands::rsh(&words()),
         _ => Cli::read().map_or_else(Ok, commands::run),
     };
 

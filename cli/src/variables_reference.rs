@@ -230,6 +230,10 @@ const SECTIONS: [Section; 5] = [
                  that a script has added",
             ),
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
+            ("MUSTER_LAUNCHER", "In an MPI Launcher: what `muster rsh` knows about it"),
+            ("MUSTER_RSH_SEND", "The variables that `muster rsh` sends in place of `mpirun`"),
+            ("MUSTER_RSH_FOLLOW", "Makes `muster rsh` start in the counterpart of its directory"),
+            ("MUSTER_ENVIRONMENT_DIR", "In an MPI job: the directory of the replica's environment"),
             (
                 "MUSTER_RECORD_SOCKET",
                 "On Kubernetes: the socket through which rank 0 stores the commit record for its \

@@ -304,6 +304,9 @@ pub struct ExecOpen {
     /// sent as stdin and stdout.
     #[prost(uint32, tag = "12")]
     pub port: u32,
+    /// The client is an init container of the gang, so the program must not wait for the gang's start.
+    #[prost(bool, tag = "13")]
+    pub before_start: bool,
 }
 /// The replica to run the program in.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
 }
 
 /// Whether an ancestor of a process holds a pidfd of it.
-fn is_watched(pid: i32) -> bool {
+pub(crate) fn is_watched(pid: i32) -> bool {
     let wanted = format!("\nPid:\t{pid}\n");
     let parent = |pid: &i32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

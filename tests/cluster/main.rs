@@ -42,6 +42,7 @@ mod many;
 mod many_pods;
 mod members;
 mod models;
+mod mpi;
 mod new_addresses;
 mod node_checks;
 mod node_health;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
-use muster_tests::{Instance, Job, Machines, Outcome, Role, until};
+use muster_tests::{Instance, Job, Outcome, Role, until};
 
 use crate::kinds::example;
 
@@ -137,32 +137,5 @@ fn mpirun_and_mpiexec_start_ranks_in_the_workers_of_an_mpijob() {
         // Each run replaces the previous job.
         let outcome = instance.muster(&["run", &manifest]).ok();
         assert!(outcome.stdout.contains(PI), "{outcome:?}");
-    }
-}
-
-#[test]
-#[ignore = "long: needs root and two implementations of MPI"]
-fn ranks_of_an_mpijob_meet_across_machines() {
-    let instance = Instance::up();
-    let manifests = [example("mpijob/mpijob.yaml"), for_mpich(&instance)];
-    // Build the environments here, where packages can be downloaded.
-    for manifest in &manifests {
-        instance.muster(&["run", "--quiet", manifest]).ok();
-    }
-    let pi = example("mpijob/pi.py");
-    let Some(machines) = Machines::start(1, 3) else { return };
-    let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
-    for manifest in &manifests {
-        // Place one replica on each machine.
-        let all =
-            format!("image: python:3\n              resources: {{requests: {{cpu: {cpus}}}}}");
-        let text = std::fs::read_to_string(manifest).expect("it exists");
-        let text = text
-            .replace("image: python:3", &all)
-            .replace("python, pi.py", &format!("python, {pi}"));
-        let path = machines.shared().join("apart.yaml");
-        std::fs::write(&path, text).expect("the file system is writable");
-        let outcome = machines.muster(&["run", "--rm", &path.to_string_lossy()]);
-        assert!(outcome.code == 0 && outcome.stdout.contains(PI), "{manifest}: {outcome:?}");
     }
 }

@@ -53,11 +53,15 @@ pub(crate) struct PodRules {
     pub(crate) port: Option<DefaultPort>,
     /// The default command of the main container.
     pub(crate) command: &'static [&'static str],
+    /// The volumes that upstream's operator adds to the pod, which containers may mount without
+    /// declaring them. These mounts are left out.
+    pub(crate) operator_volumes: &'static [&'static str],
 }
 
 impl PodRules {
     /// No requirements and no defaults.
-    pub(crate) const PLAIN: Self = Self { main_container: None, port: None, command: &[] };
+    pub(crate) const PLAIN: Self =
+        Self { main_container: None, port: None, command: &[], operator_volumes: &[] };
 }
 
 /// Reads the `template` of a replica spec.
@@ -78,7 +82,10 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
     let spec = template.field("spec");
     let volumes = volumes::read(&spec, findings);
     check_container_names(&spec, findings);
-    let names: BTreeSet<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
+    let declared: BTreeSet<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
+    let names: BTreeSet<&str> = declared.iter().chain(rules.operator_volumes).copied().collect();
+    let is_left_out =
+        |name: &str| rules.operator_volumes.contains(&name) && !declared.contains(name);
     let items_of = |field: &str| spec.field(field).items().take(MAX_CONTAINERS);
     let (sidecars, init_nodes): (Vec<_>, Vec<_>) =
         items_of("initContainers").partition(|init| is_sidecar(init, findings));
@@ -89,6 +96,7 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
     let mut read_all = |nodes: &[JsonCursor<'_>]| -> Vec<_> {
         let read = |node: &JsonCursor<'_>| {
             let mut container = container::read(node, &spec, &names, findings);
+            container.mounts.retain(|mount| !is_left_out(&mount.volume));
             container.security =
                 security::read(&node.field("securityContext"), &security, findings);
             container

@@ -145,14 +145,18 @@ fn write(out: &mut impl Write, bytes: &[u8]) -> Result<(), Failure> {
     Ok(out.write_all(bytes).and_then(|()| out.flush())?)
 }
 
-/// Reads standard input in a separate thread, because reads can block forever. Sends an empty piece
-/// at the end.
 pub(crate) fn standard_input() -> mpsc::Receiver<Vec<u8>> {
+    input_from(io::stdin())
+}
+
+/// Reads `source` in a separate thread, because reads can block forever. Sends an empty piece at
+/// the end.
+pub(crate) fn input_from(mut source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<u8>> {
     let (pieces, input) = mpsc::channel(4);
     std::thread::spawn(move || {
         let mut chunk = [0; 16 << 10];
         loop {
-            let length = match io::stdin().read(&mut chunk) {
+            let length = match source.read(&mut chunk) {
                 Ok(length) => length,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => 0,

@@ -104,6 +104,7 @@ impl Engine {
         let positive = |amount: u64| (amount > 0).then(|| number(amount));
 
         ContainerCreateBody {
+            hostname: container.host_name.clone(),
             image: Some(container.image.clone()),
             entrypoint: non_empty(&container.command),
             cmd: non_empty(&container.args),

@@ -62,6 +62,7 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
     };
     json!({
         "name": container.name,
+        "hostname": body.hostname.unwrap_or_default(),
         "image": container.image,
         "entrypoint": body.entrypoint,
         "command": body.cmd,

@@ -79,6 +79,10 @@ pub(super) struct Children {
     /// When to check on those orphans again.
     next_check: Option<Instant>,
     ranks: Ranks,
+    /// The pids of the remote shells that a Launcher runs here.
+    remote_shells: BTreeSet<i32>,
+    /// Their ranks, which have no part in the replica's exit status.
+    remote_ranks: Ranks,
     /// Set while the shim looks for ranks.
     scans: Option<ScanSchedule>,
     /// The programs that were asked to save, by the pid of their command.
@@ -120,6 +124,15 @@ impl Children {
         &self.ranks
     }
 
+    pub(super) fn remote_ranks(&self) -> &Ranks {
+        &self.remote_ranks
+    }
+
+    /// Looks for ranks below a started process, too.
+    pub(super) fn watch_remote_shell(&mut self, pid: Pid) {
+        self.remote_shells.insert(pid.as_raw_pid());
+    }
+
     /// Looks for new ranks if that is due, or stops looking.
     pub(super) fn watch_ranks(&mut self, is_wanted: bool) {
         if !is_wanted {
@@ -130,7 +143,8 @@ impl Children {
         self.scans.get_or_insert_with(ScanSchedule::new).run(|| {
             let shim = getpid().as_raw_pid();
             let all = self.stand_ins.apply(processes::sample_descendants(shim), shim);
-            self.ranks.update(&all, &commands)
+            let has_new_remote = self.remote_ranks.update(&all, &self.remote_shells);
+            self.ranks.update(&all, &commands) || has_new_remote
         });
     }
 
@@ -182,6 +196,7 @@ impl Children {
     pub(super) fn reap(&mut self) -> Reaped {
         // Before the shim collects orphaned ranks, and again for those that ended meanwhile.
         self.ranks.collect();
+        self.remote_ranks.collect();
         let mut reaped = self.wait_for_all();
         self.ranks.collect();
 
@@ -193,6 +208,7 @@ impl Children {
             } else {
                 self.started.remove(&child.pid.as_raw_pid());
                 self.saving.remove(&child.pid.as_raw_pid());
+                self.remote_shells.remove(&child.pid.as_raw_pid());
                 reaped.any_ended = true;
                 reaped.ended.push(child);
             }
@@ -288,7 +304,8 @@ impl Children {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let scan = self.scans.as_ref().map(ScanSchedule::deadline);
         let outlived = self.outlived.first().map(|_| Instant::now() + OUTLIVING_POLL_INTERVAL);
-        [self.terminations.deadline(), self.ranks.deadline(), self.next_check, scan, outlived]
+        let ranks = self.ranks.deadline().into_iter().chain(self.remote_ranks.deadline()).min();
+        [self.terminations.deadline(), ranks, self.next_check, scan, outlived]
             .into_iter()
             .flatten()
             .min()

@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use muster_agent_core::launch;
-use muster_model::{FileTemplate, GenerationContext, VolumeMount};
+use muster_model::{FileTemplate, GenerationContext, Template, VolumeMount};
 
 use crate::failure::Failure;
 use crate::machine::rights::how_to_allow_mounts;
@@ -102,11 +102,23 @@ pub(super) fn write(
             Some(launcher) => launcher.to_owned(),
             None => launch::fill(&file.content, &inputs(launch, main, process, &root)),
         };
-        write_file(&work.with_file_name(FILES_DIR), file, &text).map_err(|error| {
-            Failure::transient(format!("cannot write the job's file {}: {error}", file.path))
-        })?;
+        write_one(work, file, &text)?;
     }
     Ok(())
+}
+
+/// Writes the wrappers of an MPI Launcher among its files.
+pub(super) fn write_wrappers(work: &Path) -> Result<(), Failure> {
+    for (path, text) in crate::mpi::launcher::wrappers() {
+        write_one(work, &FileTemplate { path, mode: 0o555, content: Template::text("") }, text)?;
+    }
+    Ok(())
+}
+
+fn write_one(work: &Path, file: &FileTemplate, text: &str) -> Result<(), Failure> {
+    write_file(&work.with_file_name(FILES_DIR), file, text).map_err(|error| {
+        Failure::transient(format!("cannot write the job's file {}: {error}", file.path))
+    })
 }
 
 fn write_file(root: &Path, file: &FileTemplate, text: &str) -> io::Result<()> {
@@ -137,8 +149,6 @@ fn relative_to_root(path: &str) -> io::Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use muster_model::Template;
-
     use super::*;
 
     fn file(path: &str, mode: u32) -> FileTemplate {

@@ -9,11 +9,12 @@
 //! user namespace for it, in which `sudo` and `ssh` do not work. It creates one only if the
 //! job depends on the file.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use muster_agent_core::launch;
 use muster_model::GenerationContext;
@@ -109,8 +110,8 @@ fn write(
     let host_entries = bytes.as_deref().map_or(DEFAULT_HOSTS.into(), String::from_utf8_lossy);
     // A shim that shares its containers' mount namespace reads its own file here.
     let host_entries = host_entries.split(&names_header(launch)).next().unwrap_or_default();
-    let host_entries = match routable_address(launch).zip(machine_name()) {
-        Some((address, name)) => with_only_address(host_entries, &name, address),
+    let host_entries = match routable_address(launch) {
+        Some(address) => with_only_address(host_entries, machine_name(), address),
         None => host_entries.to_owned(),
     };
     let metrics =
@@ -158,8 +159,11 @@ fn advertises_host_name(launch: &Launch) -> bool {
     launch.spec.role.advertises_host_name() && launch.spec.gang_size > 1 && !launch.spec.only_node
 }
 
-fn machine_name() -> Option<String> {
-    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
+/// Returns the machine's host name. It is read once, because the shim may then take another one.
+pub(super) fn machine_name() -> &'static str {
+    static NAME: LazyLock<String> =
+        LazyLock::new(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
+    &NAME
 }
 
 /// Sets `HOSTNAME` unless the manifest does. Scripts use it as an address, so it is the replica's
@@ -170,8 +174,8 @@ pub(super) fn set_hostname(
     resolves: bool,
 ) {
     if launch::value_of(environment, "HOSTNAME").is_none() {
-        let name = if resolves { Some(launch.spec.name.clone()) } else { machine_name() };
-        environment.extend(name.map(|name| ("HOSTNAME".to_owned(), name)));
+        let name = if resolves { launch.spec.name.as_str() } else { machine_name() };
+        environment.push(("HOSTNAME".to_owned(), name.to_owned()));
     }
 }
 

@@ -29,6 +29,7 @@ pub mod machine;
 mod metrics;
 pub mod monitor;
 mod mounts;
+pub mod mpi;
 pub mod nccl_config;
 mod network;
 mod output;

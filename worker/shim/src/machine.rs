@@ -9,4 +9,5 @@ pub mod memory;
 pub mod processes;
 pub mod random;
 pub mod rights;
+pub(crate) mod seccomp;
 pub mod socket;

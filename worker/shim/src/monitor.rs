@@ -44,6 +44,9 @@ pub struct NewContainer {
     pub name: String,
     /// The name of the replica's directory.
     pub replica: String,
+    /// Its host name, if that is not the machine's.
+    #[serde(default)]
+    pub host_name: Option<String>,
     /// Informational labels for users who inspect the engine.
     pub labels: Vec<(String, String)>,
     /// The image's id.

@@ -65,6 +65,8 @@ pub(super) struct Namespaces {
     pub(super) relocations: Vec<Relocation>,
     /// Whether the containers see the hosts file.
     pub(super) has_hosts: bool,
+    /// Whether the mounts needed a user namespace, which not all replicas of a job get.
+    pub(super) needs_user_namespace: bool,
     /// Why the hosts file could not be mounted.
     pub(super) hosts_error: Option<String>,
     /// Why the job kind's files could not be mounted.
@@ -191,6 +193,7 @@ impl Namespaces {
         let mut built = namespaces.build(&requests, &volumes, directory, common)?;
         // Preferred mounts do not justify the side effects of a user namespace.
         if built.is_err() && (!requests.is_empty() || need == Need::Required) {
+            namespaces.needs_user_namespace = true;
             built = match enter_user_namespace_as_self() {
                 Ok(()) => namespaces.build(&requests, &volumes, directory, common)?,
                 refused => refused,

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::image::{self, User};
 use crate::mounts::Namespaces;
+use crate::mpi;
 use crate::record::{ContainerPlan, ImagePlan, Launch, TRAINING_DIR};
 use crate::training;
 
@@ -74,7 +75,7 @@ pub(super) fn resolve(
     };
     // After the arguments are expanded, so that none of them can hold the token.
     crate::ray::add_token(launch, process.opened, &mut environment);
-    locate(launch, container, namespaces, work_dir, argv, environment)
+    locate(launch, container, namespaces, work_dir, process, argv, environment)
 }
 
 /// Finds the program of a command that a user runs in a container.
@@ -96,7 +97,7 @@ pub(super) fn resolve_command(
             environment.push((name.into(), value));
         }
     }
-    locate(launch, container, namespaces, work_dir, command.argv.to_vec(), environment)
+    locate(launch, container, namespaces, work_dir, process, command.argv.to_vec(), environment)
 }
 
 /// Finds the file of another program with the variables and in the directory of `context`.
@@ -129,6 +130,7 @@ fn locate(
     container: Container<'_>,
     namespaces: &Namespaces,
     work_dir: &Path,
+    process: ProcessContext<'_>,
     mut argv: Vec<String>,
     mut environment: Vec<(String, String)>,
 ) -> Result<Program, Failure> {
@@ -181,6 +183,13 @@ fn locate(
                 (None, directory, warning)
             }
         };
+
+        if mpi::is_launcher(&launch.spec) {
+            let root = files::root(launch, work_dir, namespaces.has_job_files());
+            let inputs = inputs(launch, container, process, &root);
+            mpi::launcher::add_variables(&mut environment, &inputs, work_dir)?;
+            mpi::launcher::add_wrappers(&mut environment, &root);
+        }
 
         let notice = replace_missing_python(launch, container, &mut argv[0]);
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;

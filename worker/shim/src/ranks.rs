@@ -99,6 +99,15 @@ impl FirstFailure {
         }
     }
 
+    /// Whether it is a rank, and not a launcher.
+    pub(super) fn is_rank(&self) -> bool {
+        self.member.is_rank()
+    }
+
+    pub(super) fn status(&self) -> Option<&ExitStatus> {
+        self.status.as_ref()
+    }
+
     pub(super) fn age(&self) -> Millis {
         Millis(clock::since_boot().0.saturating_sub(self.at.0))
     }

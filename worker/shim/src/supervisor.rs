@@ -27,6 +27,7 @@ mod early_signal;
 mod exec;
 mod gpu_probe;
 mod metrics;
+mod mpi;
 mod notebook;
 mod probing;
 mod service;
@@ -130,6 +131,7 @@ pub(super) struct Supervisor {
     /// The first process of the main container, once it has started without an engine.
     main_program: Option<Program>,
     execs: Execs,
+    mpi_host: mpi::Host,
     /// The socket for the agent's requests about private ports, until they are served.
     port_requests: Option<UnixListener>,
     network: &'static dyn Network,
@@ -213,6 +215,7 @@ impl Supervisor {
             event_files: EventFiles::Ignored,
             main_program: None,
             execs: parts.execs,
+            mpi_host: mpi::Host::default(),
             port_requests: parts.port_requests,
             network: parts.network,
             opened: None,
@@ -270,6 +273,7 @@ impl Supervisor {
             self.check_isolation();
             self.report_unreached_watcher();
             self.watch_ranks();
+            self.report_failed_remote_rank();
             self.send_early_signal();
             self.check_deadlines();
         }
@@ -288,6 +292,7 @@ impl Supervisor {
             .chain([self.signals.descriptor(), self.lease.descriptor(), self.events.descriptor()])
             .chain(self.store.as_ref().map(Store::descriptor))
             .chain(self.children.ranks().descriptor())
+            .chain(self.children.remote_ranks().descriptor())
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .chain(self.execs.descriptors())
             .collect();
@@ -471,6 +476,7 @@ impl Supervisor {
                 // Reap first, so that processes that exited before the order are not counted as
                 // stopped by it.
                 self.reap();
+                self.report_failed_remote_rank();
                 self.blame_killed_rank();
                 self.save_and_stop(grace);
             }

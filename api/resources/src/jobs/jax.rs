@@ -49,7 +49,7 @@ static RULES: RoleRules = RoleRules {
     pod: |_| PodRules {
         main_container: Some("jax"),
         port: Some(DefaultPort { name: "jaxjob-port", number: 6666 }),
-        command: &[],
+        ..PodRules::PLAIN
     },
     restart: RestartPolicy::Never,
 };

@@ -5,7 +5,7 @@
 //! (`pkg/controller.v1/mpi`); where Muster differs, `docs/compatibility/training-operator.md` says
 //! why. Upstream reaches the Workers by ssh (v2beta1) or `kubectl exec` (v1). Here `mpirun` is
 //! given [`files::RSH`] as its remote shell, which hands host and command to `muster rsh`. Hosts
-//! have the names that upstream gives them; nothing resolves them but `muster rsh`.
+//! have the names that upstream gives them. The nodes add the rest, see `muster_shim::mpi`.
 //!
 //! Both versions are one kind: a job of one version and a job of the other cannot have the same
 //! name, as in a cluster with both operators.
@@ -43,6 +43,8 @@ static RULES: RoleRules = RoleRules {
         main_container: None,
         port: None,
         command: if role == WORKER { &IDLE_COMMAND } else { &[] },
+        // Every container of the Launcher has the files of the first, and ssh needs no keys.
+        operator_volumes: &["mpi-job-config", "ssh-auth"],
     },
     restart: RestartPolicy::Never,
 };
@@ -109,24 +111,34 @@ pub(crate) fn add_remote_shell_defaults(launcher: &mut Injection) {
         .set_default_in_main("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", text(1))
         // Open MPI 5, whose runtime is PRRTE.
         .set_default_in_main("PRTE_MCA_plm_ssh_agent", path_of(files::RSH))
+        .set_default_in_main("PRTE_MCA_plm_ssh_no_tree_spawn", text(1))
         .set_default_in_main("PRTE_MCA_prte_default_hostfile", path_of(files::HOSTFILE))
         .set_default_in_main("PRTE_MCA_prte_do_not_resolve", text(1));
 }
 
-/// Replaces an `sshd` command with an idle one, because ranks are started through Muster.
+/// Replaces an `sshd` command with an idle one, because ranks are started through Muster. A script
+/// that starts `sshd` may do more than that, so it only gets a warning.
 pub(crate) fn replace_sshd_with_idle(replica_spec: &mut ReplicaSpec<'_>, findings: &mut Findings) {
     let Some(main) = replica_spec.pod.containers.get_mut(replica_spec.pod.main) else { return };
-    let first = main.command.iter().chain(&main.args).next();
-    let program = first.and_then(|program| program.rsplit('/').next());
-    if program != Some("sshd") || findings.is_on_kubernetes() {
+    let words = main.command.iter().chain(&main.args).flat_map(|text| text.split_whitespace());
+    let position = words.map(|word| word.rsplit('/').next()).position(|name| name == Some("sshd"));
+    let Some(position) = position else { return };
+    if findings.is_on_kubernetes() {
         return;
     }
+
+    let note = if position == 0 {
+        main.command = IDLE_COMMAND.map(str::to_owned).to_vec();
+        main.args.clear();
+        "sshd is not started: ranks come through Muster"
+    } else {
+        "ranks come through Muster, and need no sshd; this one would listen on its node's network, \
+         where its port may be taken, so replace it with `sleep infinity`"
+    };
     let containers = replica_spec.node.field("template").field("spec").field("containers");
     if let Some(container) = containers.items().nth(replica_spec.pod.main) {
-        findings.note(container.path(), "sshd is not started: ranks come through Muster");
+        findings.note(container.path(), note);
     }
-    main.command = IDLE_COMMAND.map(str::to_owned).to_vec();
-    main.args.clear();
 }
 
 /// Hides the GPUs from a Launcher that runs no rank.

@@ -55,7 +55,7 @@ static RULES: RoleRules = RoleRules {
     pod: |_| PodRules {
         main_container: Some("mxnet"),
         port: Some(DefaultPort { name: "mxjob-port", number: 9091 }),
-        command: &[],
+        ..PodRules::PLAIN
     },
     restart: RestartPolicy::Never,
 };

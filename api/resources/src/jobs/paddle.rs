@@ -65,7 +65,7 @@ static RULES: RoleRules = RoleRules {
     pod: |_| PodRules {
         main_container: Some("paddle"),
         port: Some(DefaultPort { name: "master", number: 36_543 }),
-        command: &[],
+        ..PodRules::PLAIN
     },
     restart: RestartPolicy::OnFailure,
 };

@@ -63,7 +63,7 @@ static RULES: RoleRules = RoleRules {
     pod: |_| PodRules {
         main_container: Some("tensorflow"),
         port: Some(DefaultPort { name: "tfjob-port", number: 2222 }),
-        command: &[],
+        ..PodRules::PLAIN
     },
     restart: RestartPolicy::Never,
 };

@@ -502,6 +502,7 @@ fn read_step<'b>(
         main_container: (step.name == main_name(blueprint)).then_some(NODE),
         port: None,
         command: if is_mpi_node { &mpi::IDLE_COMMAND } else { &[] },
+        operator_volumes: &[],
     };
     let mut replica_spec = replicas(step, rules, findings);
     if is_mpi_node {

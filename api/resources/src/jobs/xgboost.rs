@@ -47,7 +47,7 @@ static SPEC: Object = Object {
 static RULES: RoleRules = RoleRules {
     types: &[MASTER, WORKER],
     any_case: false,
-    pod: |_| PodRules { main_container: Some("xgboost"), port: Some(PORT), command: &[] },
+    pod: |_| PodRules { main_container: Some("xgboost"), port: Some(PORT), ..PodRules::PLAIN },
     restart: RestartPolicy::Never,
 };
 

@@ -395,6 +395,6 @@ pub fn run(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCo
 }
 
 /// Runs `muster rsh` with its arguments.
-pub fn rsh(words: Vec<String>) -> Result<ExitCode, Failure> {
-    client(rsh::run(words))
+pub fn rsh(words: &[String]) -> Result<ExitCode, Failure> {
+    rsh::run(words)
 }

@@ -1,60 +1,134 @@
-//! `muster rsh [--container NAME] [SSH OPTIONS] HOST
-//! COMMAND...`: the remote shell with which `mpirun` and `mpiexec` start their daemons.
+//! `muster rsh [--container NAME] [SSH OPTIONS] HOST COMMAND...`: the remote shell with which
+//! `mpirun` and `mpiexec` start their daemons.
 //!
 //! It runs in a rank. HOST is another replica of the gang, as in the host file; the agent of this
 //! node forwards the command. It runs as long as the command, also while there is no coordinator,
 //! and exits with its exit code.
+//!
+//! A Launcher's wrappers of `ssh`, `mpirun` and `mpiexec` call `muster rsh --as NAME PROGRAM
+//! ARGUMENTS...`, where PROGRAM is the path of the wrapped program, or empty if there is none.
 
+mod arguments;
+mod launcher;
+mod mpirun;
+mod setup;
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use muster_client::api;
+use muster_client::api::exec_end::How;
 use muster_shim::AGENT_SOCKET;
+use muster_shim::mpi::watch_daemon;
 use uuid::Uuid;
 
+use self::arguments::Call;
+use self::launcher::Launcher;
 use crate::exit::Failure;
 use crate::program::exit_status::exit_code;
 use crate::program::{self, Input, Signals, Transport};
+use crate::runtime::client;
 
-/// The options of ssh that take a value.
-const SSH_OPTIONS_WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 /// The variables that hold Open MPI's remote shell: before version 5, and since.
 const REMOTE_SHELL_VARIABLES: [&str; 2] = ["OMPI_MCA_plm_rsh_agent", "PRTE_MCA_plm_ssh_agent"];
 /// The exit code of ssh if it could not run the command.
 const SSH_FAILURE_EXIT: u8 = 255;
 
-/// The command and its target.
-#[derive(Debug, PartialEq, Eq)]
-struct Call {
-    container: String,
-    host: String,
-    command: String,
+/// The exit code of a shell for a program that it cannot find.
+const NOT_FOUND_EXIT: u8 = 127;
+
+pub(super) fn run(words: &[String]) -> Result<ExitCode, Failure> {
+    let launcher = Launcher::from_environment()?;
+    let call = match (words, &launcher) {
+        ([option, name, program, words @ ..], Some(launcher)) if option == "--as" => {
+            if name != "ssh" {
+                return Err(execute(name, &mut mpirun::command(launcher, program, words)));
+            }
+            match arguments::parse(words) {
+                Ok(call) if !call.needs_ssh && launcher.is_job_host(&call.host)? => call,
+                _ => return Err(execute(name, Command::new(program).args(words))),
+            }
+        }
+        _ => arguments::parse(words).map_err(|error| Failure::usage(error.to_string()))?,
+    };
+
+    // Hydra is told to use its remote shell for every host, so that it does for all Workers.
+    let machine = rustix::system::uname();
+    let is_local = ["localhost", "127.0.0.1", &machine.nodename().to_string_lossy()]
+        .contains(&call.host.as_str());
+    if is_local
+        && let Some(launcher) = &launcher
+        && !launcher.is_job_host(&call.host)?
+    {
+        let shell = login_shell();
+        return Err(execute(&shell, Command::new(&shell).args(["-c", &call.command])));
+    }
+    client(run_remotely(call, launcher))
 }
 
-pub(super) async fn run(words: Vec<String>) -> Result<ExitCode, Failure> {
-    let call = parse_arguments(words).map_err(Failure::usage)?;
+/// Replaces this process, or returns why it cannot.
+fn execute(name: &str, command: &mut Command) -> Failure {
+    if command.get_program().is_empty() {
+        return Failure::usage(format!("{name} is not installed")).with_exit(NOT_FOUND_EXIT);
+    }
+    let error = command.arg0(name).exec();
+    Failure::usage(format!("cannot run {name}: {error}")).with_exit(NOT_FOUND_EXIT)
+}
+
+async fn run_remotely(call: Call, launcher: Option<Launcher>) -> Result<ExitCode, Failure> {
     let (agent, from) = rank_environment().ok_or_else(|| {
         Failure::usage("muster rsh only works in the ranks of a job; use `muster exec` elsewhere")
     })?;
     let shells = REMOTE_SHELL_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
+    let command = replace_shell_paths(call.command, shells);
+
+    // The daemon of Open MPI 5; see `muster_shim::mpi::watch_daemon`.
+    let is_daemon = command.split([' ', ';']).any(|word| word.rsplit('/').next() == Some("prted"));
+    let watch = match launcher.as_ref().and_then(Launcher::module_dir) {
+        Some(folder) if is_daemon => watch_daemon(folder.as_ref())?,
+        _ => None,
+    };
+
+    // As with ssh, the command is a shell command line: mpirun quotes its arguments.
+    let (command, prefix) = match &launcher {
+        Some(launcher) => {
+            let reader = ["/bin/sh", "-c", setup::READER].map(str::to_owned).to_vec();
+            (reader, setup::line(launcher, &login_shell(), &command))
+        }
+        None => (vec![login_shell(), "-c".into(), command], Vec::new()),
+    };
     let open = api::ExecOpen {
         id: Uuid::new_v4().to_string(),
         target: Some(api::ExecTarget {
-            host: call.host,
+            host: call.host.clone(),
             from: Some(from),
             ..api::ExecTarget::default()
         }),
         container: call.container,
-        // As with ssh, the command is a shell command line: mpirun quotes its arguments.
-        command: vec![login_shell(), "-c".into(), replace_shell_paths(call.command, shells)],
+        command,
         stdin: true,
         // The program runs as long as its replica, whatever happens to the connection.
         linger_ms: u64::MAX,
         own_tmp: true,
+        before_start: launcher.is_some_and(|launcher| launcher.facts.is_init_container),
         ..api::ExecOpen::default()
     };
-    let input = Input { stdin: program::standard_input(), signals: Signals::take(false)? };
+    let prefix = io::Cursor::new(prefix);
+    let stdin = if call.reads_input {
+        program::input_from(prefix.chain(io::stdin()))
+    } else {
+        program::input_from(prefix)
+    };
+    let input = Input { stdin, signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
+    // The shell around a daemon reports a signal as a code.
+    if let Some(mut watch) = watch
+        && matches!(ended, Ok(How::Gone(_) | How::Signal(_) | How::Code(129..=159)))
+    {
+        watch.write_all(call.host.split('.').next().unwrap_or_default().as_bytes())?;
+    }
     ended.and_then(exit_code).map_err(|failure| failure.with_exit(SSH_FAILURE_EXIT))
 }
 
@@ -87,51 +161,9 @@ fn rank_environment() -> Option<(PathBuf, api::ExecSource)> {
     Some((std::env::var_os(AGENT_SOCKET)?.into(), from))
 }
 
-fn parse_arguments(words: Vec<String>) -> Result<Call, String> {
-    let mut words = words.into_iter().peekable();
-    let mut container = String::new();
-    while let Some(option) = words.next_if(|word| word.starts_with('-')) {
-        let flags = option.trim_start_matches('-');
-        if option == "--container" {
-            container = words.next().ok_or("--container needs a name")?;
-        } else if flags.len() == 1 && SSH_OPTIONS_WITH_VALUE.contains(flags) {
-            words.next();
-        }
-    }
-    let host = words.next().ok_or("usage: muster rsh [--container NAME] HOST COMMAND...")?;
-    let host = host.rsplit('@').next().unwrap_or_default().to_owned();
-    let command = words.collect::<Vec<_>>().join(" ");
-    if command.trim().is_empty() {
-        return Err(format!("there is no command to run on {host}"));
-    }
-    Ok(Call { container, host, command })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn call(words: &[&str]) -> Result<Call, String> {
-        parse_arguments(words.iter().map(ToString::to_string).collect())
-    }
-
-    #[test]
-    fn the_arguments_of_mpirun_and_mpiexec_for_ssh_are_accepted() {
-        let expected = |container: &str, command: &str| Call {
-            container: container.into(),
-            host: "pi-worker-0".into(),
-            command: command.into(),
-        };
-        // Open MPI quotes for the shell, and begins with a space.
-        let words =
-            ["-o", "ConnectionAttempts=10", "pi-worker-0", " orted", "-mca", "ess", "\"env\""];
-        assert_eq!(call(&words).unwrap(), expected("", " orted -mca ess \"env\""));
-        let words = ["-x", "pi-worker-0", "\"/usr/bin/hydra_pmi_proxy\"", "--proxy-id", "0"];
-        let proxy = "\"/usr/bin/hydra_pmi_proxy\" --proxy-id 0";
-        assert_eq!(call(&words).unwrap(), expected("", proxy));
-        let words = ["--container", "mpi", "-q", "root@pi-worker-0", "true"];
-        assert_eq!(call(&words).unwrap(), expected("mpi", "true"));
-    }
 
     #[test]
     fn the_path_of_the_remote_shell_is_replaced() {
@@ -139,11 +171,5 @@ mod tests {
         let command = "orted -mca plm_rsh_agent \"/data/1/etc/mpi/kubexec.sh\" -mca plm ssh";
         let expected = "orted -mca plm_rsh_agent \"/bin/sh\" -mca plm ssh";
         assert_eq!(replace_shell_paths(command.into(), shells()), expected);
-    }
-
-    #[test]
-    fn a_host_without_a_command_is_refused() {
-        assert!(call(&["pi-worker-0"]).unwrap_err().contains("no command"));
-        assert!(call(&["-o"]).unwrap_err().contains("usage"));
     }
 }

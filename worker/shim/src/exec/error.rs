@@ -11,6 +11,8 @@ pub(crate) enum StartError {
     ReplicaEnding,
     #[error("container {name} is not one of the replica's: {}", known.join(", "))]
     UnknownContainer { name: String, known: Vec<String> },
+    #[error("the container has not started yet")]
+    ContainerNotStarted,
     #[error("there is no command to run")]
     NoCommand,
     #[error("cannot create a terminal: {0}")]

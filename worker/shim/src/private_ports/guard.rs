@@ -11,9 +11,9 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{socket_domain, socket_error};
 use rustix::net::{AddressFamily, connect};
 
-use super::interception::{RETURN, instruction, jump};
 use super::tcp_socket;
 use crate::machine::random;
+use crate::machine::seccomp::{RETURN, instruction, jump};
 
 /// An instruction of classic BPF.
 const LOAD_HALF_WORD: u16 = 0x28;

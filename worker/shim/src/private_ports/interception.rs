@@ -1,4 +1,4 @@
-//! Intercepts bind(2) and connect(2) with seccomp's user notifications; see seccomp_unotify(2).
+//! Intercepts bind(2) and connect(2).
 //!
 //! This protects a server from others, not others from the server: a program that wants to can
 //! evade it.
@@ -7,28 +7,15 @@
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::os::fd::{AsFd as _, OwnedFd, RawFd};
 
-use nix::libc::{self, sock_filter, sock_fprog};
-use rustix::event::{PollFd, PollFlags, poll};
+use nix::libc;
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 use super::tcp_socket;
-
-/// `AUDIT_ARCH_*` of `linux/audit.h`.
-#[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: u32 = 0xc000_003e;
-#[cfg(target_arch = "aarch64")]
-const ARCHITECTURE: u32 = 0xc000_00b7;
-
-/// Instructions of classic BPF.
-const LOAD_WORD: u16 = 0x20;
-const JUMP_IF_EQUAL: u16 = 0x15;
-pub(super) const RETURN: u16 = 0x06;
+use crate::machine::seccomp::{self, SystemCall};
 
 /// The sizes of `sockaddr_in` and `sockaddr_in6`.
 const IPV4_ADDRESS_BYTES: usize = 16;
@@ -45,124 +32,31 @@ pub(super) enum Operation {
 pub(super) struct Call {
     pub(super) operation: Operation,
     pub(super) address: SocketAddr,
-    thread: u32,
     descriptor: RawFd,
-    reply: Reply,
-}
-
-/// Answers a call when it is dropped.
-#[derive(Debug)]
-struct Reply {
-    listener: Arc<OwnedFd>,
-    id: u64,
-    /// The call's error number, or 0. With `None`, the kernel performs the call.
-    errno: Option<i32>,
+    call: SystemCall,
 }
 
 /// Passes the calls of this thread and of its future descendants to `handle`, on another thread.
 pub(super) fn start(handle: impl Fn(Call) + Send + 'static) -> io::Result<()> {
-    let (sender, receiver) = mpsc::channel();
-    // The thread must exist before the filter, or it would inherit it and wait for itself.
-    thread::Builder::new().name("intercept".into()).spawn(move || {
-        if let Ok(listener) = receiver.recv() {
-            serve(&Arc::new(listener), handle);
-        }
-    })?;
-    let listener = install_filter().or_else(|error| {
-        if error.kind() != io::ErrorKind::PermissionDenied {
-            return Err(error);
-        }
-        rustix::thread::set_no_new_privs(true)?;
-        install_filter()
-    })?;
-    sender.send(listener).map_err(|_| io::ErrorKind::BrokenPipe.into())
-}
-
-pub(super) fn instruction(code: u16, k: u32) -> sock_filter {
-    sock_filter { code, jt: 0, jf: 0, k }
-}
-
-/// Skips `if_equal` or `otherwise` instructions.
-pub(super) fn jump(k: u32, if_equal: u8, otherwise: u8) -> sock_filter {
-    sock_filter { code: JUMP_IF_EQUAL, jt: if_equal, jf: otherwise, k }
-}
-
-fn install_filter() -> io::Result<OwnedFd> {
-    let mut filter = [
-        instruction(LOAD_WORD, std::mem::offset_of!(libc::seccomp_data, arch) as u32),
-        jump(ARCHITECTURE, 0, 3),
-        instruction(LOAD_WORD, std::mem::offset_of!(libc::seccomp_data, nr) as u32),
-        jump(libc::SYS_bind as u32, 2, 0),
-        jump(libc::SYS_connect as u32, 1, 0),
-        instruction(RETURN, libc::SECCOMP_RET_ALLOW),
-        instruction(RETURN, libc::SECCOMP_RET_USER_NOTIF),
-    ];
-
-    let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    let install = |flags: libc::c_ulong| {
-        // SAFETY: the kernel reads the program, which outlives the call.
-        let descriptor = unsafe {
-            libc::syscall(
-                libc::SYS_seccomp,
-                libc::SECCOMP_SET_MODE_FILTER,
-                flags,
-                &raw const program,
-            )
-        };
-        if descriptor < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the call has returned a new descriptor, which nothing else owns.
-        Ok(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) })
-    };
-
-    // Without `SPEC_ALLOW`, older kernels would slow the replica down with mitigations.
-    let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
-    // From Linux 5.19 on, signals can be kept from interrupting a call that is being performed.
-    install(flags | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV).or_else(|_| install(flags))
-}
-
-fn serve(listener: &Arc<OwnedFd>, handle: impl Fn(Call)) {
-    loop {
-        let mut watched = [PollFd::new(&**listener, PollFlags::IN)];
-        let _ = poll(&mut watched, None);
-        if watched[0].revents().contains(PollFlags::HUP) {
-            return;
-        }
-
-        // SAFETY: the structure has only numbers, and the kernel requires it to be zeroed.
-        let mut notification: libc::seccomp_notif = unsafe { std::mem::zeroed() };
-        // SAFETY: the request writes one `seccomp_notif`.
-        let result = unsafe {
-            libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut notification)
-        };
-
-        // It fails if the caller was killed meanwhile.
-        if result != 0 {
-            continue;
-        }
-
-        let [descriptor, pointer, length, ..] = notification.data.args;
+    seccomp::intercept(&[libc::SYS_bind, libc::SYS_connect], move |mut call| {
+        let [descriptor, pointer, length, ..] = call.arguments;
         let length = length as u32 as usize;
-        let is_bind = i64::from(notification.data.nr) == libc::SYS_bind;
+        let is_bind = call.number == libc::SYS_bind;
         let operation = if is_bind { Operation::Bind } else { Operation::Connect };
 
-        let mut reply = Reply { listener: Arc::clone(listener), id: notification.id, errno: None };
-        match read_address(notification.pid, pointer, length) {
+        match read_address(call.thread, pointer, length) {
             Ok(Some(address)) => {
-                let thread = notification.pid;
-                let descriptor = descriptor as RawFd;
-                reply.errno = Some(libc::EAGAIN);
-                handle(Call { operation, address, thread, descriptor, reply });
+                call.errno = Some(libc::EAGAIN);
+                handle(Call { operation, address, descriptor: descriptor as RawFd, call });
             }
             // A server whose memory cannot be read must not open its port to everybody.
             Err(error) if is_bind && [IPV4_ADDRESS_BYTES, IPV6_ADDRESS_BYTES].contains(&length) => {
-                reply.errno = Some(errno_of(&error));
-                drop(reply);
+                call.errno = Some(errno_of(&error));
+                drop(call);
             }
-            Ok(None) | Err(_) => drop(reply),
+            Ok(None) | Err(_) => drop(call),
         }
-    }
+    })
 }
 
 /// Reads a `sockaddr` from the memory of a thread. Returns `None` unless it is an IP address.
@@ -199,7 +93,7 @@ pub(super) fn errno_of(error: &io::Error) -> i32 {
 impl Call {
     /// Whether the socket is one of TCP. In doubt it is, so that no port is left open.
     pub(super) fn is_tcp(&self) -> bool {
-        let path = format!("/proc/{}/fd/{}", self.thread, self.descriptor);
+        let path = format!("/proc/{}/fd/{}", self.call.thread, self.descriptor);
         let mut name = [0_u8; 32];
         let read = rustix::fs::getxattr(path, "system.sockprotoname", &mut name[..]);
         read.is_err() || name.starts_with(b"TCP") || name.starts_with(b"MPTCP")
@@ -224,23 +118,13 @@ impl Call {
         let family =
             if self.address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
         let socket = tcp_socket(family, flags & libc::O_NONBLOCK != 0)?;
-        let request = libc::seccomp_notif_addfd {
-            id: self.reply.id,
-            flags: libc::SECCOMP_ADDFD_FLAG_SETFD as u32,
-            srcfd: socket.as_raw_fd().cast_unsigned(),
-            newfd: self.descriptor.cast_unsigned(),
-            newfd_flags: (flags & libc::O_CLOEXEC).cast_unsigned(),
-        };
-        let listener = self.reply.listener.as_raw_fd();
-        // SAFETY: the request reads one `seccomp_notif_addfd`.
-        let result =
-            unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const request) };
-        if result < 0 { Err(io::Error::last_os_error()) } else { Ok(socket) }
+        self.call.replace_descriptor(self.descriptor, socket.as_fd(), flags & libc::O_CLOEXEC)?;
+        Ok(socket)
     }
 
     /// Reads the number after `label` in one of the caller's files in `/proc`.
     fn number_in(&self, file: &str, label: &str, radix: u32) -> io::Result<i32> {
-        let text = fs::read(format!("/proc/{}/{file}", self.thread))?;
+        let text = fs::read(format!("/proc/{}/{file}", self.call.thread))?;
         let text = String::from_utf8_lossy(&text);
         let number = text.lines().find_map(|line| line.strip_prefix(label));
         let number = number.and_then(|number| i32::from_str_radix(number.trim(), radix).ok());
@@ -249,29 +133,11 @@ impl Call {
 
     /// Lets the kernel perform the call as it was made.
     pub(super) fn proceed(mut self) {
-        self.reply.errno = None;
+        self.call.errno = None;
     }
 
     /// Makes the call return this result.
     pub(super) fn finish(mut self, result: io::Result<()>) {
-        self.reply.errno = Some(result.map_or_else(|error| errno_of(&error), |()| 0));
-    }
-}
-
-impl Drop for Reply {
-    fn drop(&mut self) {
-        let flags = if self.errno.is_none() { libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE } else { 0 };
-        let error = -self.errno.unwrap_or(0);
-        let mut response =
-            libc::seccomp_notif_resp { id: self.id, val: 0, error, flags: flags as u32 };
-        // SAFETY: the request reads one `seccomp_notif_resp`. It fails only if the caller no longer
-        // waits.
-        unsafe {
-            libc::ioctl(
-                self.listener.as_raw_fd(),
-                libc::SECCOMP_IOCTL_NOTIF_SEND,
-                &raw mut response,
-            );
-        }
+        self.call.errno = Some(result.map_or_else(|error| errno_of(&error), |()| 0));
     }
 }

@@ -21,10 +21,12 @@ use crate::log_error;
 use crate::machine::cgroup::{Join, Limits};
 use crate::monitor::{self, Bind, ContainerTask, ExecTask, NewContainer};
 use crate::program::{ProcessContext, inputs};
-use crate::record::{self, CONTAINERS_DIR, EnginePlan, FILES_DIR, HOSTS_FILE, TRAINING_DIR};
+use crate::record::{
+    self, CONTAINERS_DIR, EnginePlan, FILES_DIR, HOSTS_FILE, TRAINING_DIR, WORK_DIR,
+};
 use crate::remote_shell::RemoteShell;
 use crate::spawn::{self, Input, SpawnOptions, Started};
-use crate::{nccl_config, termination_log, training};
+use crate::{mpi, nccl_config, termination_log, training};
 
 /// The signal that makes a monitor kill its container.
 const KILL_REQUEST: Signal = Signal::INT;
@@ -95,14 +97,8 @@ impl Supervisor {
 
         let (mut binds, memory) =
             self.namespaces.volumes().for_engine(&self.launch.spec.role.pod, spec)?;
-        if process.opened.is_some() {
-            binds.extend(self.launch.spec.role.files.iter().map(|file| Bind {
-                source: path_to_string(
-                    &self.directory.join(FILES_DIR).join(file.path.trim_start_matches('/')),
-                ),
-                target: file.path.clone(),
-                read_only: true,
-            }));
+        if process.opened.is_some() || mpi::is_launcher(&self.launch.spec) {
+            binds.extend(self.job_file_binds());
             let shell = self.remote_shell()?;
             notices.extend(shell.notice);
             binds.extend(shell.binds);
@@ -114,6 +110,18 @@ impl Supervisor {
 
         training::announce(&mut environment, container.plan, &self.directory.join(TRAINING_DIR));
         hosts::set_hostname(&mut environment, &self.launch, true);
+        if mpi::is_launcher(&self.launch.spec) {
+            let inputs = inputs(&self.launch, container, process, "");
+            mpi::launcher::add_variables(
+                &mut environment,
+                &inputs,
+                &self.directory.join(WORK_DIR),
+            )?;
+            binds.push(mpi::launcher::ssh_bind(&self.directory.join(FILES_DIR)));
+        }
+        let host_name = self.engine_host_name(process, &mut environment).map_err(|error| {
+            Failure::transient(format!("cannot give the replica a host name: {error}"))
+        })?;
         if spec.name == self.launch.spec.role.pod.main_container().name {
             let file = termination_log::create(&self.directory).map_err(|error| {
                 Failure::transient(format!("cannot create the termination log: {error}"))
@@ -158,6 +166,7 @@ impl Supervisor {
                 label("fence", &self.launch.spec.fence),
             ],
             replica,
+            host_name,
             image,
             command,
             args,
@@ -170,6 +179,37 @@ impl Supervisor {
             devices: gpus.devices,
             security: spec.security.clone(),
         })
+    }
+
+    /// Returns the mounts of the job kind's files that have been written.
+    fn job_file_binds(&self) -> impl Iterator<Item = Bind> {
+        self.launch.spec.role.files.iter().filter_map(|file| {
+            let source = self.directory.join(FILES_DIR).join(file.path.trim_start_matches('/'));
+            let target = file.path.clone();
+            source.exists().then(|| Bind {
+                source: path_to_string(&source),
+                target,
+                read_only: true,
+            })
+        })
+    }
+
+    /// Returns the host name of an MPI Worker that shares its machine, and adds the variable that
+    /// it then needs. The Launcher keeps the machine's name.
+    fn engine_host_name(
+        &self,
+        process: ProcessContext<'_>,
+        environment: &mut Vec<(String, String)>,
+    ) -> io::Result<Option<String>> {
+        if !mpi::is_worker(&self.launch.spec) {
+            return Ok(None);
+        }
+        let name = self.host_name(process.opened, true)?;
+        if name.is_some() && launch::value_of(environment, "NCCL_HOSTID").is_none() {
+            let id = mpi::host_name::nccl_host_id(hosts::machine_name())?;
+            environment.push(("NCCL_HOSTID".to_owned(), id));
+        }
+        Ok(name)
     }
 
     fn engine_gpus(

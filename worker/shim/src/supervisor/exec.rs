@@ -18,13 +18,13 @@ use crate::record::WORK_DIR;
 use crate::spawn::{Input, Started};
 
 impl Supervisor {
-    /// Starts pending exec sessions once the replica's own processes are running.
+    /// Starts pending exec sessions once the replica's own processes are running. Those of the
+    /// gang's init containers cannot wait for that.
     pub(super) fn start_execs(&mut self) {
-        if matches!(self.phase, Phase::Preparing { .. } | Phase::Ready) {
-            return;
-        }
         for open in self.execs.waiting() {
             let started = match self.phase {
+                Phase::Ready if open.before_start => self.start_exec(&open),
+                Phase::Preparing { .. } | Phase::Ready => continue,
                 Phase::Running => self.start_exec(&open),
                 _ => Err(StartError::ReplicaEnding),
             };
@@ -60,10 +60,18 @@ impl Supervisor {
         };
 
         let started = match self.launch.containers[index].engine.clone() {
+            Some(_) if self.phase == Phase::Ready => {
+                self.warn_of_early_remote_shell();
+                return Err(StartError::ContainerNotStarted);
+            }
             Some(engine) => self.run_in_container(index, engine, open, input)?,
             None => self.run_in_process(index, open, input)?,
         };
         self.children.add(started.pid, ChildKind::Exec, index);
+        // Only `muster rsh` asks for this.
+        if open.own_tmp {
+            self.children.watch_remote_shell(started.pid);
+        }
 
         let streams = match terminal {
             Some((master, _)) => Streams::Terminal(master),
@@ -90,7 +98,6 @@ impl Supervisor {
         }
 
         if open.own_tmp {
-            // Daemons of one MPI job on the same machine would mix up their temporary files.
             let folder = match self.launch.containers[index].image {
                 // The image's user may not write to the replica's directory.
                 Some(_) => PathBuf::from("/tmp"),
@@ -98,11 +105,7 @@ impl Supervisor {
             };
             fs::create_dir_all(&folder)
                 .map_err(|source| StartError::TempDir { path: folder.clone(), source })?;
-            let folder = folder.to_string_lossy().into_owned();
-            // Ranks of Open MPI before version 5 would also mix up their shared memory, and hang or
-            // crash.
-            defaults.push(("OMPI_MCA_btl_vader_backing_directory", folder.clone()));
-            defaults.push(("TMPDIR", folder));
+            defaults.extend(self.prepare_remote_shell(index, &folder));
         }
 
         let overrides = self.kernel_variables(index);

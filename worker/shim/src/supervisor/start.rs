@@ -79,6 +79,9 @@ impl Supervisor {
         for notice in std::mem::take(&mut self.namespaces.notices) {
             self.control.notice(notice);
         }
+        if let Err(failure) = self.prepare_mpi_launcher() {
+            return self.fail(failure);
+        }
         if let Some(listener) = metrics_listener {
             self.serve_metrics(listener);
         }
@@ -350,15 +353,19 @@ impl Supervisor {
         store.start(processes, access).map_err(failure)
     }
 
+    /// Writes the files that the job kind provides.
+    pub(super) fn write_job_files(&self, context: &GenerationContext) -> Result<(), Failure> {
+        let main = self.container(self.main_index());
+        let are_mounted = self.namespaces.has_job_files();
+        files::write(&self.launch, main, context, &self.directory.join(WORK_DIR), are_mounted)
+    }
+
     /// Writes the files that name the replicas of a generation.
     pub(super) fn write_generation_files(
         &self,
         context: &GenerationContext,
     ) -> Result<(), Failure> {
-        let first = self.launch.spec.role.pod.init_containers.len();
-        let main = self.container(first + self.launch.spec.role.pod.main);
-        let are_mounted = self.namespaces.has_job_files();
-        files::write(&self.launch, main, context, &self.directory.join(WORK_DIR), are_mounted)?;
+        self.write_job_files(context)?;
         hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)
     }
 

@@ -87,6 +87,7 @@ impl Supervisor {
         let any_running = self.children.any(ChildKind::Main);
         if self.exit_status.is_none() && (failed || !any_running) {
             let status = self.blame_rank(ended.status.clone());
+            let status = self.check_daemons(status);
             self.exit_status = Some(self.classify_exit(ended.container, status));
         }
         if !matches!(self.phase, Phase::Running | Phase::Stopping) {

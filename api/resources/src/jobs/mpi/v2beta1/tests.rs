@@ -57,6 +57,7 @@ fn open_mpi_is_told_of_hosts_and_remote_shell() {
     *OMPI_ALLOW_RUN_AS_ROOT?=1
     *OMPI_ALLOW_RUN_AS_ROOT_CONFIRM?=1
     *PRTE_MCA_plm_ssh_agent?=<files>/etc/mpi/kubexec.sh
+    *PRTE_MCA_plm_ssh_no_tree_spawn?=1
     *PRTE_MCA_prte_default_hostfile?=<files>/etc/mpi/hostfile
     *PRTE_MCA_prte_do_not_resolve?=1
     *NVIDIA_VISIBLE_DEVICES=
@@ -194,6 +195,30 @@ fn workers_wait_and_start_no_sshd() {
     }
     let other = with(whole(), &[(&command, json!(["serve"]))]);
     assert_eq!(main_of(&other, 1).0, ["serve"]);
+
+    let script = ["bash", "-c", "ldconfig && /usr/sbin/sshd -De"];
+    let in_script = with(whole(), &[(&command, json!(script))]);
+    assert_eq!(main_of(&in_script, 1).0, script);
+    assert_eq!(warnings(&in_script).len(), 1);
+}
+
+#[test]
+fn the_volumes_of_the_operator_need_no_declaration() {
+    let mounts = json!([
+        {"name": "mpi-job-config", "mountPath": "/etc/mpi"},
+        {"name": "ssh-auth", "mountPath": "/root/.ssh"},
+    ]);
+    let mounted = |job: &Value| -> Vec<String> {
+        let gang = admitted(job).gang;
+        let main = gang.role(RoleIndex(0)).pod.main_container();
+        main.mounts.iter().map(|mount| mount.volume.clone()).collect()
+    };
+    let job = with(whole(), &[(&format!("{LAUNCHER_MAIN}.volumeMounts"), mounts)]);
+    assert_eq!(mounted(&job), Vec::<String>::new());
+
+    let volumes = "spec.mpiReplicaSpecs.Launcher.template.spec.volumes";
+    let declared = with(job, &[(volumes, json!([{"name": "ssh-auth", "emptyDir": {}}]))]);
+    assert_eq!(mounted(&declared), ["ssh-auth"]);
 }
 
 #[test]

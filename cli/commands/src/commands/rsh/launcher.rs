@@ -1,0 +1,101 @@
+//! The Launcher of an MPI job, as a process in it sees it.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+
+use muster_shim::mpi::{ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts};
+
+use crate::exit::Failure;
+
+/// The variable in which the wrapper of `mpirun` lists, separated by spaces, the variables that the
+/// remote shell sends in its place. `*` stands for all.
+pub(super) const SEND_VARIABLE: &str = "MUSTER_RSH_SEND";
+/// The variable that tells the remote shell to start in the counterpart of its own directory.
+pub(super) const FOLLOW_VARIABLE: &str = "MUSTER_RSH_FOLLOW";
+
+/// A directory of the Launcher that has another path in a Worker.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) path: String,
+    /// A shell expansion that gives the Worker's path.
+    pub(super) counterpart: &'static str,
+    /// Whether a Worker uses the Launcher's directory if it can see it. The Launcher's script may
+    /// have installed packages there.
+    pub(super) is_shared: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Launcher {
+    pub(super) facts: LauncherFacts,
+    /// The variables of this process.
+    pub(super) variables: BTreeMap<String, OsString>,
+    /// Its working directory, unless that was deleted.
+    pub(super) directory: Option<PathBuf>,
+}
+
+impl Launcher {
+    /// Returns `None` outside a Launcher.
+    pub(super) fn from_environment() -> Result<Option<Self>, Failure> {
+        let Ok(json) = std::env::var(LAUNCHER_VARIABLE) else { return Ok(None) };
+        let facts = serde_json::from_str(&json).map_err(|error| {
+            Failure::usage(format!("{LAUNCHER_VARIABLE} was changed, and is invalid: {error}"))
+        })?;
+        let variables =
+            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
+        let directory = std::env::current_dir().ok();
+        Ok(Some(Self { facts, variables: variables.collect(), directory }))
+    }
+
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name)?.to_str()
+    }
+
+    /// Whether a variable describes the Launcher or its node, so that no other replica may get it.
+    /// One that the job has changed is the job's.
+    pub(super) fn is_own(&self, name: &str) -> bool {
+        let initial = self.facts.own_variables.get(name).map(String::as_str);
+        [LAUNCHER_VARIABLE, SEND_VARIABLE, FOLLOW_VARIABLE].contains(&name)
+            || initial.is_some() && initial == self.variable(name)
+    }
+
+    /// Whether a host is a replica of the job.
+    pub(super) fn is_job_host(&self, host: &str) -> Result<bool, Failure> {
+        let path = &self.facts.hostfile;
+        let lines = fs::read_to_string(path)
+            .map_err(|error| Failure::usage(format!("cannot read the job's {path}: {error}")))?;
+        let replica = host.split('.').next();
+        let mut replicas = lines.lines().map(|line| line.split(['.', ':', ' ']).next());
+        Ok(replica == self.variable("MUSTER_REPLICA") || replicas.any(|known| known == replica))
+    }
+
+    /// Returns the directory with the shim's sockets and the Python module.
+    pub(super) fn module_dir(&self) -> Option<&str> {
+        let (folder, _) = self.facts.own_variables.get("MUSTER_SOCKET")?.rsplit_once('/')?;
+        Some(folder)
+    }
+
+    /// Returns the directories that have other paths in Workers.
+    pub(super) fn places(&self) -> Vec<Place> {
+        let places = [
+            (self.variable("MUSTER_FOLDER_COPY"), "$MUSTER_FOLDER_COPY", false),
+            (self.module_dir(), "${MUSTER_SOCKET%/*}", false),
+            (self.variable("MUSTER_LAYER"), "$MUSTER_LAYER", true),
+            (self.variable(ENVIRONMENT_DIR_VARIABLE), "$MUSTER_ENVIRONMENT_DIR", true),
+        ];
+        let place = |(path, counterpart, is_shared): (Option<&str>, _, _)| {
+            let path = path.filter(|path| !path.is_empty())?.to_owned();
+            Some(Place { path, counterpart, is_shared })
+        };
+        places.into_iter().filter_map(place).collect()
+    }
+
+    /// Whether the working directory is one that Muster has made on this node.
+    pub(super) fn is_in_node_directory(&self) -> bool {
+        let Some(directory) = &self.directory else { return false };
+        let mut roots =
+            self.variable("MUSTER_FOLDER_COPY").into_iter().chain([&*self.facts.work_dir]);
+        roots.any(|root| fs::canonicalize(root).is_ok_and(|root| directory.starts_with(root)))
+    }
+}
