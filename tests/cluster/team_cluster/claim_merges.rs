@@ -10,8 +10,11 @@ use super::{apply, run};
 
 /// Creates the claim, and the ConfigMap with the script.
 fn prepare(cluster: &TeamCluster) {
-    let spec =
-        json!({"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}});
+    prepare_with_mode(cluster, "ReadWriteMany");
+}
+
+fn prepare_with_mode(cluster: &TeamCluster, mode: &str) {
+    let spec = json!({"accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}});
     let metadata = json!({"name": "train"});
     apply(
         cluster,
@@ -101,8 +104,10 @@ fn all_ranks_resume_from_what_rank_0_has_saved_in_a_claim() {
 
     run(&cluster, "delete undisturbed whole part");
     for machine in TeamCluster::NODES {
-        let records = cluster.machines.data(machine).join("agent/claim-merges");
-        let left = || cluster.shell_on(machine, &format!("ls {}", records.display())).ok().stdout;
+        let agent = cluster.machines.data(machine).join("agent");
+        let find =
+            format!("cd {}; find claim-merges claims/.incoming -mindepth 1", agent.display());
+        let left = || cluster.shell_on(machine, &find).stdout;
         until("the records are deleted with their jobs", || left().is_empty().then_some(()));
     }
 }
@@ -127,6 +132,24 @@ fn no_rank_starts_until_its_node_has_the_files_of_a_claim() {
 
     cluster.shell_on(second, &format!("chmod 777 {}", out.display())).ok();
     assert_result(&cluster, "train", 5);
+}
+
+#[test]
+#[ignore = "long: needs root"]
+fn a_failed_merge_only_warns_if_the_claim_does_not_promise_the_same_files() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare_with_mode(&cluster, "ReadWriteOnce");
+    let [_, second] = train_until_step_7(&cluster, job("train", "", &[]));
+
+    let out = cluster.machines.data(second).join("agent/claims/vision/train/out");
+    cluster.shell_on(second, &format!("mkdir -m 755 {}", out.display())).ok();
+    run(&cluster, "suspend train");
+    cluster.wait_for_phase("train", "Suspended");
+    run(&cluster, "resume train");
+    cluster.wait_for_logs("train", "starts after step 5", 1);
+    until("the job has a warning", || {
+        run(&cluster, "describe train").stdout.find("in claim train are not copied")
+    });
 }
 
 #[test]

@@ -83,6 +83,8 @@ struct Merge<'a> {
     checkpoints: Option<&'a MergeCheckpoints>,
     /// Whether earlier starts may have left files that belong to root.
     allows_root: bool,
+    /// Whether the ranks were promised the same files, so that none may start without them.
+    is_required: bool,
 }
 
 /// Removes the coordinator's order from a replica's annotations, and returns it.
@@ -118,6 +120,7 @@ pub(super) async fn run(
         gang: &order.nodes,
         checkpoints: order.checkpoints.as_ref(),
         allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
+        is_required: false,
     };
 
     Box::pin(merge.run(&order.task)).await.map_err(|error| match error {
@@ -180,19 +183,24 @@ impl Merge<'_> {
                 }
                 false
             }
-            Err(error @ Error::NoRoom { .. }) if self.copy.claim.is_some() => return Err(error),
+            Err(error @ Error::NoRoom { .. }) if self.is_required => return Err(error),
             // Another attempt would end alike, and the job may not need the files. Nothing has been
             // changed on this node, and if it is the first one, the others change nothing either.
             Err(error @ (Error::NoAnswer { .. } | Error::NoRoom { .. })) => {
                 let node = &self.copy.shared.config.node.name;
                 let reason = format!("node {node} cannot fetch them: {error}");
-                self.fail_if_claim_has_files(error).await?;
+                self.fail_if_files_are_required(error).await?;
                 self.warn(&reason).await;
                 false
             }
             result => result?,
         };
+        self.finish(is_merged).await
+    }
 
+    /// Records that the copy is ready for this start, which ends the wait of the other nodes.
+    async fn finish(&self, is_merged: bool) -> Result<(), Error> {
+        let fence = self.spec.fence;
         let node = self.copy.shared.config.node.name.clone();
         let nodes = self.gang.to_vec();
         let last = Some(Start { fence, node, nodes, is_merged, taken_over: Vec::new() });
@@ -243,10 +251,12 @@ impl Merge<'_> {
         });
 
         let last_starts = self.last_starts(&starts, &found);
-        // A claim that is new to its first node has been moved there with the job's files.
-        let is_moved_claim = self.copy.claim.is_some() && starts.last.is_none();
+        let is_moved_claim = self.copy.is_moved_claim(starts.last.as_ref())
+            || found.iter().any(|(_, inventory)| inventory.is_moved_claim);
+        // A move has brought the files of the claim's former node, which has no record any more.
+        let is_complete = is_moved_claim && lost_nodes(&last_starts).len() <= 1;
         if let Some(text) = loss_notice(&last_starts, &self.place(), self.checkpoints.is_some())
-            && !is_moved_claim
+            && !is_complete
         {
             self.notify(text).await;
         }
@@ -358,7 +368,7 @@ impl Merge<'_> {
         let remote = RemoteCopy::new(&self.copy, first)?;
         let merged = remote.wait_for(Question::Merged(self.spec.fence)).await?;
         if !merged.last.is_some_and(|start| start.is_merged) {
-            self.fail_if_claim_has_files(Error::NotMerged { node: remote.node }).await?;
+            self.fail_if_files_are_required(Error::NotMerged { node: remote.node }).await?;
             return Ok(false);
         }
 
@@ -476,6 +486,13 @@ fn latest_start(last_starts: &BTreeMap<String, Option<Start>>) -> Option<&Start>
     last_starts.values().flatten().max_by_key(|start| start.fence)
 }
 
+/// Returns the nodes of the latest start from which there is no record.
+fn lost_nodes(last_starts: &BTreeMap<String, Option<Start>>) -> Vec<&str> {
+    let nodes = latest_start(last_starts).into_iter().flat_map(|latest| &latest.nodes);
+    let is_lost = |node: &&str| last_starts.get(*node).is_none_or(Option::is_none);
+    nodes.map(String::as_str).filter(is_lost).collect()
+}
+
 /// Says which nodes' files are missing, given the latest start of each node that has answered.
 fn loss_notice(
     last_starts: &BTreeMap<String, Option<Start>>,
@@ -490,8 +507,7 @@ fn loss_notice(
         );
     };
 
-    let is_lost = |node: &&str| last_starts.get(*node).is_none_or(Option::is_none);
-    let lost: Vec<&str> = latest.nodes.iter().map(String::as_str).filter(is_lost).collect();
+    let lost = lost_nodes(last_starts);
     if lost.is_empty() {
         return None;
     }

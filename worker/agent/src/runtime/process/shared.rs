@@ -296,10 +296,17 @@ impl Shared {
         // Remove the logs last, so that the next agent repeats an interrupted removal.
         let folders =
             [self.data.folder_of(job), self.data.claim_merges_of(job), self.data.logs_of(job)];
+        let downloads = super::merge::written_claims::downloads_of(&self.config.claims, job);
         let data = self.data.clone();
         let job = job.clone();
         self.tasks.spawn(LOG_CLEANER, async move {
             let removed = tokio::task::spawn_blocking(move || {
+                // The claims may be on a mount that is slow, or closed to the agent.
+                if data.claim_merges_of(&job).exists() && downloads.exists() {
+                    sweep::remove_directory(&downloads).map_err(|error| {
+                        format!("cannot delete {}: {error}", downloads.display())
+                    })?;
+                }
                 bases::release(data.path(), &job)
                     .map_err(|error| format!("cannot release the folder of job {job}: {error}"))?;
                 folders.iter().try_for_each(|folder| {

@@ -67,7 +67,7 @@ impl Merge<'_> {
         let installing = self.copy.blocking(move |copy| {
             hand_over(copy)?;
             let name = copy.name.as_path();
-            copy.as_job(|root| Installation { root, name, job: None, generation }.run(&staged))
+            copy.as_job(|root| Installation { root, name, claim: None, generation }.run(&staged))
         });
         installing.await?;
         Ok(true)

@@ -74,6 +74,9 @@ pub(super) struct Inventory {
     pub(super) warning: Option<String>,
     #[serde(default, skip_serializing_if = "Absorbed::is_empty")]
     pub(super) absorbed: Absorbed,
+    /// See [`FolderCopy::is_moved_claim`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_moved_claim: bool,
 }
 
 /// A copy. All methods but [`FolderCopy::blocking`] block.
@@ -199,6 +202,12 @@ impl FolderCopy {
         read_records(&self.shared, &self.records(), &self.name)
     }
 
+    /// Whether this is the main directory of a claim, and has come here since the job's `last`
+    /// start on this node.
+    pub(super) fn is_moved_claim(&self, last: Option<&Start>) -> bool {
+        last.is_none() && self.claim.as_ref().is_some_and(|claim| claim.is_main)
+    }
+
     /// Searches the copy for what the job has changed.
     pub(super) fn inventory(&self) -> io::Result<Inventory> {
         let last = self.starts()?.last;
@@ -208,7 +217,14 @@ impl FolderCopy {
             let history = History { merged: self.merged()?, last_start, node: node.clone() };
             let (versions, unreadable) = claim.scan(&self.records(), history)?;
             let warning = unreadable_warning(node, &unreadable);
-            return Ok(Inventory { last, versions, warning, ..Inventory::default() });
+            let is_moved_claim = self.is_moved_claim(last.as_ref());
+            return Ok(Inventory {
+                last,
+                versions,
+                warning,
+                is_moved_claim,
+                ..Inventory::default()
+            });
         }
 
         let records = self.read_records()?;
@@ -226,6 +242,7 @@ impl FolderCopy {
             versions,
             warning,
             absorbed: records.absorbed,
+            is_moved_claim: false,
         })
     }
 

@@ -18,6 +18,9 @@ use crate::runtime::process::sweep::remove_directory;
 pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 /// The directory in the copy with the files that other nodes' files have replaced.
 pub(super) const REPLACED_DIR: &str = ".muster-replaced";
+/// The directory in a claim's [`REPLACED_DIR`] with the files that the job has not written. They
+/// may be the user's only copies, so none is ever removed.
+pub(super) const ORIGINALS_DIR: &str = "originals";
 /// The number of restarts whose replaced files are kept.
 const KEPT_RESTARTS: usize = 10;
 /// The number of jobs whose replaced files a claim keeps.
@@ -93,13 +96,27 @@ pub(super) struct Staged {
     pub(super) file: Option<PathBuf>,
 }
 
+/// A job that shares the root with others.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClaimUser<'a> {
+    /// Names the job's own directories.
+    pub(super) job: &'a str,
+    pub(super) written: &'a Versions,
+}
+
+impl ClaimUser<'_> {
+    /// Whether the entry at a path may hold data that is not the job's, as any directory may.
+    pub(super) fn is_original(self, path: &Path) -> bool {
+        !self.written.0.get(path).is_some_and(|version| version.kind.is_file_or_link())
+    }
+}
+
 /// Applies changes to a copy. A file is replaced atomically, so an interruption loses none.
 #[derive(Debug)]
 pub(super) struct Installation<'a> {
     pub(super) root: &'a Path,
     pub(super) name: &'a Path,
-    /// Names the job's own directories, if several jobs use the root.
-    pub(super) job: Option<&'a str>,
+    pub(super) claim: Option<ClaimUser<'a>>,
     pub(super) generation: Generation,
 }
 
@@ -118,7 +135,7 @@ impl Installation<'_> {
             }
         }
 
-        remove_directory(&self.root.join(incoming_name(self.job)))?;
+        remove_directory(&self.root.join(incoming_name(self.job())))?;
         if !kept.is_empty() {
             self.remove_oldest_replaced()?;
             self.remove_oldest_jobs()?;
@@ -164,7 +181,7 @@ impl Installation<'_> {
             }
         }
 
-        let incoming = self.root.join(incoming_name(self.job));
+        let incoming = self.root.join(incoming_name(self.job()));
         let new = incoming.join(staged.file.as_deref().unwrap_or(Path::new("link")));
         match kind {
             Kind::File { .. } => {}
@@ -185,12 +202,20 @@ impl Installation<'_> {
         Ok(is_kept)
     }
 
+    fn job(&self) -> Option<&str> {
+        self.claim.map(|claim| claim.job)
+    }
+
     fn replaced(&self) -> PathBuf {
-        self.root.join(self.name).join(REPLACED_DIR).join(self.job.unwrap_or_default())
+        self.root.join(self.name).join(REPLACED_DIR).join(self.job().unwrap_or_default())
     }
 
     fn place_to_keep(&self, path: &Path) -> io::Result<PathBuf> {
-        let directory = self.replaced().join(format!("before-{}", self.generation));
+        let of_job = match self.claim.filter(|claim| claim.is_original(path)) {
+            Some(claim) => self.root.join(REPLACED_DIR).join(ORIGINALS_DIR).join(claim.job),
+            None => self.replaced(),
+        };
+        let directory = of_job.join(format!("before-{}", self.generation));
         let place = match path.strip_prefix(self.name) {
             Ok(inside) => directory.join(inside),
             Err(_) => directory.join("parent-folder").join(path),
@@ -201,8 +226,7 @@ impl Installation<'_> {
 
     fn remove_oldest_replaced(&self) -> io::Result<()> {
         let mut restarts = Vec::new();
-        for entry in fs::read_dir(self.replaced())? {
-            let entry = entry?;
+        for entry in muster_disk::entries(&self.replaced())? {
             let name = entry.file_name();
             let number = name.to_str().and_then(|name| name.strip_prefix("before-"));
             if let Some(generation) = number.and_then(|number| number.parse::<u64>().ok()) {
@@ -214,11 +238,11 @@ impl Installation<'_> {
     }
 
     fn remove_oldest_jobs(&self) -> io::Result<()> {
-        let Some(own) = self.job else { return Ok(()) };
+        let Some(own) = self.job() else { return Ok(()) };
         let mut others = Vec::new();
         for entry in fs::read_dir(self.root.join(REPLACED_DIR))? {
             let entry = entry?;
-            if entry.file_name() != own {
+            if entry.file_name() != own && entry.file_name() != ORIGINALS_DIR {
                 others.push((entry.metadata()?.modified()?, entry.path()));
             }
         }

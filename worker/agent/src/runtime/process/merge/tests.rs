@@ -88,7 +88,7 @@ impl Node {
             staged.push(Staged { change, file });
         }
 
-        Installation { root, name: Path::new(NAME), job: None, generation }.run(&staged).unwrap();
+        Installation { root, name: Path::new(NAME), claim: None, generation }.run(&staged).unwrap();
         self.merged = files::record(root, choices).unwrap();
         self.last_start = Some(fence(generation));
         staged.iter().filter(|staged| staged.file.is_some()).count()

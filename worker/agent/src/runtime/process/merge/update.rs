@@ -14,10 +14,10 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::copy::{FolderCopy, Inventory};
-use super::files::{self, Installation, REPLACED_DIR, Staged};
+use super::files::{self, ClaimUser, Installation, ORIGINALS_DIR, REPLACED_DIR, Staged};
 use super::peers::RemoteCopy;
-use super::versions::{self, Change, Choices, Kind, PerNodePaths};
-use super::written_claims::ClaimDirectory;
+use super::versions::{self, Change, Choices, Kind, PerNodePaths, Versions};
+use super::written_claims::{self, ClaimDirectory, Installed};
 use super::{Error, Merge};
 use crate::runtime::process::directory::create_private;
 use crate::runtime::process::set_aside::{namespace_option, some_names};
@@ -63,12 +63,21 @@ impl Merge<'_> {
 
         let generation = self.spec.fence.generation;
         let staged = self.fetch(changes, sources).await?;
-        let installing =
-            self.copy.blocking(move |copy| install(copy, generation, &staged, choices));
-        let kept = installing.await?;
+        let written = own.versions.clone();
+        let installing = self.copy.blocking(move |copy| match &copy.claim {
+            Some(claim) => install_in_claim(copy, claim, &written, generation, staged, choices),
+            None => install(copy, generation, &staged, choices),
+        });
+        let Installed { kept, in_use } = installing.await?;
         self.warn_about_per_node_paths(&per_node).await;
-        if !kept.is_empty() {
-            self.warn_about_replaced(&kept).await;
+        self.warn_about_replaced(&own.versions, kept).await;
+        if !in_use.is_empty() {
+            let text = format!(
+                "another job is writing {} on node {node}, which therefore keeps its own version. \
+                 Jobs that write to one claim at the same time need a subPath each",
+                self.names_in_copy(&in_use)
+            );
+            self.notify(text).await;
         }
         Ok(())
     }
@@ -91,7 +100,9 @@ impl Merge<'_> {
             copy.as_job(|_| {
                 let conflicts = protection.restrict(&mut choices);
                 let mut changes = versions::changes(&own, last_start, &choices);
-                protection.adapt(&copy.shared.config.node.name, &mut changes);
+                let node = &copy.shared.config.node.name;
+                protection.drop_outdated(node, last_start, &mut changes, &mut choices);
+                protection.adapt(node, &mut changes);
                 Ok((choices, changes, conflicts))
             })
         });
@@ -109,21 +120,36 @@ impl Merge<'_> {
         Ok((choices, changes))
     }
 
-    async fn warn_about_replaced(&self, kept: &[PathBuf]) {
+    async fn warn_about_replaced(&self, written: &Versions, kept: Vec<PathBuf>) {
         let generation = self.spec.fence.generation;
-        let place = match &self.copy.claim {
-            Some(claim) => format!(
-                "node {} keeps its version in {REPLACED_DIR}/{}/before-{generation} of the claim",
-                self.copy.shared.config.node.name, claim.job
-            ),
-            None => format!(
+        let Some(ClaimDirectory { job, .. }) = &self.copy.claim else {
+            let place = format!(
                 "fetch the version of {0} with `muster cp \
                  {1}{2}/{0}:{REPLACED_DIR}/before-{generation} .`",
                 self.spec.short_name,
                 namespace_option(self.spec),
                 self.spec.job.name,
-            ),
+            );
+            return self.say_where_kept(&kept, &place).await;
         };
+
+        let (originals, own): (Vec<_>, Vec<_>) =
+            kept.into_iter().partition(|path| ClaimUser { job, written }.is_original(path));
+        for (kept, directory) in [(originals, format!("{ORIGINALS_DIR}/{job}")), (own, job.clone())]
+        {
+            let place = format!(
+                "node {} keeps its version in {REPLACED_DIR}/{directory}/before-{generation} of \
+                 the claim",
+                self.copy.shared.config.node.name
+            );
+            self.say_where_kept(&kept, &place).await;
+        }
+    }
+
+    async fn say_where_kept(&self, kept: &[PathBuf], place: &str) {
+        if kept.is_empty() {
+            return;
+        }
         let text = format!(
             "another node has a different version of {}{}, which replaces this one; {place}. Ranks \
              that need files of their own must put their rank into the name",
@@ -215,9 +241,12 @@ impl Merge<'_> {
             return Ok(Vec::new());
         }
         let preparing = self.copy.blocking(|copy| {
+            if copy.claim.is_some() {
+                written_claims::create_downloads(&copy.shared.config.claims, &copy.job)?;
+            }
             remove_directory(&download_directory(copy))?;
             create_private(&download_directory(copy))?;
-            let spare = FileSystem::of(&copy.records())?.spare();
+            let spare = FileSystem::of(&download_directory(copy))?.spare();
             match &copy.claim {
                 Some(claim) => Ok(spare.min(FileSystem::of(&claim.path())?.spare())),
                 None => Ok(spare),
@@ -276,46 +305,61 @@ fn batches<'a>(changes: &[&Change], sources: &'a [Option<RemoteCopy>]) -> Vec<Ba
     by_source.into_values().flatten().collect()
 }
 
+/// The claims may be on a larger disk than the agent's data.
 fn download_directory(copy: &FolderCopy) -> PathBuf {
-    copy.records().join("incoming")
+    match &copy.claim {
+        Some(claim) => {
+            written_claims::downloads_of(&copy.shared.config.claims, &copy.job).join(&claim.name)
+        }
+        None => copy.records().join("incoming"),
+    }
 }
 
-/// Applies the changes and records the result. Returns the paths whose files were kept. Blocks.
+/// Applies the changes and records the result. Blocks.
 fn install(
     copy: &FolderCopy,
     generation: Generation,
     staged: &[Staged],
-    mut choices: Choices,
-) -> io::Result<Vec<PathBuf>> {
-    let job = copy.claim.as_ref().map(|claim| claim.job.as_str());
-    let run = |root: &Path| Installation { root, name: &copy.name, job, generation }.run(staged);
-    let kept = match &copy.claim {
-        _ if staged.is_empty() => Vec::new(),
-        None => {
-            hand_over(copy)?;
-            copy.as_job(run)?
-        }
-        Some(claim) => {
-            claim.announce(&copy.shared.data.claim_merges(), &download_directory(copy), staged)?;
-            hand_over(copy)?;
-            let kept = claim.install(staged, run)?;
-            // The records may be on another disk, and must not get ahead of the files.
-            sync_file_system(&claim.path().join("."))?;
-            kept
-        }
-    };
-
-    let merged = copy.as_job(|root| {
-        if copy.claim.is_some() {
-            choices.retain(|path, choice| !files::has_vanished(root, path, &choice.version));
-        }
-        files::record(root, choices)
-    })?;
-    copy.write_merged(&merged)?;
-    if copy.claim.is_some() {
-        ClaimDirectory::forget_deliveries(&copy.records(), &merged)?;
+    choices: Choices,
+) -> io::Result<Installed> {
+    let mut installed = Installed::default();
+    if !staged.is_empty() {
+        hand_over(copy)?;
+        let name = &copy.name;
+        installed.kept =
+            copy.as_job(|root| Installation { root, name, claim: None, generation }.run(staged))?;
     }
-    Ok(kept)
+    copy.write_merged(&copy.as_job(|root| files::record(root, choices))?)?;
+    Ok(installed)
+}
+
+/// Like [`install`]. `written` has the job's files as the node has listed them.
+fn install_in_claim(
+    copy: &FolderCopy,
+    claim: &ClaimDirectory,
+    written: &Versions,
+    generation: Generation,
+    staged: Vec<Staged>,
+    mut choices: Choices,
+) -> io::Result<Installed> {
+    let mut installed = Installed::default();
+    if !staged.is_empty() {
+        // The announcement replaces the record of earlier deliveries.
+        let protection = claim.protection(&copy.records(), written)?;
+        claim.announce(&copy.shared.data.claim_merges(), &download_directory(copy), &staged)?;
+        hand_over(copy)?;
+        installed = claim.install(&protection, generation, staged)?;
+        // The records may be on another disk, and must not get ahead of the files.
+        sync_file_system(&claim.path().join("."))?;
+    }
+
+    for path in &installed.in_use {
+        choices.remove(path);
+    }
+    let merged = claim.record(choices)?;
+    copy.write_merged(&merged)?;
+    ClaimDirectory::forget_deliveries(&copy.records(), &merged)?;
+    Ok(installed)
 }
 
 /// Moves the fetched files to where the job's account can put them into place. Blocks.
@@ -333,13 +377,14 @@ pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = rustix::fs::open(copy.root(), flags, Mode::empty());
     match root.and_then(|root| rustix::fs::renameat(CWD, &downloads, root, &name)) {
-        // The copy is an overlay, or the claim is on another disk.
+        // The copy is an overlay, or the claim is a link to another disk.
         Err(Errno::XDEV | Errno::NOTDIR) => {}
         renamed => return Ok(renamed?),
     }
 
     let incoming = copy.root().join(name);
     if let Some(claim) = &copy.claim {
+        let downloads = fs::canonicalize(&downloads)?;
         claim.access(std::slice::from_ref(&downloads), |_| move_files(&downloads, &incoming))?;
     } else {
         let paths = vec![copy.root(), downloads.clone()];

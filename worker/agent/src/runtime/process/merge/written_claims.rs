@@ -1,8 +1,8 @@
 //! Merges what a gang has written in its nodes' directories of a claim, as its folder is merged.
 //!
 //! A claim differs from a copy of a folder in two ways. It holds files of other jobs, which stay
-//! where they are. And its manifest promises all ranks the same files, so a start fails if a merge
-//! that is possible in this cluster does not succeed.
+//! where they are. And `ReadWriteMany` promises all ranks the same files, so a start with such a
+//! claim fails if a merge that is possible in this cluster does not succeed.
 
 mod directory;
 mod record;
@@ -12,8 +12,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_disk::optional;
@@ -31,11 +31,30 @@ use crate::runtime::process::account::ReplicaAccount;
 use crate::runtime::process::directory::create_private;
 use crate::runtime::process::isolation;
 use crate::runtime::process::shared::{Key, Shared};
-pub(super) use directory::ClaimDirectory;
+pub(super) use directory::{ClaimDirectory, Installed};
 pub(super) use record::Record;
 
 /// Another job may delete or rewrite a file between the search and the transfer.
 const MAX_ATTEMPTS: usize = 3;
+/// The agent's own directory beside those of the namespaces.
+const DOWNLOADS_DIR: &str = ".incoming";
+
+/// Returns where the files that a job's merges fetch wait, given the directory with all claims.
+pub(in crate::runtime::process) fn downloads_of(claims: &Path, job: &Uid) -> PathBuf {
+    claims.join(DOWNLOADS_DIR).join(&job.0)
+}
+
+/// Creates the directory of [`downloads_of`], which no job can reach. Blocks.
+pub(super) fn create_downloads(claims: &Path, job: &Uid) -> io::Result<()> {
+    let all = claims.join(DOWNLOADS_DIR);
+    create_private(&all)?;
+    // Others may be able to create entries among the namespaces.
+    let found = fs::symlink_metadata(&all)?;
+    if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
+        return Err(io::Error::other(format!("{} is not the agent's; delete it", all.display())));
+    }
+    create_private(&downloads_of(claims, job))
+}
 
 /// Removes the coordinator's orders from `spec`, and does this node's part of each. All nodes take
 /// the claims in the same order, so none waits for another in a circle.
@@ -53,12 +72,15 @@ pub(in crate::runtime::process) async fn run(
     for (name, copy) in &claims {
         let Some(order) = &copy.merge else { continue };
         let task = Task { shared, spec, chosen, name, copy, order };
-        Box::pin(task.run()).await.map_err(|error| {
+        let failure = |error: Error| {
             Failure::transient(format!(
                 "its ranks would start from different files in claim {name}: {error}. If they do \
                  not need the same files, annotate the claim with {PER_NODE}=true"
             ))
-        })?;
+        };
+        // The other nodes wait for this claim, so this one must not wait for them at the next.
+        let Some(folder) = task.open().await.map_err(|error| failure(error.into()))? else { break };
+        Box::pin(task.run(folder)).await.map_err(failure)?;
     }
     Ok(())
 }
@@ -91,8 +113,7 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    async fn run(&self) -> Result<(), Error> {
-        let Some(copy) = self.open().await? else { return Ok(()) };
+    async fn run(&self, copy: Arc<FolderCopy>) -> Result<(), Error> {
         let order = &self.order.order;
         let merge = Merge {
             copy,
@@ -101,11 +122,17 @@ impl Task<'_> {
             gang: &order.nodes,
             checkpoints: None,
             allows_root: false,
+            is_required: self.order.is_required,
         };
 
         for attempt in 1.. {
             match merge.run(&order.task).await {
                 Err(Error::Transfer { .. } | Error::Io(_)) if attempt < MAX_ATTEMPTS => {}
+                Err(error) if !merge.is_required => {
+                    let node = &self.shared.config.node.name;
+                    merge.warn(&format!("node {node} cannot fetch them: {error}")).await;
+                    return merge.finish(false).await;
+                }
                 result => {
                     result?;
                     break;
@@ -128,6 +155,7 @@ impl Task<'_> {
         let claim = ClaimDirectory {
             name: name.to_owned(),
             parent: root.join(spec.job.namespace.as_str()),
+            is_main: !copy.is_extra,
             paths: order.paths.iter().map(PathBuf::from).collect(),
             job: format!("{}-{short_uid}", spec.job.name),
             rights: confined.map(|chosen| chosen.account.clone()),
@@ -142,7 +170,6 @@ impl Task<'_> {
 
         let key = (spec.id, spec.fence);
         let first_start = order.first_start;
-        let is_main = !copy.is_extra;
         let must_exist = copy.must_exist;
         let may_change =
             matches!(order.order.task, MergeTask::Collect { .. } | MergeTask::Receive(_));
@@ -159,7 +186,7 @@ impl Task<'_> {
             let logs = folder.shared.data.logs_of(&folder.job);
             let has_run_here = !muster_disk::entries(&logs)?.is_empty();
             create_private(&logs)?;
-            let may_have_files = is_main || has_run_here;
+            let may_have_files = claim.is_main || has_run_here;
             let start = record::Start { key, first_start, may_have_files };
             record::begin_period(&folder.records(), claim, start)?;
             Ok(true)
@@ -193,10 +220,10 @@ fn create_directory(claim: &ClaimDirectory, chosen: Option<&ReplicaAccount>) -> 
 }
 
 impl Merge<'_> {
-    /// Returns `error` if this node has files of the job in a claim, which other nodes may lack. A
-    /// job that has written nothing starts alike everywhere.
-    pub(super) async fn fail_if_claim_has_files(&self, error: Error) -> Result<(), Error> {
-        if self.copy.claim.is_none() {
+    /// Returns `error` if this node has files of the job that all ranks were promised, and that
+    /// other nodes may lack. A job that has written nothing starts alike everywhere.
+    pub(super) async fn fail_if_files_are_required(&self, error: Error) -> Result<(), Error> {
+        if !self.is_required {
             return Ok(());
         }
         let own = self.copy.blocking(FolderCopy::inventory).await?;
@@ -209,7 +236,7 @@ impl Merge<'_> {
     async fn check_members(&self, task: &MergeTask) -> Result<(), Error> {
         let MergeTask::Collect { members, .. } = task else { return Ok(()) };
         let starts = self.copy.blocking(FolderCopy::starts).await?;
-        if !starts.last.is_some_and(|start| start.is_merged) {
+        if !self.is_required || !starts.last.is_some_and(|start| start.is_merged) {
             return Ok(());
         }
 
@@ -218,7 +245,7 @@ impl Merge<'_> {
             let remote = RemoteCopy::new(&self.copy, member)?;
             let answer = remote.wait_for(Question::Merged(self.spec.fence)).await?;
             if !answer.last.is_some_and(|start| start.is_merged) {
-                self.fail_if_claim_has_files(Error::NotMerged { node: remote.node }).await?;
+                self.fail_if_files_are_required(Error::NotMerged { node: remote.node }).await?;
             }
         }
         Ok(())

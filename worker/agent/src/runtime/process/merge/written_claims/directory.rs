@@ -2,21 +2,26 @@
 //! Everything here blocks.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::lchown;
+use std::os::unix::fs::{PermissionsExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use muster_disk::optional;
 use muster_folders::outputs::{CopyRecords, Found, Scan, modification_time, with_path};
+use muster_model::{Fence, Generation};
 use muster_outputs::Class;
-use muster_outputs::versions::{Change, Choices, History, Kind, Version, Versions, is_within};
+use muster_outputs::versions::{
+    Change, Choice, Choices, History, Kind, Version, Versions, is_within,
+};
 use muster_privileges::{Account, Confinement, access_files};
-use rustix::fs::{Access, AtFlags, CWD, Mode, accessat};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat, openat};
 use serde::{Deserialize, Serialize};
 
 use super::record::{self, Record};
-use crate::runtime::process::merge::files::Staged;
+use crate::runtime::process::merge::files::{
+    self, ClaimUser, Installation, ORIGINALS_DIR, REPLACED_DIR, Staged,
+};
 
 /// A node's directory of a claim, as one job uses it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -24,6 +29,9 @@ pub(crate) struct ClaimDirectory {
     pub(crate) name: String,
     /// The directory with the claims of the namespace.
     pub(super) parent: PathBuf,
+    /// Whether this is the claim itself, and not a further directory for the ranks on this node.
+    #[serde(default)]
+    pub(crate) is_main: bool,
     /// The paths in the claim below which the job can write.
     pub(super) paths: Vec<PathBuf>,
     /// Names the job's own directories in the claim.
@@ -39,7 +47,17 @@ pub(crate) struct ClaimDirectory {
 pub(crate) struct Protection<'a> {
     root: PathBuf,
     own: &'a Versions,
+    record: Record,
     deliveries: Versions,
+}
+
+/// The paths at which an installation has not simply put the new version.
+#[derive(Debug, Default)]
+pub(crate) struct Installed {
+    /// The earlier file was set aside.
+    pub(crate) kept: Vec<PathBuf>,
+    /// The file was left in place, because somebody else is writing it.
+    pub(crate) in_use: Vec<PathBuf>,
 }
 
 impl ClaimDirectory {
@@ -71,9 +89,7 @@ impl ClaimDirectory {
         records: &Path,
         history: History,
     ) -> io::Result<(Versions, Vec<PathBuf>)> {
-        let Some(record) = Record::read(records)? else {
-            return Err(io::Error::other("its directory has been replaced"));
-        };
+        let record = valid_record(records)?;
         let deliveries = record::deliveries(records)?;
         let records = CopyRecords { history, ..CopyRecords::default() };
 
@@ -133,7 +149,8 @@ impl ClaimDirectory {
         records: &Path,
         own: &'a Versions,
     ) -> io::Result<Protection<'a>> {
-        Ok(Protection { root: self.path(), own, deliveries: record::deliveries(records)? })
+        let record = valid_record(records)?;
+        Ok(Protection { root: self.path(), own, record, deliveries: record::deliveries(records)? })
     }
 
     /// Records that the `staged` files in `downloads` are about to be delivered, for this job and
@@ -163,24 +180,70 @@ impl ClaimDirectory {
         record::change_deliveries(records, |known| known.0.retain(is_needed))
     }
 
-    /// Runs `install` with the job's rights, and gives its new directories to the owner.
-    pub(crate) fn install<T: Send>(
+    /// Puts the `staged` files into place, with the job's rights.
+    pub(crate) fn install(
         &self,
-        staged: &[Staged],
-        install: impl FnOnce(&Path) -> io::Result<T> + Send,
-    ) -> io::Result<T> {
+        protection: &Protection<'_>,
+        generation: Generation,
+        mut staged: Vec<Staged>,
+    ) -> io::Result<Installed> {
         self.access(&[], |root| {
-            let (Some(owner), None) = (&self.owner, &self.rights) else { return install(root) };
+            // A transfer takes long, so this is checked last.
+            let in_use = staged.extract_if(.., |staged| protection.is_in_use(&staged.change));
+            let in_use = in_use.map(|staged| staged.change.path).collect();
+
+            let claim = Some(ClaimUser { job: &self.job, written: protection.own });
+            let installation = Installation { root, name: Path::new(""), claim, generation };
+            let (Some(owner), None) = (&self.owner, &self.rights) else {
+                return Ok(Installed { kept: installation.run(&staged)?, in_use });
+            };
+
+            // What the agent creates with its own rights would be closed to confined jobs.
             let changes = staged.iter().map(|staged| &staged.change);
             let mut new = directories_of(changes.map(|change| (&*change.path, &change.kind)));
             new.retain(|path| !root.join(path).is_dir());
-            let installed = install(root)?;
+            let kept = installation.run(&staged);
+            let shared = share_replaced(root, owner.gid);
+            let kept = kept?;
+            shared?;
             for path in new {
                 lchown(root.join(path), Some(owner.uid), Some(owner.gid))?;
             }
-            Ok(installed)
+            Ok(Installed { kept, in_use })
         })
     }
+
+    /// Returns the record of a merge. A file that another job has deleted meanwhile stays in it, so
+    /// that the next merge deletes its copies instead of bringing it back.
+    pub(crate) fn record(&self, choices: Choices) -> io::Result<Versions> {
+        self.access(&[], |root| {
+            let (vanished, present): (Choices, Choices) = choices
+                .into_iter()
+                .partition(|(path, choice)| files::has_vanished(root, path, &choice.version));
+            let mut merged = files::record(root, present)?;
+            merged.0.extend(vanished.into_iter().map(|(path, choice)| (path, choice.version)));
+            Ok(merged)
+        })
+    }
+}
+
+fn valid_record(records: &Path) -> io::Result<Record> {
+    Record::read(records)?.ok_or_else(|| io::Error::other("its directory has been replaced"))
+}
+
+/// Gives a group the directories in which all jobs keep replaced files. Follows no link.
+fn share_replaced(root: &Path, group: u32) -> io::Result<()> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut directory = File::open(root)?;
+    for name in [REPLACED_DIR, ORIGINALS_DIR] {
+        directory = match openat(&directory, name, flags, Mode::empty()) {
+            Err(rustix::io::Errno::NOENT) => break,
+            opened => opened?.into(),
+        };
+        fchown(&directory, None, Some(group))?;
+        directory.set_permissions(Permissions::from_mode(0o2770))?;
+    }
+    Ok(())
 }
 
 impl Protection<'_> {
@@ -208,6 +271,60 @@ impl Protection<'_> {
         conflicts.into_iter().collect()
     }
 
+    /// Drops the changes that would undo what was written here while the nodes were listing their
+    /// files. The job's ranks have stopped, so these are the live files of another job.
+    pub(crate) fn drop_outdated(
+        &self,
+        node: &str,
+        last_start: Option<Fence>,
+        changes: &mut Vec<Change>,
+        choices: &mut Choices,
+    ) {
+        changes.retain(|change| {
+            let Some(Choice { version: chosen, .. }) = choices.get(&change.path) else {
+                return true;
+            };
+            // Without a recorded start, the node may have lost its directory since it wrote this.
+            let is_from_here = chosen.writer == node
+                && chosen.fence == last_start
+                && (last_start.is_some() || self.root.join(&change.path).exists());
+            if chosen.kind == Kind::Directory {
+                return true;
+            }
+            if is_from_here {
+                return false;
+            }
+
+            // The first node would have chosen such a version, or marked it as this node's state.
+            let is_unseen = self.own.0.get(&change.path).is_some_and(|own| {
+                let is_preferred = own.fence > chosen.fence
+                    || (own.fence == chosen.fence && chosen.kind == Kind::Deleted);
+                let is_rival = own.is_concurrent_with(chosen) && !chosen.is_per_node;
+                own.writer == node && own.kind.is_file_or_link() && (is_preferred || is_rival)
+            });
+            if is_unseen {
+                choices.remove(&change.path);
+            }
+            !is_unseen
+        });
+    }
+
+    /// Whether a change would destroy something that was written since the job's files were listed.
+    fn is_in_use(&self, change: &Change) -> bool {
+        let path = &change.path;
+        let Ok(entry) = fs::symlink_metadata(self.root.join(path)) else { return false };
+        if self.is_copy(path, &entry) || (entry.is_dir() && !change.kind.is_file_or_link()) {
+            return false;
+        }
+        match self.own.0.get(path) {
+            Some(own) => {
+                self.kind_of(path, &entry).as_ref() != Some(&own.kind)
+                    || modification_time(&entry) != own.modified
+            }
+            None => self.record.covers(&entry),
+        }
+    }
+
     /// Makes the changes keep each version that `node` has not got from another, and drops those
     /// that change nothing.
     pub(crate) fn adapt(&self, node: &str, changes: &mut Vec<Change>) {
@@ -224,7 +341,7 @@ impl Protection<'_> {
             change.keeps_own = !self.is_copy(&change.path, &entry);
             let kind = self.kind_of(&change.path, &entry);
             if matches!(kind, Some(Kind::File { .. })) {
-                let readable = fs::File::open(self.root.join(&change.path));
+                let readable = File::open(self.root.join(&change.path));
                 change.may_be_equal = kind.as_ref() == Some(&change.kind) && readable.is_ok();
                 return true;
             }

@@ -1,15 +1,16 @@
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_model::{Attempt, Fence, Generation, JobId, Rank, ReplicaId, Timestamp};
 use muster_outputs::versions::{self, Choice, Choices, History, Kind, Versions};
+use muster_privileges::Account;
 use muster_tests::until;
 
 use super::record::{self, Start};
 use super::{ClaimDirectory, Record};
-use crate::runtime::process::merge::files::{self, Installation, Staged};
+use crate::runtime::process::merge::files::{self, Staged};
 
 /// A node with its directory of a claim.
 struct Node {
@@ -69,6 +70,7 @@ impl Node {
             name: "claim".into(),
             parent: self.disk.path().to_owned(),
             paths: paths.iter().map(PathBuf::from).collect(),
+            is_main: true,
             job: job.into(),
             rights: None,
             owner: None,
@@ -112,20 +114,14 @@ impl Replica<'_> {
         files.map(|(path, _)| path.display().to_string()).collect()
     }
 
-    fn update(&mut self, mut choices: Choices, roots: &[PathBuf], generation: u32) {
+    fn update(&mut self, own: &Versions, mut choices: Choices, roots: &[PathBuf], generation: u32) {
         let root = &self.claim.path();
-        let own = self.scan();
-        let protection = self.claim.protection(&self.records(), &own).unwrap();
+        let protection = self.claim.protection(&self.records(), own).unwrap();
         self.conflicts = protection.restrict(&mut choices);
-        let mut changes = versions::changes(&own, self.last_start, &choices);
+        let mut changes = versions::changes(own, self.last_start, &choices);
+        protection.drop_outdated(self.node.name, self.last_start, &mut changes, &mut choices);
         protection.adapt(self.node.name, &mut changes);
-        versions::leave_own_state(
-            self.node.name,
-            &own,
-            self.last_start,
-            &mut changes,
-            &mut choices,
-        );
+        versions::leave_own_state(self.node.name, own, self.last_start, &mut changes, &mut choices);
 
         let job = Some(self.claim.job.as_str());
         let incoming = root.join(files::incoming_name(job));
@@ -141,29 +137,54 @@ impl Replica<'_> {
         }
 
         self.claim.announce(&self.all_records(), &incoming, &staged).unwrap();
-        let name = Path::new("");
-        Installation { root, name, job, generation: Generation(generation) }.run(&staged).unwrap();
-        self.merged = files::record(root, choices).unwrap();
+        let installed = self.claim.install(&protection, Generation(generation), staged).unwrap();
+        choices.retain(|path, _| !installed.in_use.contains(path));
+        self.merged = self.claim.record(choices).unwrap();
         ClaimDirectory::forget_deliveries(&self.records(), &self.merged).unwrap();
         self.last_start = Some(fence(generation));
     }
 }
 
+/// A moment of a merge at which another job writes.
+#[derive(Clone, Copy)]
+enum Moment {
+    BeforeFirstNodeLists,
+    BeforeOthersListAgain,
+    BeforeOthersInstall,
+}
+
 fn restart(generation: u32, gang: &mut [Replica<'_>]) {
+    restart_during(generation, gang, false, |_| {});
+}
+
+/// The other nodes list their own files before the first one asks them, unless they `are_late`.
+fn restart_during(
+    generation: u32,
+    gang: &mut [Replica<'_>],
+    are_late: bool,
+    other_job: impl Fn(Moment),
+) {
     for replica in &*gang {
         replica.end();
         replica.begin(generation, Some(Timestamp(u64::MAX >> 20)));
     }
     let names: Vec<String> = gang.iter().map(|replica| replica.node.name.to_owned()).collect();
     let roots: Vec<PathBuf> = gang.iter().map(|replica| replica.claim.path()).collect();
+    let mut own: Vec<Versions> = gang.iter().map(Replica::scan).collect();
+    other_job(Moment::BeforeFirstNodeLists);
     let scans: Vec<Versions> = gang.iter().map(Replica::scan).collect();
     let copies: Vec<&Versions> = scans.iter().collect();
-    gang[0].update(versions::choose(&copies, &names), &roots, generation);
+    gang[0].update(&scans[0], versions::choose(&copies, &names), &roots, generation);
+    other_job(Moment::BeforeOthersListAgain);
+    if are_late {
+        own = gang.iter().map(Replica::scan).collect();
+    }
+    other_job(Moment::BeforeOthersInstall);
 
     let choice = |(path, version)| (path, Choice { version, source: 0 });
     let merged: Choices = gang[0].merged.0.clone().into_iter().map(choice).collect();
-    for replica in &mut gang[1..] {
-        replica.update(merged.clone(), &roots, generation);
+    for (replica, own) in gang.iter_mut().zip(&own).skip(1) {
+        replica.update(own, merged.clone(), &roots, generation);
     }
 }
 
@@ -204,7 +225,7 @@ fn files_of_other_jobs_are_not_copied_or_deleted_and_are_kept_if_replaced() {
     fs::remove_file(second.path("old.pt")).unwrap();
     restart(2, &mut gang);
     assert_eq!(second.read("last.pt").unwrap(), "epoch 3");
-    assert_eq!(second.read(".muster-replaced/train/before-2/last.pt").unwrap(), "b");
+    assert_eq!(second.read(".muster-replaced/originals/train/before-2/last.pt").unwrap(), "b");
     assert_eq!(second.read("data/epoch-3").unwrap(), "3");
     assert_eq!(second.read("data/rows"), None);
     assert_eq!(first.read("old.pt").unwrap(), "a");
@@ -277,11 +298,112 @@ fn a_claim_keeps_the_replaced_files_of_ten_jobs() {
     let nodes = [Node::new("a"), Node::new("b")];
     let [first, second] = &nodes;
     for job in 0..12 {
-        second.write("last.pt", "of an earlier job");
         let mut gang = nodes.each_ref().map(|node| node.start(&format!("job-{job}"), &[""]));
-        first.write("last.pt", "new");
+        second.write("last.pt", "early");
         restart(2, &mut gang);
+        first.write("last.pt", "late");
+        restart(3, &mut gang);
     }
-    assert_eq!(fs::read_dir(second.path(".muster-replaced")).unwrap().count(), 10);
-    assert!(second.path(".muster-replaced/job-2").exists());
+    assert!(!second.path(".muster-replaced/job-1").exists());
+    assert_eq!(second.read(".muster-replaced/job-2/before-3/last.pt").unwrap(), "early");
+}
+
+#[test]
+fn an_original_outlasts_the_kept_files_of_later_jobs_and_restarts() {
+    let nodes = [Node::new("a"), Node::new("b")];
+    let [first, second] = &nodes;
+    first.write("vocab", "the user's");
+    let mut gang = nodes.each_ref().map(|node| node.start("train", &[""]));
+    second.write("vocab", "rebuilt");
+    for job in 0..12 {
+        first.write(&format!(".muster-replaced/job-{job}/before-2/file"), "");
+    }
+    for generation in 2..26 {
+        nodes[generation as usize % 2].write("last.pt", &generation.to_string());
+        restart(generation, &mut gang);
+    }
+    assert!(!first.path(".muster-replaced/train/before-3").exists());
+    let original = first.read(".muster-replaced/originals/train/before-2/vocab");
+    assert_eq!(original.unwrap(), "the user's");
+}
+
+#[test]
+fn what_another_job_does_to_its_files_during_a_merge_is_not_undone() {
+    let nodes = [Node::new("a"), Node::new("b")];
+    let [first, second] = &nodes;
+    let mut gang = nodes.each_ref().map(|node| node.start("train", &[""]));
+    for path in ["grows", "renamed"] {
+        second.write(path, "1");
+    }
+    first.write("last.pt", "epoch 3");
+
+    restart_during(2, &mut gang, false, |moment| match moment {
+        Moment::BeforeFirstNodeLists => {
+            for path in ["grows", "new", "renamed"] {
+                second.write(path, "12");
+            }
+        }
+        Moment::BeforeOthersListAgain => {}
+        Moment::BeforeOthersInstall => {
+            second.write("grows", "123");
+            second.write("new", "123");
+            fs::rename(second.path("renamed"), second.path("final")).unwrap();
+        }
+    });
+    assert_eq!(second.read("grows").unwrap(), "123");
+    assert_eq!(second.read("new").unwrap(), "123");
+    assert_eq!(second.read("renamed"), None);
+    assert_eq!(second.read("last.pt").unwrap(), "epoch 3");
+
+    restart(3, &mut gang);
+    for node in &nodes {
+        assert_eq!(node.read("grows").unwrap(), "123");
+        assert_eq!(node.read("final").unwrap(), "12");
+        assert_eq!(node.read("renamed"), None);
+    }
+}
+
+#[test]
+fn the_version_of_another_node_does_not_replace_a_file_that_is_being_written() {
+    for are_late in [false, true] {
+        let nodes = [Node::new("a"), Node::new("b")];
+        let [first, second] = &nodes;
+        let mut gang = nodes.each_ref().map(|node| node.start("train", &[""]));
+        first.write("changed", "old");
+        first.write("deleted", "old");
+        restart(2, &mut gang);
+        first.write("changed", "of a");
+        first.write("created", "of a");
+        fs::remove_file(first.path("deleted")).unwrap();
+
+        let paths = ["changed", "created", "deleted"];
+        restart_during(3, &mut gang, are_late, |moment| {
+            if matches!(moment, Moment::BeforeOthersListAgain) {
+                for path in paths {
+                    second.write(path, "live on b");
+                }
+            }
+        });
+        for path in paths {
+            assert_eq!(second.read(path).unwrap(), "live on b", "{path}, {are_late}");
+        }
+    }
+}
+
+#[test]
+fn confined_jobs_can_keep_files_where_a_job_of_root_has() {
+    let nodes = [Node::new("a"), Node::new("b")];
+    let [first, second] = &nodes;
+    second.write("last.pt", "old");
+    let mut gang = nodes.each_ref().map(|node| node.start("train", &[""]));
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = if uid == 0 { 54321 } else { rustix::process::getegid().as_raw() };
+    gang[1].claim.owner = Some(Account { uid, gid, ..Account::anonymous() });
+    first.write("last.pt", "new");
+    restart(2, &mut gang);
+
+    for path in [".muster-replaced", ".muster-replaced/originals"] {
+        let found = fs::metadata(second.path(path)).unwrap();
+        assert_eq!((found.gid(), found.mode() & 0o7777), (gid, 0o2770));
+    }
 }
