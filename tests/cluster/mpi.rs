@@ -168,7 +168,7 @@ fn check_on(
         // Horovod passes every variable on like this, and MPICH does by default.
         let options = match packages {
             MPICH => "",
-            _ => "--bind-to none -x SCALE -x PATH -x CUDA_VISIBLE_DEVICES -x MUSTER_REPLICA",
+            _ => "-x SCALE -x PATH -x CUDA_VISIBLE_DEVICES -x MUSTER_REPLICA",
         };
         let script = format!(
             "for host in $(cut -d . -f 1 /etc/mpi/hostfile); do \
@@ -194,7 +194,6 @@ fn check_on(
         }
         assert_eq!(client.wait_for_phase(&name, "Succeeded")["restarts"], 2);
         let description = muster(&["describe", &name]).ok().stdout;
-        println!("{description}");
         assert!(description.contains("worker-1: rank "), "{description}");
         assert!(description.contains("worker-1 ended with signal 9"), "{description}");
     }
@@ -207,6 +206,11 @@ fn check_hosts(job: &str, setting: Setting, slots: usize, hosts: &[Value]) {
         assert_eq!(host["local_rank"], rank % slots, "{hosts:#?}");
         assert_eq!(host["gpus"].as_str().unwrap().split(',').count(), 2, "{hosts:#?}");
         assert_eq!(host["is_in_own_folder"], true, "{hosts:#?}");
+    }
+    // Ranks of different Workers must not be bound to the same core.
+    if setting != Setting::TwoNodes {
+        let cores = std::thread::available_parallelism().unwrap().get() as u64;
+        assert!(hosts.iter().all(|host| host["cores"].as_u64() >= Some(cores)), "{hosts:#?}");
     }
     let count = |fields: &[&str]| {
         let values = hosts.iter().map(|host| fields.iter().map(|field| host[field].to_string()));
@@ -282,4 +286,17 @@ fn an_init_container_of_the_launcher_reads_the_hosts_and_logs_in() {
     for line in ["wait-worker-0 is up\n", "wait-worker-1 is up\n", "] wait-worker-1\n"] {
         assert!(output.contains(line), "{output}");
     }
+}
+
+#[test]
+#[ignore = "verify: needs root and MPI"]
+fn a_job_does_not_succeed_after_open_mpi_5_has_lost_a_daemon() {
+    environment_with(OPEN_MPI_5);
+    let Some(machine) = Machine::up(Setting::Root) else { return };
+    let rank = "[ $MUSTER_GENERATION = 2 ] && exit; [ $MUSTER_ROLE_INDEX = 0 ] || kill -9 $PPID; \
+                exec sleep 600";
+    let script = format!("mpirun sh -c '{rank}'");
+    machine.write("job.yaml", &manifest("lost", OPEN_MPI_5, 1, &script, json!({})));
+    machine.muster(&["run", "job.yaml"]).ok();
+    assert_eq!(machine.muster(&["explain", "lost", "-o", "json"]).json()["restarts"], 1);
 }

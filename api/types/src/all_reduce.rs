@@ -62,7 +62,7 @@ pub struct Listening {
     /// need the same version. Agents of 0.2 do not send it.
     #[serde(default)]
     pub nccl_version: Option<u32>,
-    /// Why some of the node's GPUs do not take part.
+    /// Why some of the node's GPUs do not take part, or which network NCCL uses.
     pub note: Option<String>,
 }
 

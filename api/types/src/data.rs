@@ -107,6 +107,9 @@ pub struct ClaimMerge {
     pub order: MergeOrder,
     /// The paths in the claim below which the job can write. An empty one is the whole claim.
     pub paths: BTreeSet<String>,
+    /// Whether the claim promises all ranks the same files, so that no rank starts if the merge
+    /// fails.
+    pub is_required: bool,
     /// When the gang first started. `None` if it has not yet.
     pub first_start: Option<Timestamp>,
 }

@@ -31,6 +31,7 @@ hosts = world.gather(
         "local_rank": names[:rank].count(name),
         "gpus": os.environ.get("CUDA_VISIBLE_DEVICES"),
         "nccl_host": os.environ.get("NCCL_HOSTID", default_nccl_host),
+        "cores": len(os.sched_getaffinity(0)),
         "is_in_own_folder": os.path.samefile(".", os.environ.get("MUSTER_FOLDER_COPY", ".")),
     }
 )

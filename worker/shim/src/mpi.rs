@@ -8,7 +8,9 @@ pub(crate) mod lost_daemons;
 
 use muster_model::LaunchSpec;
 
-pub use launcher::{ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, MPI_LAUNCHERS};
+pub use launcher::{
+    DEVICE_VARIABLES, ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, MPI_LAUNCHERS,
+};
 pub use lost_daemons::watch_daemon;
 
 /// The list of hosts, which only the Launcher has.

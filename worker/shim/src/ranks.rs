@@ -108,6 +108,16 @@ impl FirstFailure {
         self.status.as_ref()
     }
 
+    /// Names the process. `launcher` is its name if it is not a rank.
+    pub(super) fn describe(&self, launcher: &str) -> String {
+        let pid = self.member.process.pid.as_raw_pid();
+        match self.member.position.and_then(|position| position.number) {
+            Some(number) => format!("rank {number} (process {pid})"),
+            None if self.member.is_rank() => format!("a rank (process {pid})"),
+            None => format!("{launcher} (process {pid})"),
+        }
+    }
+
     pub(super) fn age(&self) -> Millis {
         Millis(clock::since_boot().0.saturating_sub(self.at.0))
     }
@@ -115,12 +125,7 @@ impl FirstFailure {
 
 impl fmt::Display for FirstFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pid = self.member.process.pid.as_raw_pid();
-        match self.member.position.and_then(|position| position.number) {
-            Some(number) => write!(f, "rank {number} (process {pid})"),
-            None if self.member.is_rank() => write!(f, "a rank (process {pid})"),
-            None => write!(f, "the launcher (process {pid})"),
-        }
+        f.write_str(&self.describe("the launcher"))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use muster_apimachinery::selects;
 use muster_model::annotations::SPREAD;
-use muster_model::{GangSpec, JobKey, JobName, Namespace};
+use muster_model::{GangSpec, JobKey, JobName, Namespace, VolumeSource};
 use serde_json::{Value, json};
 
 use crate::jobs::kind::Job;
@@ -19,8 +19,11 @@ const HOST_NAME_LABEL: &str = "kubernetes.io/hostname";
 /// Spreads the roles whose replicas must avoid each other. `pod_specs` has the `spec` of each
 /// role's pod template.
 pub(super) fn apply(job: &Job<'_>, gang: &mut GangSpec, pod_specs: &[JsonCursor<'_>]) {
-    // Only replicas on one node are sure to see the same files in a claim.
-    if gang.roles.iter().any(|role| !role.pod.claims().is_empty()) {
+    // Only replicas on one node are sure to see the same files in these volumes.
+    let mut volumes = gang.roles.iter().flat_map(|role| &role.pod.volumes);
+    if volumes
+        .any(|it| matches!(it.source, VolumeSource::Claim { .. } | VolumeSource::HostPath { .. }))
+    {
         return;
     }
     let Ok(namespace) = Namespace::new(job.namespace) else { return };

@@ -359,7 +359,10 @@ impl Inspection {
             || has("--rdzv-conf")
             || backends.iter().any(|backend| *backend != "c10d");
 
-        if values("--nnodes").into_iter().any(expands_node_count) {
+        // With these options, a launcher would wait for nodes that cannot reach it.
+        let is_local =
+            has("--standalone") || values("--rdzv-endpoint").into_iter().any(is_loopback);
+        if !is_local && values("--nnodes").into_iter().any(expands_node_count) {
             self.need_node_count();
         }
 

@@ -111,7 +111,9 @@ pub(crate) fn add_remote_shell_defaults(launcher: &mut Injection) {
         .set_default_in_main("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", text(1))
         // Open MPI 5, whose runtime is PRRTE.
         .set_default_in_main("PRTE_MCA_plm_ssh_agent", path_of(files::RSH))
-        .set_default_in_main("PRTE_MCA_plm_ssh_no_tree_spawn", text(1))
+        // Daemons would start those beyond the 64th. `no_tree_spawn` would make them all detach.
+        // The square of this number must fit an `int`.
+        .set_default_in_main("PRTE_MCA_rml_base_radix", text(4096))
         .set_default_in_main("PRTE_MCA_prte_default_hostfile", path_of(files::HOSTFILE))
         .set_default_in_main("PRTE_MCA_prte_do_not_resolve", text(1));
 }

@@ -14,19 +14,22 @@ mod mpirun;
 mod setup;
 
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use muster_client::api;
 use muster_client::api::exec_end::How;
-use muster_shim::AGENT_SOCKET;
 use muster_shim::mpi::watch_daemon;
+use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE};
 use uuid::Uuid;
 
 use self::arguments::Call;
 use self::launcher::Launcher;
+use self::mpirun::INTEL_DAEMON;
 use crate::exit::Failure;
+use crate::output::print_message;
 use crate::program::exit_status::exit_code;
 use crate::program::{self, Input, Signals, Transport};
 use crate::runtime::client;
@@ -39,8 +42,15 @@ const SSH_FAILURE_EXIT: u8 = 255;
 /// The exit code of a shell for a program that it cannot find.
 const NOT_FOUND_EXIT: u8 = 127;
 
-pub(super) fn run(words: &[String]) -> Result<ExitCode, Failure> {
+/// Marks the process that does the work of a remote shell whose daemon may be lost unnoticed.
+const WATCH_OPTION: &str = "--watch-daemon";
+
+pub(super) fn run(all_words: &[String]) -> Result<ExitCode, Failure> {
     let launcher = Launcher::from_environment()?;
+    let (is_watching, words) = match all_words {
+        [option, words @ ..] if option == WATCH_OPTION => (true, words),
+        words => (false, words),
+    };
     let call = match (words, &launcher) {
         ([option, name, program, words @ ..], Some(launcher)) if option == "--as" => {
             if name != "ssh" {
@@ -53,19 +63,31 @@ pub(super) fn run(words: &[String]) -> Result<ExitCode, Failure> {
         }
         _ => arguments::parse(words).map_err(|error| Failure::usage(error.to_string()))?,
     };
+    let Some(launcher) = launcher else { return client(run_remotely(call, None, None)) };
 
-    // Hydra is told to use its remote shell for every host, so that it does for all Workers.
-    let machine = rustix::system::uname();
-    let is_local = ["localhost", "127.0.0.1", &machine.nodename().to_string_lossy()]
-        .contains(&call.host.as_str());
-    if is_local
-        && let Some(launcher) = &launcher
-        && !launcher.is_job_host(&call.host)?
-    {
+    if launcher.runs_itself(&call.host)? {
         let shell = login_shell();
         return Err(execute(&shell, Command::new(&shell).args(["-c", &call.command])));
     }
-    client(run_remotely(call, launcher))
+    if call.runs(INTEL_DAEMON) && launcher.would_hide_gpus() {
+        print_message(
+            "warning: Intel MPI gives all ranks the Launcher's CUDA_VISIBLE_DEVICES, because \
+             Muster's wrapper of mpirun has not run; add -genvnone, and -genvlist for the variables \
+             that the ranks need",
+        );
+    }
+
+    let watch = match (launcher.module_dir(), launcher.variable(BINARY_VARIABLE)) {
+        (Some(folder), _) if is_watching => watch_daemon(folder.as_ref())?,
+        // Open MPI 5 kills its remote shells when it has lost a daemon. Behind a shell, this
+        // command survives to report the loss.
+        (Some(_), Some(muster)) if call.runs("prted") || call.runs(INTEL_DAEMON) => {
+            let words = ["-c", "\"$@\"; exit $?", "sh", muster, "rsh", WATCH_OPTION];
+            return Err(execute("sh", Command::new("/bin/sh").args(words).args(all_words)));
+        }
+        _ => None,
+    };
+    client(run_remotely(call, Some(launcher), watch))
 }
 
 /// Replaces this process, or returns why it cannot.
@@ -77,19 +99,17 @@ fn execute(name: &str, command: &mut Command) -> Failure {
     Failure::usage(format!("cannot run {name}: {error}")).with_exit(NOT_FOUND_EXIT)
 }
 
-async fn run_remotely(call: Call, launcher: Option<Launcher>) -> Result<ExitCode, Failure> {
+/// `watch` is the connection on which the failure of the command is reported to the shim.
+async fn run_remotely(
+    call: Call,
+    launcher: Option<Launcher>,
+    watch: Option<UnixStream>,
+) -> Result<ExitCode, Failure> {
     let (agent, from) = rank_environment().ok_or_else(|| {
         Failure::usage("muster rsh only works in the ranks of a job; use `muster exec` elsewhere")
     })?;
     let shells = REMOTE_SHELL_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
     let command = replace_shell_paths(call.command, shells);
-
-    // The daemon of Open MPI 5; see `muster_shim::mpi::watch_daemon`.
-    let is_daemon = command.split([' ', ';']).any(|word| word.rsplit('/').next() == Some("prted"));
-    let watch = match launcher.as_ref().and_then(Launcher::module_dir) {
-        Some(folder) if is_daemon => watch_daemon(folder.as_ref())?,
-        _ => None,
-    };
 
     // As with ssh, the command is a shell command line: mpirun quotes its arguments.
     let (command, prefix) = match &launcher {
@@ -102,7 +122,7 @@ async fn run_remotely(call: Call, launcher: Option<Launcher>) -> Result<ExitCode
     let open = api::ExecOpen {
         id: Uuid::new_v4().to_string(),
         target: Some(api::ExecTarget {
-            host: call.host.clone(),
+            host: call.host,
             from: Some(from),
             ..api::ExecTarget::default()
         }),
@@ -123,11 +143,11 @@ async fn run_remotely(call: Call, launcher: Option<Launcher>) -> Result<ExitCode
     };
     let input = Input { stdin, signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
-    // The shell around a daemon reports a signal as a code.
+    // mpirun itself reports a daemon that could not be started.
     if let Some(mut watch) = watch
-        && matches!(ended, Ok(How::Gone(_) | How::Signal(_) | How::Code(129..=159)))
+        && !matches!(ended, Ok(How::NotStarted(_) | How::Code(0 | 126 | 127)))
     {
-        watch.write_all(call.host.split('.').next().unwrap_or_default().as_bytes())?;
+        watch.write_all(&[0])?;
     }
     ended.and_then(exit_code).map_err(|failure| failure.with_exit(SSH_FAILURE_EXIT))
 }

@@ -431,7 +431,7 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
 
 /// Shows a replica as completed if Muster stopped it because its gang had succeeded, such as an MPI
 /// Worker or a parameter server. Upstream deletes such pods or leaves them running.
-fn as_shown(replica: &Replica, has_succeeded: bool) -> Cow<'_, Replica> {
+pub(super) fn as_shown(replica: &Replica, has_succeeded: bool) -> Cow<'_, Replica> {
     let mut shown = Cow::Borrowed(replica);
     let was_stopped =
         replica.phase.exit().is_some_and(|exit| exit.after_stop && !exit.status.is_success());

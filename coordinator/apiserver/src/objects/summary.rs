@@ -204,6 +204,7 @@ pub fn replica_summaries(
 ) -> Vec<wire::ReplicaSummary> {
     let Some(job) = state.job(id) else { return Vec::new() };
     let numbers = IndexNumbers::of(job);
+    let has_succeeded = state.status(id).is_some_and(|status| status.phase == JobPhase::Succeeded);
     let summary = |(replica, record): (muster_model::ReplicaId, &muster_state::Replica)| {
         let detail = match record.phase.exit() {
             Some(exit) => exit.status.to_string(),
@@ -212,7 +213,7 @@ pub fn replica_summaries(
         wire::ReplicaSummary {
             name: job.gang.rank_name(replica.rank),
             node: state.node(record.node).map(|node| node.name.to_string()).unwrap_or_default(),
-            phase: record.phase.as_str().into(),
+            phase: super::pod::as_shown(record, has_succeeded).phase.as_str().into(),
             index: numbers.as_ref().and_then(|numbers| numbers.get(replica.rank)),
             detail,
         }

@@ -75,7 +75,9 @@ impl State {
 
         let nodes = nodes.iter().map(|node| node.name.to_string()).collect();
         let order = MergeOrder { nodes, task, checkpoints: None };
-        Some(ClaimMerge { order, paths, first_start: earlier.map(|earlier| earlier.first) })
+        let is_required = self.is_read_write_many(job.key.namespace.as_str(), claim);
+        let first_start = earlier.map(|earlier| earlier.first);
+        Some(ClaimMerge { order, paths, is_required, first_start })
     }
 
     /// Returns the reachable nodes outside a gang that have a directory of a claim.

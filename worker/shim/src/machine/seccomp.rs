@@ -160,22 +160,23 @@ impl SystemCall {
             unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const request) };
         if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
+
+    /// Returns whether the kernel has accepted the answer.
+    fn answer(&self, errno: i32, flags: u32) -> bool {
+        let mut response = libc::seccomp_notif_resp { id: self.id, val: 0, error: -errno, flags };
+        let listener = self.listener.as_raw_fd();
+        // SAFETY: the request reads one `seccomp_notif_resp`.
+        unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_SEND, &raw mut response) == 0 }
+    }
 }
 
 impl Drop for SystemCall {
     fn drop(&mut self) {
-        let flags = if self.errno.is_none() { libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE } else { 0 };
-        let error = -self.errno.unwrap_or(0);
-        let mut response =
-            libc::seccomp_notif_resp { id: self.id, val: 0, error, flags: flags as u32 };
-        // SAFETY: the request reads one `seccomp_notif_resp`. It fails only if the caller no longer
-        // waits.
-        unsafe {
-            libc::ioctl(
-                self.listener.as_raw_fd(),
-                libc::SECCOMP_IOCTL_NOTIF_SEND,
-                &raw mut response,
-            );
+        if let Some(errno) = self.errno {
+            self.answer(errno, 0);
+        } else if !self.answer(0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32) {
+            // Linux before 5.5 cannot continue a call, and the caller would wait forever.
+            self.answer(libc::ENOSYS, 0);
         }
     }
 }

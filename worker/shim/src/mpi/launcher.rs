@@ -3,7 +3,7 @@
 //! `ssh`, `mpirun` and `mpiexec` are wrapped by scripts that call `muster rsh`. That command learns
 //! from [`LauncherFacts`] which parts of the Launcher's environment must not reach other replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use muster_agent_core::launch::{self, Inputs, Toolbox, value_of};
@@ -35,6 +35,28 @@ const HYDRA_DEFAULTS: [(&str, (&str, &str)); 3] = [
     ("I_MPI_HYDRA_BOOTSTRAP_EXEC", ("I_MPI_HYDRA_BOOTSTRAP_AUTOFORK", "0")),
 ];
 
+/// The starts of the names of variables that describe a replica or its node.
+const OWN_PREFIXES: [&str; 3] = ["MUSTER_", "NVIDIA_", "K_MPI_"];
+/// The other such variables, apart from [`DEVICE_VARIABLES`].
+const OWN_VARIABLES: [&str; 8] = [
+    "HOME",
+    "HOSTNAME",
+    "HYDRA_ENV",
+    "HYDRA_IFACE",
+    "I_MPI_HYDRA_IFACE",
+    "NCCL_HOSTID",
+    "TMPDIR",
+    "TP_SOCKET_IFNAME",
+];
+/// The variables that select a replica's GPUs and network cards.
+pub const DEVICE_VARIABLES: [&str; 5] = [
+    "CUDA_VISIBLE_DEVICES",
+    "HIP_VISIBLE_DEVICES",
+    "GLOO_SOCKET_IFNAME",
+    "NCCL_SOCKET_IFNAME",
+    "NCCL_IB_HCA",
+];
+
 /// What `muster rsh` knows about the container that it runs in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LauncherFacts {
@@ -42,7 +64,10 @@ pub struct LauncherFacts {
     pub hostfile: String,
     /// The working directory that the replica has if its job names none.
     pub work_dir: String,
+    pub node_address: String,
     pub is_init_container: bool,
+    /// Whether several hosts of the host file are on one machine.
+    pub hosts_share_machine: bool,
     /// The variables that describe this replica or its node, with their initial values.
     pub own_variables: BTreeMap<String, String>,
 }
@@ -114,8 +139,12 @@ pub(crate) fn add_variables(
         ContainerSpec { env: Vec::new(), env_from: Vec::new(), ..inputs.container.clone() };
     let toolbox = Toolbox { variables: Vec::new(), ..inputs.toolbox.clone() };
     let bare = launch::compose(&Inputs { container: &container, toolbox: &toolbox, ..*inputs })?;
-    let is_chosen = |name: &str| {
-        ["PATH", "PYTHONPATH"].contains(&name) || value_of(&composed, name) != value_of(&bare, name)
+    let is_chosen = |name: &str| value_of(&composed, name) != value_of(&bare, name);
+    let is_own = |name: &str| {
+        let describes_replica = OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || OWN_VARIABLES.contains(&name)
+            || DEVICE_VARIABLES.contains(&name);
+        describes_replica && !is_chosen(name)
     };
 
     let uses_muster = |shell: &str| value_of(&bare, shell).is_some() && !is_chosen(shell);
@@ -132,13 +161,27 @@ pub(crate) fn add_variables(
     let facts = LauncherFacts {
         hostfile: format!("{}{HOSTFILE}", inputs.files_root),
         work_dir: work_dir.to_string_lossy().into_owned(),
+        node_address: inputs.node.address.clone(),
         is_init_container: init_containers.iter().any(|init| init.name == inputs.container.name),
-        own_variables: environment.iter().filter(|(name, _)| !is_chosen(name)).cloned().collect(),
+        hosts_share_machine: hosts_share_machine(inputs),
+        own_variables: environment.iter().filter(|(name, _)| is_own(name)).cloned().collect(),
     };
-    let json = serde_json::to_string(&facts).expect("strings and a flag are valid JSON");
+    let json = serde_json::to_string(&facts).expect("strings and flags are valid JSON");
     environment.retain(|(name, _)| name != LAUNCHER_VARIABLE);
     environment.push((LAUNCHER_VARIABLE.to_owned(), json));
     Ok(())
+}
+
+fn hosts_share_machine(inputs: &Inputs<'_>) -> bool {
+    let spec = inputs.spec;
+    let Some(opened) = inputs.opened else { return false };
+    let mut hostfiles = spec.role.files.iter().filter(|file| file.path == HOSTFILE);
+    let is_host = hostfiles.any(|file| launch::fill(&file.content, inputs).contains(&spec.name));
+
+    let roles = opened.peers.iter().enumerate();
+    let roles = roles.filter(|(role, _)| is_host || *role != spec.role_index.0);
+    let mut addresses = BTreeSet::new();
+    !roles.flat_map(|(_, peers)| peers).all(|peer| addresses.insert(&peer.address))
 }
 
 /// Puts the wrappers first in `PATH`. Must be called in the container's mount namespace. A launcher

@@ -1,8 +1,8 @@
 //! Tells a Launcher's shim about daemons that were killed while `mpirun` needed them.
 //!
-//! Open MPI 5 then ends its ranks and exits with 0, so the job would succeed without its result.
-//! Each remote shell of such a daemon keeps a connection to the shim, and sends its host's name if
-//! the daemon is lost. The shim reads the connections when the command has ended.
+//! Open MPI 5 and Intel MPI then exit with 0, so the job would succeed without its result.
+//! Each remote shell of such a daemon keeps a connection to the shim, and sends a byte if the
+//! daemon fails. The shim reads the connections when the command has ended.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
@@ -20,7 +20,6 @@ use crate::machine::socket;
 const SOCKET: &str = "daemons.sock";
 /// How long after `mpirun` a remote shell may learn how its daemon has ended.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_NAME_BYTES: u64 = 255;
 
 /// The shim's end.
 #[derive(Debug)]
@@ -52,20 +51,17 @@ impl LostDaemons {
         Ok(Self(listener))
     }
 
-    /// Waits for the remote shells to end, and returns a host whose daemon was lost.
-    pub(crate) fn find(&self) -> Option<String> {
+    /// Waits for the remote shells to end, and returns whether a daemon was lost.
+    pub(crate) fn any(&self) -> bool {
         let deadline = Instant::now() + END_TIMEOUT;
-        while let Ok((stream, _)) = self.0.accept() {
+        while let Ok((mut stream, _)) = self.0.accept() {
             let left = deadline.saturating_duration_since(Instant::now());
-            let mut host = Vec::new();
-            // After a timeout, `host` still has what has arrived.
-            let _ = stream
-                .set_read_timeout(Some(left.max(Duration::from_micros(1))))
-                .and_then(|()| stream.take(MAX_NAME_BYTES).read_to_end(&mut host));
-            if !host.is_empty() {
-                return Some(String::from_utf8_lossy(&host).into_owned());
+            let timeout = left.max(Duration::from_micros(1));
+            if stream.set_read_timeout(Some(timeout)).is_ok() && stream.read_exact(&mut [0]).is_ok()
+            {
+                return true;
             }
         }
-        None
+        false
     }
 }

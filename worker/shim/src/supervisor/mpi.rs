@@ -46,16 +46,18 @@ impl Supervisor {
 
     /// Returns the exit status of a Launcher whose command has ended with `status`.
     pub(super) fn check_daemons(&mut self, status: ExitStatus) -> ExitStatus {
-        if !status.is_success() || self.stop_requested {
+        let lost_daemons = self.mpi_host.lost_daemons.as_ref();
+        if !status.is_success()
+            || self.stop_requested
+            || !lost_daemons.is_some_and(LostDaemons::any)
+        {
             return status;
         }
-        let Some(host) = self.mpi_host.lost_daemons.as_ref().and_then(LostDaemons::find) else {
-            return status;
-        };
-        self.control.notice(format!(
-            "mpirun has lost its daemon on {host}, so the Launcher counts as killed although its \
+        self.control.notice(
+            "mpirun has lost the daemon of a Worker, so the Launcher counts as killed although its \
              command has succeeded"
-        ));
+                .into(),
+        );
         KILLED
     }
 
@@ -74,7 +76,8 @@ impl Supervisor {
         let environment = launcher::environment_dir(&self.launch.containers[index].toolbox);
         variables.extend(environment.map(|path| (ENVIRONMENT_DIR_VARIABLE, path)));
 
-        if self.mpi_host.name_variables.is_none() && self.opened.is_some() {
+        let is_mpi = mpi::is_launcher(&self.launch.spec) || mpi::is_worker(&self.launch.spec);
+        if is_mpi && self.mpi_host.name_variables.is_none() && self.opened.is_some() {
             let named = self.take_host_name().unwrap_or_else(|error| {
                 self.warn_of_shared_host_name(&error);
                 Vec::new()
@@ -100,7 +103,8 @@ impl Supervisor {
     }
 
     /// Returns the host name that the replica needs, if it is not the machine's. Ranks pass their
-    /// names to each other, so it is the replica's name only if all replicas have a hosts file.
+    /// names to each other, so it is the replica's name only on a node that gives every replica a
+    /// hosts file.
     pub(super) fn host_name(
         &self,
         opened: Option<&GenerationContext>,
@@ -148,7 +152,7 @@ impl Supervisor {
     pub(super) fn report_failed_remote_rank(&mut self) {
         let Some(failure) = self.children.remote_ranks().first_failure() else { return };
         let Some(status) = failure.status().filter(|status| **status != TERMINATED) else { return };
-        let rank = failure.to_string();
+        let rank = failure.describe("MPI's daemon");
         let is_reported = self.mpi_host.reported_failure.as_ref() == Some(&rank);
         if self.phase != Phase::Running || is_reported || !(failure.is_rank() || *status == KILLED)
         {

@@ -210,6 +210,8 @@ fn only_known_commands_need_the_number_of_nodes() {
         ("NNODES=${NNODES:-1}; torchrun --nnodes $NNODES x.py", true),
         ("NNODES=$WORLD_SIZE; torchrun --nnodes $NNODES x.py", false),
         ("torchrun --nnodes=${NNODES:-$WORLD_SIZE} x.py", false),
+        ("torchrun --standalone --nnodes=${NNODES:-1} x.py", false),
+        ("torchrun --nnodes=${NNODES:-1} --rdzv_endpoint=localhost:0 x.py", false),
         ("swift sft --model a", false),
         ("xtuner train config.py", false),
         ("bash run.sh dist_train.sh", false),

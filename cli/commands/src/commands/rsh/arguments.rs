@@ -17,6 +17,13 @@ pub(super) struct Call {
     pub(super) needs_ssh: bool,
 }
 
+impl Call {
+    /// Whether a word of the command is a path of this program.
+    pub(super) fn runs(&self, program: &str) -> bool {
+        self.command.split([' ', ';', '"']).any(|word| word.rsplit('/').next() == Some(program))
+    }
+}
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
     #[error("--container needs a name")]

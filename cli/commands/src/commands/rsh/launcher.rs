@@ -62,12 +62,35 @@ impl Launcher {
 
     /// Whether a host is a replica of the job.
     pub(super) fn is_job_host(&self, host: &str) -> Result<bool, Failure> {
-        let path = &self.facts.hostfile;
-        let lines = fs::read_to_string(path)
-            .map_err(|error| Failure::usage(format!("cannot read the job's {path}: {error}")))?;
+        // An init container may run before the file can be written.
+        let hostfile = muster_disk::read_optional(self.facts.hostfile.as_ref())?;
+        let Some(hostfile) = hostfile else { return Ok(false) };
+        let lines = String::from_utf8_lossy(&hostfile);
         let replica = host.split('.').next();
         let mut replicas = lines.lines().map(|line| line.split(['.', ':', ' ']).next());
         Ok(replica == self.variable("MUSTER_REPLICA") || replicas.any(|known| known == replica))
+    }
+
+    /// Whether a command for a host runs in this process.
+    pub(super) fn runs_itself(&self, host: &str) -> Result<bool, Failure> {
+        let label = host.split('.').next();
+        if self.is_job_host(host)? {
+            // The replica accepts no command before its init containers have ended.
+            return Ok(self.facts.is_init_container && label == self.variable("MUSTER_REPLICA"));
+        }
+        // Hydra is told to use its remote shell for every host, so that it does for all Workers.
+        let machine = rustix::system::uname();
+        Ok(["localhost", "127.0.0.1", &self.facts.node_address].contains(&host)
+            || label == machine.nodename().to_string_lossy().split('.').next())
+    }
+
+    /// Whether a launcher that copies the environment would replace the GPUs of the ranks.
+    pub(super) fn would_hide_gpus(&self) -> bool {
+        let parent = fs::read(format!("/proc/{}/cmdline", std::os::unix::process::parent_id()));
+        let copies_nothing = parent.is_ok_and(|line| {
+            line.split(|byte| *byte == 0).any(|word| word == b"-genvnone" || word == b"-genvlist")
+        });
+        self.is_own("CUDA_VISIBLE_DEVICES") && !copies_nothing
     }
 
     /// Returns the directory with the shim's sockets and the Python module.

@@ -12,6 +12,7 @@ use muster_shim::mpi::MPI_LAUNCHERS;
 use rustix::fs::{Access, access};
 
 use super::launcher::{FOLLOW_VARIABLE, Launcher, SEND_VARIABLE};
+use crate::output::print_message;
 
 /// The options of Open MPI and Hydra that take one value, without their dashes.
 const WITH_ONE_VALUE: &str = "H N am app bind-to binding bootstrap bootstrap-exec c cartofile cf \
@@ -20,7 +21,7 @@ const WITH_ONE_VALUE: &str = "H N am app bind-to binding bootstrap bootstrap-exe
     localhost machine machinefile map-by max-restarts max-vm-size membind n np npernode npersocket \
     outfile-pattern output output-filename path perhost personality ppn ppr prefix preload-files \
     prepend-pattern rank-by rankfile report-pid report-uri rf rmk runtime-options stdin timeout \
-    tune wd wdir x xterm";
+    output-directory tmpdir tune wd wdir x xterm";
 const WITH_TWO_VALUES: &str = "env genv gmca gomca gpmixmca mca omca pmixmca prtemca";
 /// The options with which the job chooses the ranks' directories itself.
 const CHOOSING_DIRECTORY: &str =
@@ -31,6 +32,19 @@ const CHOOSING_VARIABLES: &str = "configfile envall envlist envnone genvlist gen
 const CHOOSING_SHELL: &str = "bootstrap bootstrap-exec launcher launcher-exec plm_rsh_agent \
     plm_ssh_agent OMPI_MCA_plm_rsh_agent PRTE_MCA_plm_ssh_agent HYDRA_LAUNCHER_EXEC \
     I_MPI_HYDRA_BOOTSTRAP I_MPI_HYDRA_BOOTSTRAP_EXEC";
+
+/// The options with which the job chooses the ranks' cores itself. Some conflict with any binding.
+const CHOOSING_CORES: &str = "app bind-to cpu-list cpu-set cpus-per-proc cpus-per-rank map-by \
+    npersocket ppr rankfile rf tune";
+/// The parameters with the default binding of Open MPI 4 and 5.
+const BINDING_VARIABLES: [&str; 2] =
+    ["OMPI_MCA_hwloc_base_binding_policy", "PRTE_MCA_hwloc_default_binding_policy"];
+/// The options and variables that give Hydra its hosts.
+const CHOOSING_HOSTS: &str = "configfile f host hostfile hosts machine machinefile \
+    HYDRA_HOST_FILE I_MPI_HYDRA_HOST_FILE";
+
+/// The daemon that Intel MPI starts through its remote shell.
+pub(super) const INTEL_DAEMON: &str = "hydra_bstrap_proxy";
 
 /// Makes ranks start in the working directory of the daemon that starts them.
 const DAEMONS_DIRECTORY: [&str; 2] = ["--wdir", "/proc/self/cwd"];
@@ -84,6 +98,23 @@ pub(super) fn command(launcher: &Launcher, program: &str, words: &[String]) -> C
     let has_option = |list: &str| {
         parts.iter().any(|part| matches!(part, Part::Option(name, _) if is_in(list, name)))
     };
+    let has_hosts = has_option(CHOOSING_HOSTS)
+        || CHOOSING_HOSTS.split(' ').any(|name| launcher.variable(name).is_some());
+    let is_hydra = has_sibling(program, "hydra_pmi_proxy") && !has_sibling(program, "ompi_info");
+    if is_hydra && !has_hosts && parts.iter().any(|part| matches!(part, Part::Program(_))) {
+        print_message(
+            "warning: this mpiexec has no list of hosts, so all ranks run in the Launcher; use an \
+             MPIJob of kubeflow.org/v2beta1 with mpiImplementation: MPICH or Intel",
+        );
+    }
+
+    // Each daemon would bind its first rank to the first core of the machine.
+    let mut texts = launcher.variables.keys().chain(words);
+    let has_policy = texts.any(|text| text.contains("_binding_policy") || text.contains("rmaps_"));
+    if launcher.facts.hosts_share_machine && !has_policy && !has_option(CHOOSING_CORES) {
+        command.envs(BINDING_VARIABLES.map(|name| (name, "none")));
+    }
+
     let uses_muster = uses_muster_shell(launcher, &parts);
     let sends_all = uses_muster && !has_option(CHOOSING_VARIABLES);
     if !sends_all && launcher.is_own("HYDRA_ENV") {
@@ -103,7 +134,7 @@ pub(super) fn command(launcher: &Launcher, program: &str, words: &[String]) -> C
 
     let mut sent = Vec::new();
     // Intel MPI has no variable that does what `HYDRA_ENV` does for MPICH.
-    if sends_all && is_intel(program) {
+    if sends_all && has_sibling(program, INTEL_DAEMON) {
         command.arg("-genvnone");
         sent.push("*");
     }
@@ -147,11 +178,15 @@ fn uses_muster_shell(launcher: &Launcher, parts: &[Part<'_>]) -> bool {
 fn is_understood(launcher: &Launcher, part: &Part<'_>) -> bool {
     let Part::Program([program, ..]) = part else { return true };
     let mut folders = launcher.variable("PATH").unwrap_or_default().split(':').chain(["."]);
-    folders.any(|folder| access(Path::new(folder).join(program), Access::EXEC_OK).is_ok())
+    folders.any(|folder| {
+        let path = Path::new(folder).join(program);
+        path.is_file() && access(&path, Access::EXEC_OK).is_ok()
+    })
 }
 
-fn is_intel(program: &str) -> bool {
-    fs::canonicalize(program).is_ok_and(|path| path.with_file_name("hydra_bstrap_proxy").exists())
+/// Whether the installation of `program` has another program.
+fn has_sibling(program: &str, name: &str) -> bool {
+    fs::canonicalize(program).is_ok_and(|path| path.with_file_name(name).exists())
 }
 
 /// Returns the name in Open MPI's `-x NAME[=VALUE]` if the value is not valid in other replicas.
@@ -197,7 +232,7 @@ mod tests {
                 "-genv A=1 -genv B 2 HERE sh : -n 1 HERE sh []",
             ),
             ("--wd /data sh", "--wd /data sh []"),
-            ("--unknown 1 -wdir /data sh", "--unknown 1 -wdir /data sh []"),
+            ("--unknown /tmp sh", "--unknown /tmp sh []"),
             (
                 "-mca plm_rsh_agent /bin/ssh -x PATH sh",
                 "-mca plm_rsh_agent /bin/ssh -x PATH sh [-]",

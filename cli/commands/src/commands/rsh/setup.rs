@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 
+use muster_shim::mpi::DEVICE_VARIABLES;
+
 use super::launcher::{FOLLOW_VARIABLE, Launcher, Place, SEND_VARIABLE};
 
 /// Runs the first line of its input. `read` leaves the rest to the command.
@@ -15,15 +17,6 @@ pub(super) const READER: &str =
 /// The variables that a shell keeps for itself.
 const SHELL_VARIABLES: [&str; 9] =
     ["_", "IFS", "OLDPWD", "PPID", "PWD", "SHLVL", "BASHOPTS", "SHELLOPTS", "UID"];
-/// The variables that pdsh's and Horovod's launches assign in their commands, and that select a
-/// replica's devices.
-const DEVICE_VARIABLES: [&str; 5] = [
-    "CUDA_VISIBLE_DEVICES",
-    "HIP_VISIBLE_DEVICES",
-    "GLOO_SOCKET_IFNAME",
-    "NCCL_SOCKET_IFNAME",
-    "NCCL_IB_HCA",
-];
 
 /// Returns the line with which [`READER`] runs `command` in `shell`.
 pub(super) fn line(launcher: &Launcher, shell: &str, command: &str) -> Vec<u8> {
@@ -73,7 +66,8 @@ fn sent_variables<'a>(launcher: &'a Launcher, command: &str) -> impl Iterator<It
     })
 }
 
-/// Renames the variables in assignments that would give a Worker the Launcher's devices.
+/// Renames the variables in assignments that would give a Worker the Launcher's devices. deepspeed
+/// and Horovod write those into their commands.
 fn without_own_devices(launcher: &Launcher, command: &str) -> String {
     let mut command = format!(" {command} ");
     for name in DEVICE_VARIABLES.into_iter().filter(|name| launcher.is_own(name)) {
