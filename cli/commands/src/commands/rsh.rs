@@ -115,6 +115,7 @@ async fn run_remotely(
     let (command, prefix) = match &launcher {
         Some(launcher) => {
             let reader = ["/bin/sh", "-c", setup::READER].map(str::to_owned).to_vec();
+            let command = with_control_address(command, launcher)?;
             (reader, setup::line(launcher, &login_shell(), &command))
         }
         None => (vec![login_shell(), "-c".into(), command], Vec::new()),
@@ -166,6 +167,18 @@ fn login_shell() -> String {
 fn replace_shell_paths(command: String, shells: impl Iterator<Item = String>) -> String {
     let paths = shells.filter(|shell| shell.starts_with('/'));
     paths.fold(command, |command, shell| command.replace(&shell, "/bin/sh"))
+}
+
+/// Names `mpiexec` by its node's address in the command of MPICH's daemon. It calls itself by the
+/// name of the first replica on its machine, which need not resolve in a Worker.
+fn with_control_address(command: String, launcher: &Launcher) -> Result<String, Failure> {
+    let Some((before, rest)) = command.split_once(" --control-port ") else { return Ok(command) };
+    match rest.split_once(':') {
+        Some((host, after)) if launcher.is_job_host(host)? => {
+            Ok(format!("{before} --control-port {}:{after}", launcher.facts.node_address))
+        }
+        _ => Ok(command),
+    }
 }
 
 /// Reads the agent's socket and this rank's identity from the environment.

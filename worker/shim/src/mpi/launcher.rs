@@ -101,7 +101,8 @@ pub(crate) fn ssh_bind(files_dir: &Path) -> Bind {
 }
 
 /// Returns a stand-in for the first generation, from which the lists of hosts can be written for
-/// init containers: they need only the number of Workers. That is not known if there are more roles.
+/// init containers: they need only the number of Workers. That is not known if there are more
+/// roles.
 pub(crate) fn expected_generation(spec: &LaunchSpec) -> Option<GenerationContext> {
     if spec.naming.len() > 2 {
         return None;

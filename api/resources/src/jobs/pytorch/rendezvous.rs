@@ -86,8 +86,8 @@ pub(super) fn plan(
     }
 }
 
-/// Warns about a rendezvous server that exists only in the Kubernetes cluster for which the manifest
-/// was written. A node may still know the name, so the job is not refused.
+/// Warns about a rendezvous server that exists only in the Kubernetes cluster for which the
+/// manifest was written. A node may still know the name, so the job is not refused.
 fn warn_about_missing_server(job: &Job<'_>, elastic: &Elastic<'_>, findings: &mut Findings) {
     let (field, problem) = match (elastic.host, elastic.backend) {
         (Some(host), _) if is_service_name(host, job) => (

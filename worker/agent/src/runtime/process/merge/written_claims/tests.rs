@@ -148,9 +148,9 @@ impl Replica<'_> {
 /// A moment of a merge at which another job writes.
 #[derive(Clone, Copy)]
 enum Moment {
-    BeforeFirstNodeLists,
-    BeforeOthersListAgain,
-    BeforeOthersInstall,
+    FirstListing,
+    SecondListing,
+    Installation,
 }
 
 fn restart(generation: u32, gang: &mut [Replica<'_>]) {
@@ -171,15 +171,15 @@ fn restart_during(
     let names: Vec<String> = gang.iter().map(|replica| replica.node.name.to_owned()).collect();
     let roots: Vec<PathBuf> = gang.iter().map(|replica| replica.claim.path()).collect();
     let mut own: Vec<Versions> = gang.iter().map(Replica::scan).collect();
-    other_job(Moment::BeforeFirstNodeLists);
+    other_job(Moment::FirstListing);
     let scans: Vec<Versions> = gang.iter().map(Replica::scan).collect();
     let copies: Vec<&Versions> = scans.iter().collect();
     gang[0].update(&scans[0], versions::choose(&copies, &names), &roots, generation);
-    other_job(Moment::BeforeOthersListAgain);
+    other_job(Moment::SecondListing);
     if are_late {
         own = gang.iter().map(Replica::scan).collect();
     }
-    other_job(Moment::BeforeOthersInstall);
+    other_job(Moment::Installation);
 
     let choice = |(path, version)| (path, Choice { version, source: 0 });
     let merged: Choices = gang[0].merged.0.clone().into_iter().map(choice).collect();
@@ -338,13 +338,13 @@ fn what_another_job_does_to_its_files_during_a_merge_is_not_undone() {
     first.write("last.pt", "epoch 3");
 
     restart_during(2, &mut gang, false, |moment| match moment {
-        Moment::BeforeFirstNodeLists => {
+        Moment::FirstListing => {
             for path in ["grows", "new", "renamed"] {
                 second.write(path, "12");
             }
         }
-        Moment::BeforeOthersListAgain => {}
-        Moment::BeforeOthersInstall => {
+        Moment::SecondListing => {}
+        Moment::Installation => {
             second.write("grows", "123");
             second.write("new", "123");
             fs::rename(second.path("renamed"), second.path("final")).unwrap();
@@ -378,7 +378,7 @@ fn the_version_of_another_node_does_not_replace_a_file_that_is_being_written() {
 
         let paths = ["changed", "created", "deleted"];
         restart_during(3, &mut gang, are_late, |moment| {
-            if matches!(moment, Moment::BeforeOthersListAgain) {
+            if matches!(moment, Moment::SecondListing) {
                 for path in paths {
                     second.write(path, "live on b");
                 }
