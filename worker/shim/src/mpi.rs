@@ -11,7 +11,7 @@ use muster_model::LaunchSpec;
 pub use launcher::{
     DEVICE_VARIABLES, ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, MPI_LAUNCHERS,
 };
-pub use lost_daemons::watch_daemon;
+pub use lost_daemons::{DaemonFailure, watch_daemon};
 
 /// The list of hosts, which only the Launcher has.
 const HOSTFILE: &str = "/etc/mpi/hostfile";

@@ -114,6 +114,8 @@ pub(crate) fn add_remote_shell_defaults(launcher: &mut Injection) {
         // Daemons would start those beyond the 64th. `no_tree_spawn` would make them all detach.
         // The square of this number must fit an `int`.
         .set_default_in_main("PRTE_MCA_rml_base_radix", text(4096))
+        // By default, a daemon beyond the 128th would wait until another one has exited.
+        .set_default_in_main("PRTE_MCA_plm_ssh_num_concurrent", text(4096))
         .set_default_in_main("PRTE_MCA_prte_default_hostfile", path_of(files::HOSTFILE))
         .set_default_in_main("PRTE_MCA_prte_do_not_resolve", text(1));
 }

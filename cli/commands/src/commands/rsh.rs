@@ -14,6 +14,7 @@ mod mpirun;
 mod setup;
 
 use std::io::{self, Read as _, Write as _};
+use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use std::process::{Command, ExitCode};
 
 use muster_client::api;
 use muster_client::api::exec_end::How;
-use muster_shim::mpi::watch_daemon;
+use muster_shim::mpi::{DaemonFailure, watch_daemon};
 use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE};
 use uuid::Uuid;
 
@@ -69,7 +70,7 @@ pub(super) fn run(all_words: &[String]) -> Result<ExitCode, Failure> {
         let shell = login_shell();
         return Err(execute(&shell, Command::new(&shell).args(["-c", &call.command])));
     }
-    if call.runs(INTEL_DAEMON) && launcher.would_hide_gpus() {
+    if !is_watching && call.runs(INTEL_DAEMON) && launcher.would_hide_gpus() {
         print_message(
             "warning: Intel MPI gives all ranks the Launcher's CUDA_VISIBLE_DEVICES, because \
              Muster's wrapper of mpirun has not run; add -genvnone, and -genvlist for the variables \
@@ -144,13 +145,22 @@ async fn run_remotely(
     };
     let input = Input { stdin, signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
-    // mpirun itself reports a daemon that could not be started.
-    if let Some(mut watch) = watch
-        && !matches!(ended, Ok(How::NotStarted(_) | How::Code(0 | 126 | 127)))
+    if let (Some(mut watch), Ok(how)) = (watch, &ended)
+        && let Some(failure) = daemon_failure(how)
     {
-        watch.write_all(&[0])?;
+        watch.write_all(&[failure as u8])?;
     }
     ended.and_then(exit_code).map_err(|failure| failure.with_exit(SSH_FAILURE_EXIT))
+}
+
+fn daemon_failure(how: &How) -> Option<DaemonFailure> {
+    match how {
+        // mpirun itself reports a daemon that could not be started.
+        How::NotStarted(_) | How::Code(0 | 126 | 127) => None,
+        // The shell around a daemon reports a signal as a code.
+        How::Gone(_) | How::Signal(_) | How::Code(129..=159) => Some(DaemonFailure::Killed),
+        How::Code(_) => Some(DaemonFailure::Error),
+    }
 }
 
 /// Returns the shell to run the command with. Open MPI generates csh syntax if the user's login
@@ -173,8 +183,9 @@ fn replace_shell_paths(command: String, shells: impl Iterator<Item = String>) ->
 /// name of the first replica on its machine, which need not resolve in a Worker.
 fn with_control_address(command: String, launcher: &Launcher) -> Result<String, Failure> {
     let Some((before, rest)) = command.split_once(" --control-port ") else { return Ok(command) };
+    let is_ipv4 = launcher.facts.node_address.parse::<Ipv4Addr>().is_ok();
     match rest.split_once(':') {
-        Some((host, after)) if launcher.is_job_host(host)? => {
+        Some((host, after)) if is_ipv4 && launcher.is_job_host(host)? => {
             Ok(format!("{before} --control-port {}:{after}", launcher.facts.node_address))
         }
         _ => Ok(command),

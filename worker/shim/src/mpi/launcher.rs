@@ -38,15 +38,18 @@ const HYDRA_DEFAULTS: [(&str, (&str, &str)); 3] = [
 /// The starts of the names of variables that describe a replica or its node.
 const OWN_PREFIXES: [&str; 3] = ["MUSTER_", "NVIDIA_", "K_MPI_"];
 /// The other such variables, apart from [`DEVICE_VARIABLES`].
-const OWN_VARIABLES: [&str; 8] = [
+const OWN_VARIABLES: [&str; 11] = [
     "HOME",
     "HOSTNAME",
     "HYDRA_ENV",
     "HYDRA_IFACE",
     "I_MPI_HYDRA_IFACE",
+    "LOGNAME",
     "NCCL_HOSTID",
     "TMPDIR",
     "TP_SOCKET_IFNAME",
+    "UCX_NET_DEVICES",
+    "USER",
 ];
 /// The variables that select a replica's GPUs and network cards.
 pub const DEVICE_VARIABLES: [&str; 5] = [

@@ -21,6 +21,16 @@ const SOCKET: &str = "daemons.sock";
 /// How long after `mpirun` a remote shell may learn how its daemon has ended.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How a daemon has failed, as its remote shell reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DaemonFailure {
+    /// It was killed, or its replica has ended.
+    Killed = 1,
+    /// It has exited with an error, as all daemons do when one is lost. They also do so when
+    /// `mpirun` itself fails, so this counts only for the script's last `mpirun`.
+    Error = 2,
+}
+
 /// The shim's end.
 #[derive(Debug)]
 pub(crate) struct LostDaemons(UnixListener);
@@ -54,14 +64,44 @@ impl LostDaemons {
     /// Waits for the remote shells to end, and returns whether a daemon was lost.
     pub(crate) fn any(&self) -> bool {
         let deadline = Instant::now() + END_TIMEOUT;
+        let mut has_last_failed = false;
         while let Ok((mut stream, _)) = self.0.accept() {
             let left = deadline.saturating_duration_since(Instant::now());
-            let timeout = left.max(Duration::from_micros(1));
-            if stream.set_read_timeout(Some(timeout)).is_ok() && stream.read_exact(&mut [0]).is_ok()
-            {
+            let mut report = [0];
+            has_last_failed = stream
+                .set_read_timeout(Some(left.max(Duration::from_micros(1))))
+                .and_then(|()| stream.read_exact(&mut report))
+                .is_ok();
+            if report == [DaemonFailure::Killed as u8] {
                 return true;
             }
         }
-        false
+        has_last_failed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::DaemonFailure::{Error, Killed};
+    use super::*;
+
+    #[test]
+    fn a_later_run_excuses_an_error_but_not_a_kill() {
+        for (failures, is_lost) in [
+            ([None, None], false),
+            ([Some(Error), None], false),
+            ([None, Some(Error)], true),
+            ([Some(Killed), None], true),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let daemons = LostDaemons::listen(folder.path()).unwrap();
+            for failure in failures {
+                let mut watch = watch_daemon(folder.path()).unwrap().unwrap();
+                watch.write_all(failure.map(|failure| failure as u8).as_slice()).unwrap();
+            }
+            assert_eq!(daemons.any(), is_lost, "{failures:?}");
+        }
     }
 }

@@ -184,6 +184,7 @@ fn mpi_has_a_launcher_that_is_a_node() {
     *OMPI_ALLOW_RUN_AS_ROOT_CONFIRM?=1
     *PRTE_MCA_plm_ssh_agent?=<files>/etc/mpi/kubexec.sh
     *PRTE_MCA_rml_base_radix?=4096
+    *PRTE_MCA_plm_ssh_num_concurrent?=4096
     *PRTE_MCA_prte_default_hostfile?=<files>/etc/mpi/hostfile
     *PRTE_MCA_prte_do_not_resolve?=1
     ");

@@ -34,14 +34,17 @@ const CHOOSING_SHELL: &str = "bootstrap bootstrap-exec launcher launcher-exec pl
     I_MPI_HYDRA_BOOTSTRAP I_MPI_HYDRA_BOOTSTRAP_EXEC";
 
 /// The options with which the job chooses the ranks' cores itself. Some conflict with any binding.
-const CHOOSING_CORES: &str = "app bind-to cpu-list cpu-set cpus-per-proc cpus-per-rank map-by \
-    npersocket ppr rankfile rf tune";
+const CHOOSING_CORES: &str =
+    "app bind-to cpu-list cpu-set cpus-per-proc cpus-per-rank rankfile rf tune";
+/// The parts of parameters, and of the values of `--map-by`, that do the same.
+const BINDING_WORDS: [&str; 7] =
+    ["_binding_policy", ":pe=", "pe-list", "rankfile", "rank_file", "cpus_per", "cpu_list"];
 /// The parameters with the default binding of Open MPI 4 and 5.
 const BINDING_VARIABLES: [&str; 2] =
     ["OMPI_MCA_hwloc_base_binding_policy", "PRTE_MCA_hwloc_default_binding_policy"];
 /// The options and variables that give Hydra its hosts.
 const CHOOSING_HOSTS: &str = "configfile f host hostfile hosts machine machinefile \
-    HYDRA_HOST_FILE I_MPI_HYDRA_HOST_FILE";
+    HYDRA_CONFIG_FILE HYDRA_HOST_FILE I_MPI_HYDRA_HOST_FILE";
 
 /// The daemon that Intel MPI starts through its remote shell.
 pub(super) const INTEL_DAEMON: &str = "hydra_bstrap_proxy";
@@ -103,14 +106,18 @@ pub(super) fn command(launcher: &Launcher, program: &str, words: &[String]) -> C
     let is_hydra = has_sibling(program, "hydra_pmi_proxy") && !has_sibling(program, "ompi_info");
     if is_hydra && !has_hosts && parts.iter().any(|part| matches!(part, Part::Program(_))) {
         print_message(
-            "warning: this mpiexec has no list of hosts, so all ranks run in the Launcher; use an \
-             MPIJob of kubeflow.org/v2beta1 with mpiImplementation: MPICH or Intel",
+            "warning: this mpiexec has no list of hosts, so all ranks run in the Launcher; to use \
+             Workers, write an MPIJob of kubeflow.org/v2beta1 with mpiImplementation: MPICH or \
+             Intel",
         );
     }
 
     // Each daemon would bind its first rank to the first core of the machine.
-    let mut texts = launcher.variables.keys().chain(words);
-    let has_policy = texts.any(|text| text.contains("_binding_policy") || text.contains("rmaps_"));
+    let parameters = launcher.variables.iter().filter(|(name, _)| name.contains("_MCA_"));
+    let parameters = parameters.map(|(name, value)| format!("{name}={}", value.display()));
+    let has_policy = parameters
+        .chain(words.iter().cloned())
+        .any(|text| BINDING_WORDS.iter().any(|word| text.to_lowercase().contains(word)));
     if launcher.facts.hosts_share_machine && !has_policy && !has_option(CHOOSING_CORES) {
         command.envs(BINDING_VARIABLES.map(|name| (name, "none")));
     }

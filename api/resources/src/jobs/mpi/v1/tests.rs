@@ -39,6 +39,7 @@ fn the_launcher_knows_the_hosts_and_the_remote_shell() {
     *OMPI_ALLOW_RUN_AS_ROOT_CONFIRM?=1
     *PRTE_MCA_plm_ssh_agent?=<files>/etc/mpi/kubexec.sh
     *PRTE_MCA_rml_base_radix?=4096
+    *PRTE_MCA_plm_ssh_num_concurrent?=4096
     *PRTE_MCA_prte_default_hostfile?=<files>/etc/mpi/hostfile
     *PRTE_MCA_prte_do_not_resolve?=1
     *OMPI_MCA_orte_default_hostfile?=<files>/etc/mpi/hostfile

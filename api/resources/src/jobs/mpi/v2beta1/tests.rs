@@ -58,6 +58,7 @@ fn open_mpi_is_told_of_hosts_and_remote_shell() {
     *OMPI_ALLOW_RUN_AS_ROOT_CONFIRM?=1
     *PRTE_MCA_plm_ssh_agent?=<files>/etc/mpi/kubexec.sh
     *PRTE_MCA_rml_base_radix?=4096
+    *PRTE_MCA_plm_ssh_num_concurrent?=4096
     *PRTE_MCA_prte_default_hostfile?=<files>/etc/mpi/hostfile
     *PRTE_MCA_prte_do_not_resolve?=1
     *NVIDIA_VISIBLE_DEVICES=
