@@ -1,4 +1,4 @@
-"""Communicates in every direction, and prints the result and what each rank knows about its host."""
+"""Communicates in every direction, and prints the result and the host of each rank."""
 
 import json
 import os
