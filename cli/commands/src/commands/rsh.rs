@@ -145,8 +145,8 @@ async fn run_remotely(
     };
     let input = Input { stdin, signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
-    if let (Some(mut watch), Ok(how)) = (watch, &ended)
-        && let Some(failure) = daemon_failure(how)
+    if let Some(mut watch) = watch
+        && let Some(failure) = ended.as_ref().map_or(Some(DaemonFailure::Error), daemon_failure)
     {
         watch.write_all(&[failure as u8])?;
     }

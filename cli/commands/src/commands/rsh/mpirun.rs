@@ -36,9 +36,18 @@ const CHOOSING_SHELL: &str = "bootstrap bootstrap-exec launcher launcher-exec pl
 /// The options with which the job chooses the ranks' cores itself. Some conflict with any binding.
 const CHOOSING_CORES: &str =
     "app bind-to cpu-list cpu-set cpus-per-proc cpus-per-rank rankfile rf tune";
-/// The parts of parameters, and of the values of `--map-by`, that do the same.
-const BINDING_WORDS: [&str; 7] =
-    ["_binding_policy", ":pe=", "pe-list", "rankfile", "rank_file", "cpus_per", "cpu_list"];
+/// The parts of other options, of parameters and of the values of `--map-by` that do the same.
+const BINDING_WORDS: [&str; 9] = [
+    "_binding_policy",
+    "-bind-to",
+    ":pe=",
+    ",pe=",
+    "pe-list",
+    "rankfile",
+    "rank_file",
+    "cpus_per",
+    "cpu_list",
+];
 /// The parameters with the default binding of Open MPI 4 and 5.
 const BINDING_VARIABLES: [&str; 2] =
     ["OMPI_MCA_hwloc_base_binding_policy", "PRTE_MCA_hwloc_default_binding_policy"];
