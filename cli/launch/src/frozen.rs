@@ -126,15 +126,19 @@ mod tests {
     use super::*;
     use std::fs;
 
+    /// Creates an empty virtual environment, and returns the parent of its `site-packages`.
+    fn create_environment(prefix: &Path) -> std::path::PathBuf {
+        let mut create = Command::new("python3");
+        create.args(["-m", "venv", "--without-pip"]).arg(prefix);
+        assert!(create.status().unwrap().success());
+        fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path()
+    }
+
     #[test]
     fn conda_packages_are_pinned_and_only_the_gpu_libraries_of_torch_are_left_to_the_node() {
         let folder = tempfile::tempdir().unwrap();
         let prefix = folder.path().join("environment");
-        let mut create = Command::new("python3");
-        assert!(
-            create.args(["-m", "venv", "--without-pip"]).arg(&prefix).status().unwrap().success()
-        );
-        let library = fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path();
+        let library = create_environment(&prefix);
         let install = |name: &str, more: &str| {
             let info = library.join(format!("site-packages/{name}-1.dist-info"));
             fs::create_dir(&info).unwrap();
@@ -162,11 +166,7 @@ mod tests {
     fn builds_that_no_index_has_are_sent_and_keep_the_build_of_torch() {
         let folder = tempfile::tempdir().unwrap();
         let prefix = folder.path().join("environment");
-        let mut create = Command::new("python3");
-        assert!(
-            create.args(["-m", "venv", "--without-pip"]).arg(&prefix).status().unwrap().success()
-        );
-        let library = fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path();
+        let library = create_environment(&prefix);
         let site = library.join("site-packages");
         let install = |name: &str, version: &str, platform: &str, needed: &str| {
             let info = site.join(format!("{name}-{version}.dist-info"));

@@ -101,17 +101,17 @@ impl Launcher {
 
     /// Returns the directories that have other paths in Workers.
     pub(super) fn places(&self) -> Vec<Place> {
-        let places = [
-            (self.variable("MUSTER_FOLDER_COPY"), "$MUSTER_FOLDER_COPY", false),
-            (self.module_dir(), "${MUSTER_SOCKET%/*}", false),
-            (self.variable("MUSTER_LAYER"), "$MUSTER_LAYER", true),
-            (self.variable(ENVIRONMENT_DIR_VARIABLE), "$MUSTER_ENVIRONMENT_DIR", true),
-        ];
-        let place = |(path, counterpart, is_shared): (Option<&str>, _, _)| {
+        let place = |path: Option<&str>, counterpart, is_shared| {
             let path = path.filter(|path| !path.is_empty())?.to_owned();
             Some(Place { path, counterpart, is_shared })
         };
-        places.into_iter().filter_map(place).collect()
+        let places = [
+            place(self.variable("MUSTER_FOLDER_COPY"), "$MUSTER_FOLDER_COPY", false),
+            place(self.module_dir(), "${MUSTER_SOCKET%/*}", false),
+            place(self.variable("MUSTER_LAYER"), "$MUSTER_LAYER", true),
+            place(self.variable(ENVIRONMENT_DIR_VARIABLE), "$MUSTER_ENVIRONMENT_DIR", true),
+        ];
+        places.into_iter().flatten().collect()
     }
 
     /// Whether the working directory is one that Muster has made on this node.
