@@ -38,6 +38,7 @@ pub use fetch::{FetchError, fetch, receive};
 pub use list::{Entry, EntryKind, List};
 pub use muster_blobs::Digest;
 pub use parts::PartReceiver;
+pub use scan::root::{contains_home, is_withheld_home, repository_of, source_root};
 pub use scan::secrets::{file_without_secrets, has_secret_name};
 pub use scan::{Additions, Limits, Scan};
 pub use serve::FolderSource;

@@ -56,11 +56,7 @@ impl Scan {
     pub fn read_sources(root: &Path, cache_file: &Path) -> Result<Self, Error> {
         let since = SystemTime::now();
         let cache = DigestCache::read(cache_file);
-        let mut walked = walk(root)?;
-        walked.files.retain(|file| is_source(&file.path, &file.metadata));
-        if walked.files.iter().map(|file| file.metadata.len()).sum::<u64>() > MAX_TOTAL_BYTES {
-            return Err(too_large(root, &format!("{} MB of sources", MAX_TOTAL_BYTES / 1_000_000)));
-        }
+        let mut walked = sources(root)?;
 
         let mut redacted = Vec::new();
         let mut texts = HashMap::new();
@@ -134,6 +130,16 @@ impl Scan {
             texts: HashMap::new(),
         })
     }
+}
+
+/// Finds the sources, and fails if they exceed the limits.
+pub(super) fn sources(root: &Path) -> Result<Walked, Error> {
+    let mut walked = walk(root)?;
+    walked.files.retain(|file| is_source(&file.path, &file.metadata));
+    if walked.files.iter().map(|file| file.metadata.len()).sum::<u64>() > MAX_TOTAL_BYTES {
+        return Err(too_large(root, &format!("{} MB of sources", MAX_TOTAL_BYTES / 1_000_000)));
+    }
+    Ok(walked)
 }
 
 /// Finds the files that may be sources. What cannot be read counts as left out.

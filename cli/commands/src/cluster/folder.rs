@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use muster_client::{Client, Error as ClientError, api};
 use muster_folders::{Additions, Digest, Error, Limits, Scan};
+pub(crate) use muster_folders::{contains_home, is_withheld_home};
 use muster_launch::git;
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
@@ -63,24 +64,6 @@ pub(crate) async fn is_shared(
         Err(error) if error.is_unimplemented() => Ok(true),
         Err(error) => Err(error.into()),
     }
-}
-
-fn home() -> Option<PathBuf> {
-    std::fs::canonicalize(std::env::var_os("HOME")?).ok()
-}
-
-/// Returns whether a directory is, or contains, the user's home directory.
-pub(crate) fn contains_home(directory: &Path) -> bool {
-    home().is_some_and(|home| home.starts_with(directory))
-}
-
-/// Returns whether a directory is not sent because of the home in it. The home of a notebook is
-/// sent, because it is the user's project.
-pub(crate) fn is_withheld_home(directory: &Path) -> bool {
-    let is_notebook =
-        ["NB_PREFIX", "MUSTER_REPLICA"].iter().all(|name| std::env::var_os(name).is_some());
-    let is_project = is_notebook && home().is_some_and(|home| home == directory);
-    contains_home(directory) && !is_project
 }
 
 /// Uploads a folder and prints a summary. Returns the folder's name, `sha256:DIGEST`.

@@ -1,12 +1,11 @@
 //! Records the code of jobs. It is read before they are submitted, and attached to them afterwards.
 //! A failure is only a warning.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_client::{Client, api};
-use muster_folders::{Digest, Scan};
+use muster_folders::{Digest, Scan, source_root};
 use muster_kinds::parse_documents;
 use muster_launch::git;
 use muster_launch::manifest::TrainingSpec;
@@ -141,7 +140,7 @@ impl Recording {
 
         let mut projects = Vec::new();
         for mut project in self.0 {
-            if !is_enabled || !is_project(&project.directory) {
+            if !is_enabled || source_root(&project.directory).is_none() {
                 if project.is_sent {
                     // The coordinator has the folder, and must know which of its paths are shared.
                     project.request.commit.clear();
@@ -245,15 +244,6 @@ fn is_enabled(options: &WorkspaceOptions) -> bool {
         None
     });
     !options.no_record && switch != Some(false)
-}
-
-/// A home, or a directory such as `/tmp`, has files that have nothing to do with the job.
-fn is_project(directory: &Path) -> bool {
-    const STICKY_AND_WORLD_WRITABLE: u32 = 0o1002;
-    let is_public = directory.metadata().is_ok_and(|it| {
-        it.permissions().mode() & STICKY_AND_WORLD_WRITABLE == STICKY_AND_WORLD_WRITABLE
-    });
-    !is_public && !folder::is_withheld_home(directory)
 }
 
 fn warn(failure: &Failure) {
