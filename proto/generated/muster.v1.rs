@@ -568,10 +568,44 @@ pub struct CompareRunsRequest {
     /// Whether the files of each run are compared with those of the first.
     #[prost(bool, tag = "2")]
     pub with_code: bool,
+    /// The digest of an uploaded folder, which is compared with the code of the only run. A coordinator before 0.6
+    /// ignores it.
+    #[prost(string, tag = "3")]
+    pub folder: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompareRunsReply {
     /// As `muster diff -o json` prints it.
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRunsRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only the runs that were submitted under this name, or only one such as train@2.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Of the runs that have ended, return only this many: those that ended last.
+    #[prost(uint32, optional, tag = "3")]
+    pub max_ended: ::core::option::Option<u32>,
+    /// Whether the settings in the runs' files are read.
+    #[prost(bool, tag = "4")]
+    pub with_settings: bool,
+}
+/// A part of the list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRunsReply {
+    /// A list of muster_model::run_summary::RunSummary as JSON.
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: ::prost::alloc::vec::Vec<u8>,
+    /// How many runs `max_ended` has left out.
+    #[prost(uint64, tag = "2")]
+    pub omitted: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeRunReply {
+    /// muster_web::runs::Description as JSON.
     #[prost(bytes = "vec", tag = "1")]
     pub json: ::prost::alloc::vec::Vec<u8>,
 }
@@ -775,6 +809,56 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "CompareRuns"));
             self.inner.unary(req, path, codec).await
         }
+        /// The runs of a namespace, the newest first. Unimplemented before version 0.6.
+        pub async fn list_runs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRunsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ListRunsReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/ListRuns",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "ListRuns"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// The record of a job, for display. Unimplemented before version 0.6.
+        pub async fn describe_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeRunReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/DescribeRun",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "DescribeRun"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -816,6 +900,25 @@ pub mod folders_server {
             request: tonic::Request<super::CompareRunsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CompareRunsReply>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ListRuns method.
+        type ListRunsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ListRunsReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The runs of a namespace, the newest first. Unimplemented before version 0.6.
+        async fn list_runs(
+            &self,
+            request: tonic::Request<super::ListRunsRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ListRunsStream>, tonic::Status>;
+        /// The record of a job, for display. Unimplemented before version 0.6.
+        async fn describe_run(
+            &self,
+            request: tonic::Request<super::RunName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeRunReply>,
             tonic::Status,
         >;
     }
@@ -1102,6 +1205,95 @@ pub mod folders_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompareRunsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/ListRuns" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRunsSvc<T: Folders>(pub Arc<T>);
+                    impl<
+                        T: Folders,
+                    > tonic::server::ServerStreamingService<super::ListRunsRequest>
+                    for ListRunsSvc<T> {
+                        type Response = super::ListRunsReply;
+                        type ResponseStream = T::ListRunsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRunsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::list_runs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRunsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/DescribeRun" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeRunSvc<T: Folders>(pub Arc<T>);
+                    impl<T: Folders> tonic::server::UnaryService<super::RunName>
+                    for DescribeRunSvc<T> {
+                        type Response = super::DescribeRunReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunName>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::describe_run(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeRunSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1770,6 +1962,10 @@ pub struct ApplyRequest {
     /// Replace existing objects whole. This also removes fields that others have set.
     #[prost(bool, tag = "10")]
     pub replace: bool,
+    /// With `create_only`: the uid of a job that has stopped. If a new job needs its name, the same command keeps it
+    /// as NAME@NUMBER. If it cannot be kept, and before version 0.6, the new job is refused as without this field.
+    #[prost(string, tag = "11")]
+    pub replaces_run: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyReply {

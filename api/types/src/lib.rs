@@ -63,6 +63,7 @@ mod resources;
 mod restart;
 pub mod routes;
 pub mod run_record;
+pub mod run_summary;
 mod scheduling;
 mod secret_name;
 pub mod secrets;

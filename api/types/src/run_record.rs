@@ -129,8 +129,19 @@ pub struct RunRecord {
     /// The address that is mounted at each path, with the number of its version or run. It is
     /// `None` for the outputs of a job that has been deleted.
     pub mounts: BTreeMap<String, Option<String>>,
+    /// The versions of data sets and models among the `mounts`.
+    #[serde(default)]
+    pub versions: BTreeMap<String, MountedVersion>,
     /// The inputs whose contents Muster does not know, each as a phrase.
     pub unrecorded: Vec<String>,
+}
+
+/// The identity of the files that a run has mounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountedVersion {
+    pub digest: String,
+    /// Whether its address names other files now, because `--forget` has freed its number.
+    pub is_number_reused: bool,
 }
 
 /// Whether a Secret holds the variables of one job's `--secret`.

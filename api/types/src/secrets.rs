@@ -255,7 +255,12 @@ impl Scanner<'_> {
         let syntax = self.syntax_at(word.start, separator);
         let rest = &self.text[start..];
         let unquoted = rest.strip_prefix(['"', '\'']).unwrap_or(rest);
-        let needs_random_value = name == Name::Unlikely
+        let first_word = unquoted.split(|c| !is_in_word(c)).next().unwrap_or_default();
+        // Unlike the name of a column, this is not made of lower-case words.
+        let is_short_key = syntax == Syntax::Command
+            && &self.text[word.clone()] == "--key"
+            && first_word.bytes().any(is_digit_or_capital);
+        let needs_random_value = name == Name::Unlikely && !is_short_key
             || name == Name::Doubtful && syntax != Syntax::Command
             // Commands take the name of a Secret with this option.
             || syntax != Syntax::Command && &self.text[word.clone()] == "--secret";
@@ -268,7 +273,7 @@ impl Scanner<'_> {
         let range = self.extent(word.start, separator, start, syntax)?;
         let value = &self.text[range.clone()];
         let is_unset = UNSET_VALUES.iter().any(|unset| value.eq_ignore_ascii_case(unset));
-        let may_be_amount = name == Name::Doubtful || self.text[word].ends_with("secret");
+        let may_be_amount = name == Name::Doubtful || self.text[word.clone()].ends_with("secret");
         let is_amount =
             may_be_amount && value.parse::<f64>().is_ok_and(|number| number.abs() < 1e7);
         // In a text, an option may be followed by a sentence about it.
@@ -277,7 +282,12 @@ impl Scanner<'_> {
             && !value.contains(|c: char| c.is_ascii_digit());
         let is_variable =
             value.contains('_') && value.chars().all(|c| c == '_' || c.is_ascii_uppercase());
-        let is_harmless = is_unset || is_amount || is_prose || is_variable;
+        // As in `sample(secret="gaussian")`.
+        let is_choice = syntax == Syntax::Python
+            && separator == Separator::Equals
+            && &self.text[word] == "secret"
+            && value.chars().all(|c| c.is_ascii_lowercase());
+        let is_harmless = is_unset || is_amount || is_prose || is_variable || is_choice;
         (value.contains(char::is_alphanumeric) && !is_harmless).then_some(range)
     }
 
@@ -418,7 +428,7 @@ mod tests {
             "fit|«hf_HEX»|db://user:«p@ss»@host/a|https://«HEX»@host|--pad_token|«HEX»",
             "curl|-H|Authorization: Bearer «HEX»",
             "fit|--pad_token|[PAD]|--text-key|body|--max-tokens|5|--max_token|512|--commit|HEX",
-            "fit|--key|input_ids|--cache-key|v2|--secret|100|--key|«HEX»",
+            "fit|--key|input_ids|--cache-key|v2|--secret|100|--key|«HEX»|--key=«abc123»",
             "fit|--key|«550e8400-e29b-41d4-a716-446655440000»",
             "fit|--use_auth_token|--lr|1|--hub_token|True|--api-key|$(KEY)|--revision|HEX",
             "fit|job://train@1/model.pt|task-HEX|--credentials|/etc/a.json||",
@@ -438,6 +448,7 @@ mod tests {
             "pad_token = '<pad>'; token = 'word'; api_key=args.key; hf_hub_download(task-1); é=",
             "input(\"Password: \") + \"x\"; f'db://a:{password}@c'; secret = '/run/secrets/a'",
             "muster.run('fit', secret='HF_TOKEN')",
+            "sample(secret=\"gaussian\"); f(secret='«s3cret»', client_secret='«abc»')",
             "load(name, token=token, revision='HEX')\nfor key in ['HEX']: password == 'a'",
         ];
         check(&cases, |text| text_without_secrets(text, Syntax::Python, marked));

@@ -145,10 +145,14 @@ impl Writer {
                 }
             };
 
-            let commands: Vec<Apply> =
+            let mut commands: Vec<Apply> =
                 plan.iter_mut().filter_map(|item| item.command.take()).collect();
             if commands.is_empty() {
                 return Ok(self.summarize(plan, state));
+            }
+
+            if let Some(command) = resubmission::replacement(&state, options, &commands) {
+                commands.insert(0, command);
             }
 
             if options.dry_run {

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use muster_kinds::models::Catalog;
 use muster_model::annotations::RESUME;
-use muster_model::run_record::{Code, RunRecord, is_own_secret};
+use muster_model::run_record::{Code, MountedVersion, RunRecord, is_own_secret};
 use muster_model::{
     ContainerSpec, EnvSource, ModelLocation, ModelSource, ObjectKey, PodSpec, Projection, RoleSpec,
     SourceKind, SourceRef, StorageUri, VolumeSource, without_query,
 };
 use muster_state::{Job, State};
 use serde_json::Value;
+
+use crate::model_versions::Model;
 
 /// Paths below these are no inputs of a program.
 const SYSTEM_FOLDERS: [&str; 5] = ["/bin", "/dev", "/proc", "/sys", "/usr"];
@@ -21,7 +24,13 @@ const SYSTEM_FOLDERS: [&str; 5] = ["/bin", "/dev", "/proc", "/sys", "/usr"];
 /// If the job's manifest is unreadable.
 pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
     let manifest: Value = serde_json::from_str(&job.manifest)?;
-    let mut inputs = Inputs { state, job, mounts: BTreeMap::new(), unrecorded: BTreeSet::new() };
+    let mut inputs = Inputs {
+        state,
+        job,
+        mounts: BTreeMap::new(),
+        versions: BTreeMap::new(),
+        unrecorded: BTreeSet::new(),
+    };
     for role in job.gang.all_roles() {
         for container in containers(&role.pod) {
             inputs.add_variables(container);
@@ -56,6 +65,7 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
         container: main.name.clone(),
         has_one_environment,
         mounts: inputs.mounts,
+        versions: inputs.versions,
         unrecorded: inputs.unrecorded.into_iter().collect(),
     })
 }
@@ -81,6 +91,7 @@ struct Inputs<'s> {
     state: &'s State,
     job: &'s Job,
     mounts: BTreeMap<String, Option<String>>,
+    versions: BTreeMap<String, MountedVersion>,
     unrecorded: BTreeSet<String>,
 }
 
@@ -144,9 +155,30 @@ impl Inputs<'_> {
                     let target = if is_initializer { &container.name } else { &mount.path };
                     let address = self.exact_address(source);
                     self.mounts.insert(target.clone(), address);
+                    let version = self.mounted_version(source);
+                    self.versions.extend(version.map(|version| (target.clone(), version)));
                 }
             }
         }
+    }
+
+    fn mounted_version(&self, source: &ModelSource) -> Option<MountedVersion> {
+        let (catalog, name, number, digest) =
+            match (StorageUri::parse(&source.uri), &source.location) {
+                (
+                    Ok(StorageUri::Version { model, version, .. }),
+                    ModelLocation::Version { folder, .. },
+                ) => (Catalog::Models, model, version, folder),
+                (
+                    Ok(StorageUri::Data { name, version, .. }),
+                    ModelLocation::DataSet { digest, .. },
+                ) => (Catalog::DataSets, name, version, digest),
+                _ => return None,
+            };
+        let now = Model::read_in(catalog, self.state, self.job.key.namespace.as_str(), name);
+        let is_number_reused = number.parse::<u32>().is_ok()
+            && now.is_ok_and(|now| now.spec.find(number).is_some_and(|it| it.digest != *digest));
+        Some(MountedVersion { digest: digest.clone(), is_number_reused })
     }
 
     /// Returns an address that names the same files now, as far as there is one.

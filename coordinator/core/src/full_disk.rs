@@ -22,7 +22,7 @@ fn creates(body: &Body) -> bool {
     match body {
         Body::Apply(commands) => commands.iter().any(|command| match command {
             Apply::Create(_) => true,
-            Apply::Update(_) => false,
+            Apply::KeepRun(_) | Apply::Update(_) => false,
             Apply::PutObject(put) => put.based_on.is_none(),
         }),
         Body::PutObject(put) => put.based_on.is_none(),

@@ -210,6 +210,7 @@ impl Request<'_> {
             submit_dir: String::new(),
             virtual_environment: String::new(),
             folder: String::new(),
+            replaces: None,
         };
 
         let write = Write { resource, namespace: namespace.clone(), name: name.into(), change };

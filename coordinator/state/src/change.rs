@@ -165,6 +165,8 @@ tables! {
     36 provenances: Provenance(JobId => crate::Provenance);
     /// The values that `provenances` refer to, by their hashes.
     37 shared_values: SharedValue(String => crate::SharedValue);
+    /// The highest number among the deleted runs of each `NAMESPACE/NAME`.
+    39 deleted_runs: DeletedRun(String => muster_model::RunNumber);
     /// Present if Secrets are encrypted.
     40 encryption: Encryption(() => Encryption);
 }

@@ -148,6 +148,8 @@ pub enum Body {
 pub enum Apply {
     /// Creates a job.
     Create(Box<CreateJob>),
+    /// Like [`Body::KeepRun`], for the job whose name a following `Create` takes.
+    KeepRun(JobId),
     /// Updates an existing job.
     Update(Box<UpdateJob>),
     /// Creates or updates an API object.

@@ -7,6 +7,7 @@
 mod accounting;
 mod archive;
 mod people;
+mod run_numbers;
 mod run_records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,6 +122,7 @@ pub(crate) struct Draft<'a> {
     curves: Overlay<'a, JobId, JobCurves>,
     provenances: Overlay<'a, JobId, crate::Provenance>,
     shared_values: Overlay<'a, String, crate::SharedValue>,
+    deleted_runs: Overlay<'a, String, muster_model::RunNumber>,
     quorums: Overlay<'a, String, Quorum>,
     routings: Overlay<'a, ObjectKey, Routing>,
     scales: Overlay<'a, ObjectKey, Scales>,
@@ -164,6 +166,7 @@ impl<'a> Draft<'a> {
             curves: Overlay::new(&tables.curves),
             provenances: Overlay::new(&tables.provenances),
             shared_values: Overlay::new(&tables.shared_values),
+            deleted_runs: Overlay::new(&tables.deleted_runs),
             quorums: Overlay::new(&tables.quorums),
             routings: Overlay::new(&tables.routings),
             scales: Overlay::new(&tables.scales),
@@ -210,7 +213,7 @@ impl<'a> Draft<'a> {
             timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
             namespace_accounts => NamespaceAccount, outputs => Outputs, data => Data,
             people => Person, storages => Storage, encryption => Encryption, curves => Curves,
-            provenances => Provenance, shared_values => SharedValue
+            provenances => Provenance, shared_values => SharedValue, deleted_runs => DeletedRun
         );
 
         deletes.reverse();
@@ -783,6 +786,7 @@ impl<'a> Draft<'a> {
             self.remove_metrics(job.uid.clone());
         }
 
+        self.retire_run_number(job);
         self.set_job(job, None);
         for (lighthouse, quorum) in self.quorums.base.iter() {
             if quorum.groups.values().all(|host| self.job(host.id.job).is_none()) {

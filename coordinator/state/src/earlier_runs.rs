@@ -215,23 +215,28 @@ pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason>
     Ok(Accepted::Done)
 }
 
-/// Frees the name for a new job, and returns the number of that job as in [`State::next_run`].
+/// Frees the name for a new job, and returns the number of that job, or `None` for the first run.
 ///
 /// # Errors
 /// If another job has the name and cannot give it up.
 pub(crate) fn claim_name(draft: &mut Draft<'_>, key: &JobKey) -> Result<Option<RunNumber>, Reason> {
-    let next = draft.base.next_run(key);
+    let after_deleted = draft.last_deleted_run(key).map(|last| RunNumber(last.0 + 1));
+    let next = draft.base.next_run(key).max(after_deleted);
     let Some(id) = draft.job_id(key) else { return Ok(next) };
     let old = draft.expect_job(id).clone();
+    let after_old = next.max(Some(RunNumber(old.run_number().0 + 1)));
+    // The same command has made it an earlier run.
+    if old.key.is_earlier_run() {
+        return Ok(after_old);
+    }
     if old.deleting.is_none() {
         return Err(Reason::AlreadyExists { job: old.key });
     }
     if !draft.base.can_yield_name(&old) {
         return Err(Reason::BeingDeleted { job: old.key });
     }
-    let after_old = RunNumber(old.run_number().0 + 1);
     release_name(draft, old);
-    Ok(next.max(Some(after_old)))
+    Ok(after_old)
 }
 
 /// Stores a job under the name of its run, and deletes the objects that only it owns.

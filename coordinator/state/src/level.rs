@@ -148,6 +148,8 @@ pub enum Feature {
     Curves,
     /// The summaries of all curves of a job, and the nodes that have their points.
     CurveSummaries,
+    /// Records of data for each data set, and for the logs of a job, which can then be moved.
+    DataDetails,
     /// The records of the data on the nodes' disks.
     DataRecords,
     /// Data sets with their versions, and replicas that mount one.
@@ -228,6 +230,8 @@ pub enum Feature {
     RestartHistory,
     /// The gateway's routes, replica counts and addresses.
     Routes,
+    /// The numbers of deleted runs.
+    RunNumbers,
     /// `keepGoing` and `maxCacheAgeSeconds` of pipeline runs.
     RunOptions,
     /// The running time of a job, against which its time limits count.
@@ -334,7 +338,11 @@ impl Feature {
             | Self::SignInTimes
             | Self::EarlierRuns
             | Self::Downloads => Level::V0_5,
-            Self::CudaNeeds | Self::ClaimMerges | Self::NameReuse => Level::V0_6,
+            Self::CudaNeeds
+            | Self::DataDetails
+            | Self::ClaimMerges
+            | Self::RunNumbers
+            | Self::NameReuse => Level::V0_6,
         }
     }
 
@@ -377,6 +385,7 @@ impl fmt::Display for Feature {
             Self::ClaimMerges => "merged directories of its claims",
             Self::Curves => "curves of its values",
             Self::CurveSummaries => "curves of its output and event files",
+            Self::DataDetails => "the records of logs and data sets on nodes",
             Self::DataRecords => "the records of data on nodes",
             Self::DataSets => "data sets",
             Self::EarlierMetrics => "the metrics of earlier attempts",
@@ -416,6 +425,7 @@ impl fmt::Display for Feature {
             Self::ResourceStatus => "the status of resources",
             Self::RestartHistory => "a history of its restarts",
             Self::Routes => "the gateway",
+            Self::RunNumbers => "the numbers of deleted runs",
             Self::RunOptions => "keepGoing and maxCacheAgeSeconds of pipeline runs",
             Self::RunTime => "limits of the running time",
             Self::Scheduling => "queues and preemption",

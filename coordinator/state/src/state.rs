@@ -183,6 +183,9 @@ impl State {
             Change::SharedValue(key, new) => {
                 replace!(shared_values, key, new);
             }
+            Change::DeletedRun(key, new) => {
+                replace!(deleted_runs, key, new);
+            }
             Change::Curves(key, new) => {
                 replace!(curves, key, new);
             }

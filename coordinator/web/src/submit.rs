@@ -56,6 +56,7 @@ pub(super) fn options(caller: &Caller, dry_run: bool) -> WriteOptions {
         submit_dir: String::new(),
         virtual_environment: String::new(),
         folder: String::new(),
+        replaces: None,
     }
 }
 

@@ -22,6 +22,33 @@ impl Client {
         call!(self, folders, get_run_record, run)
     }
 
+    /// Returns the parts of the list of runs.
+    ///
+    /// # Errors
+    /// If the caller may not list jobs, or the coordinator is older than 0.6.
+    pub async fn list_runs(
+        &self,
+        request: api::ListRunsRequest,
+    ) -> Result<Vec<api::ListRunsReply>, Error> {
+        with_retries!(self, |address, service: folders| async {
+            let mut service = service;
+            let mut stream = service.list_runs(request.clone()).await?.into_inner();
+            let mut parts = Vec::new();
+            while let Some(part) = stream.message().await? {
+                parts.push(part);
+            }
+            Ok(parts)
+        })
+    }
+
+    /// Returns the record of a job, for display.
+    ///
+    /// # Errors
+    /// If the job does not exist, or the coordinator is older than 0.6.
+    pub async fn describe_run(&self, run: api::RunName) -> Result<api::DescribeRunReply, Error> {
+        call!(self, folders, describe_run, run)
+    }
+
     /// Returns what differs between runs.
     ///
     /// # Errors

@@ -39,7 +39,9 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
     for text in [&args.first, &args.second] {
         runs.push(find(&client, global, text).await?);
     }
-    let reply = client.compare_runs(api::CompareRunsRequest { runs, with_code: true }).await;
+    let reply = client
+        .compare_runs(api::CompareRunsRequest { runs, with_code: true, ..Default::default() })
+        .await;
     let comparison: Comparison = decode(&reply.map_err(explain_old_coordinator)?.json)?;
 
     let files = comparison.code.iter().flat_map(|changes| &changes.files);

@@ -55,8 +55,10 @@ const RECORDED: &[&str] = &[
 
 const READ_ONLY: &[&str] = &[
     "Folders/CompareRuns",
+    "Folders/DescribeRun",
     "Folders/FindFile",
     "Folders/GetRunRecord",
+    "Folders/ListRuns",
     "Members/GetEncryption",
     "Members/ListMembers",
     "Muster/Explain",

@@ -120,6 +120,7 @@ fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
         submit_dir: String::new(),
         virtual_environment: String::new(),
         folder: String::new(),
+        replaces: None,
     })
 }
 

@@ -175,6 +175,7 @@ impl Writer {
             submit_dir: String::new(),
             virtual_environment: String::new(),
             folder: String::new(),
+            replaces: None,
         };
 
         self.commit(None, &[write], &options).await.map(drop)

@@ -65,6 +65,15 @@ impl Planner<'_> {
             (Change::Create(_), Some(old)) if old.is_deleting => {
                 Err(Refusal::BeingDeleted { uid: old.uid })
             }
+            (Change::Create(new), Some(old))
+                if self.options.replaces.as_ref() == Some(&old.uid)
+                    && self
+                        .state
+                        .job_by_uid(&old.uid)
+                        .is_some_and(|id| self.is_replaceable(id)) =>
+            {
+                self.create(write, new, context)
+            }
             (Change::Create(new), Some(old)) if !is_builtin(&old) || resource.keeps_shipped() => {
                 // Clients replace a job that has stopped, so first check the one that would follow.
                 let status = self.state.job_by_uid(&old.uid).and_then(|id| self.state.status(id));

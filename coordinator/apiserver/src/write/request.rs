@@ -85,6 +85,8 @@ pub struct WriteOptions {
     pub virtual_environment: String,
     /// The uploaded copy of the directory, or empty. See [`muster_model::annotations::FOLDER`].
     pub folder: String,
+    /// A job that has stopped. If a new job needs its name, it stays as an earlier run.
+    pub replaces: Option<muster_model::Uid>,
 }
 
 /// How unknown fields in a manifest are handled.

@@ -1,18 +1,25 @@
-//! Plans a manifest that is submitted while the job of its name is being deleted.
+//! Plans a manifest that is submitted while the job of its name is being deleted or replaced.
 //!
 //! Treating it as an update would report success for a job that is about to disappear.
 
 use muster_kinds::{AdmitContext, Resource};
-use muster_state::Apply;
+use muster_model::{GangPhase, JobId};
+use muster_state::{Apply, State};
 use serde_json::Value;
 
 use super::existing::Existing;
 use super::plan::{Planned, Planner};
 use super::refusal::Refusal;
-use super::request::{Change, Patch, Write};
+use super::request::{Change, Patch, Write, WriteOptions};
 use crate::objects::LAST_APPLIED_ANNOTATION;
 
 impl Planner<'_> {
+    /// Whether a job has stopped, and can stay as an earlier run.
+    pub(super) fn is_replaceable(&self, id: JobId) -> bool {
+        self.state.gang(id).is_some_and(|gang| gang.phase == GangPhase::Released)
+            && self.state.job(id).is_some_and(|job| self.state.can_keep_run(job))
+    }
+
     /// Creates a new job if `old` can give up its name. Otherwise only the removal of a finalizer
     /// is accepted.
     pub(super) fn resubmit(
@@ -41,6 +48,17 @@ impl Planner<'_> {
         }
         Err(Refusal::BeingDeleted { uid: old.uid.clone() })
     }
+}
+
+/// Returns the command that frees the name of the job to be replaced, if a new job takes that name.
+pub(super) fn replacement(
+    state: &State,
+    options: &WriteOptions,
+    commands: &[Apply],
+) -> Option<Apply> {
+    let old = state.job(state.job_by_uid(options.replaces.as_ref()?)?)?;
+    let takes_name = |command: &Apply| matches!(command, Apply::Create(new) if new.key == old.key);
+    (old.deleting.is_none() && commands.iter().any(takes_name)).then_some(Apply::KeepRun(old.id))
 }
 
 fn finalizer_count(manifest: &Value) -> usize {

@@ -43,6 +43,7 @@ fn as_manager(manager: &str) -> WriteOptions {
         submit_dir: String::new(),
         virtual_environment: String::new(),
         folder: String::new(),
+        replaces: None,
     }
 }
 

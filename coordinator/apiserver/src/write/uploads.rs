@@ -183,7 +183,7 @@ impl Uploads {
                     digests_in(&object.json)
                 }
                 Some(Apply::PutObject(object)) => values_of(&object.json, FOLDER),
-                None => continue,
+                Some(Apply::KeepRun(_)) | None => continue,
             };
 
             for digits in named {

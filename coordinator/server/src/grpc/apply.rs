@@ -7,7 +7,7 @@ use muster_apiserver::{
 use muster_kinds::{Document, Hint, Rejection, Resource, parse_documents};
 use muster_model::{
     ErrorCode, FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, Problem, Reason,
-    RequestId,
+    RequestId, Uid,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::applied::Outcome as Applied;
@@ -43,6 +43,7 @@ pub(super) async fn apply(
         submit_dir: request.submit_dir.clone(),
         virtual_environment: request.virtual_environment.clone(),
         folder: request.folder.clone(),
+        replaces: (!request.replaces_run.is_empty()).then(|| Uid(request.replaces_run.clone())),
     };
 
     // `sources[i]` is the document that `writes[i]` comes from.
@@ -56,6 +57,9 @@ pub(super) async fn apply(
                 // Authorize before any lookup, so that a refusal does not reveal which
                 // objects exist.
                 authorize_write(caller, &write, document)?;
+                if options.replaces.is_some() && resource.is_job() {
+                    authorize(caller, "delete", &write, document)?;
+                }
                 writes.push(write);
                 sources.push(document);
             }
@@ -128,6 +132,16 @@ fn write(
 }
 
 fn authorize_write(caller: &Caller, write: &Write, document: &Document) -> Result<(), Status> {
+    let verb = if matches!(write.change, Change::Create(_)) { "create" } else { "patch" };
+    authorize(caller, verb, write, document)
+}
+
+fn authorize(
+    caller: &Caller,
+    verb: &'static str,
+    write: &Write,
+    document: &Document,
+) -> Result<(), Status> {
     let metadata = &document.value["metadata"];
     let named = metadata["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
     let is_namespaced = write.resource.info().namespaced;
@@ -136,7 +150,7 @@ fn authorize_write(caller: &Caller, write: &Write, document: &Document) -> Resul
         resource: write.resource,
         name: metadata["name"].as_str().unwrap_or_default(),
         subresource: "",
-        verb: if matches!(write.change, Change::Create(_)) { "create" } else { "patch" },
+        verb,
         namespace: is_namespaced.then_some(namespace),
     };
     access.require(caller)

@@ -43,6 +43,9 @@ impl FoldersApi {
 
 #[tonic::async_trait]
 impl Folders for FoldersApi {
+    type ListRunsStream =
+        futures_util::stream::BoxStream<'static, Result<wire::ListRunsReply, Status>>;
+
     async fn record_code(
         &self,
         request: Request<wire::RecordCodeRequest>,
@@ -75,6 +78,20 @@ impl Folders for FoldersApi {
         let reply =
             run_records::compare(&self.context, self.store.clone(), caller, request.into_inner());
         reply.await.map(Response::new)
+    }
+
+    async fn list_runs(
+        &self,
+        _request: Request<wire::ListRunsRequest>,
+    ) -> Result<Response<Self::ListRunsStream>, Status> {
+        Err(Status::unimplemented("ListRuns"))
+    }
+
+    async fn describe_run(
+        &self,
+        _request: Request<wire::RunName>,
+    ) -> Result<Response<wire::DescribeRunReply>, Status> {
+        Err(Status::unimplemented("DescribeRun"))
     }
 
     async fn find_file(

@@ -145,6 +145,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
 fn apply(draft: &mut Draft<'_>, manifest: &Apply) -> Result<Option<JobId>, Reason> {
     match manifest {
         Apply::Create(create) => create_job::decide(draft, create).map(Some),
+        Apply::KeepRun(job) => earlier_runs::keep(draft, *job).map(|_| None),
         Apply::Update(update) => update_job::decide(draft, update).map(Some),
         Apply::PutObject(put) => object::put(draft, put).map(|_| None),
     }

@@ -1,7 +1,7 @@
 //! Jobs that stay when a later run takes their name.
 
 use muster_model::{DependencyState, JobId, JobKey, JobName, JobPhase, Reason};
-use muster_state::{Accepted, Body, Owned};
+use muster_state::{Accepted, Apply, Body, Owned};
 
 use crate::archive::finish;
 use crate::world::{Shape, World, key};
@@ -92,4 +92,30 @@ fn a_deleted_job_keeps_its_name_while_a_member_would_not_let_the_new_one_wait() 
     world.delete("train").unwrap();
     let refused = world.try_submit("train", &Shape::ddp(0));
     assert_eq!(refused, Err(Reason::BeingDeleted { job: key("train") }));
+}
+
+#[test]
+fn the_number_of_a_deleted_run_is_not_given_again() {
+    let mut world = World::with_scheduler(&[4], "0.6.0");
+    for number in 1..=3 {
+        let job = finish(&mut world, "train", &Shape::ddp(0));
+        assert_eq!(find(&world, &format!("train@{number}")), Some(job));
+        world.command(Body::ArchiveJobs(vec![job]));
+        world.delete("train").unwrap();
+    }
+    assert_eq!(world.state.tables().deleted_runs.len(), 1);
+}
+
+#[test]
+fn one_command_replaces_a_run_or_changes_nothing() {
+    let mut world = World::with_scheduler(&[4], "0.6.0");
+    let first = finish(&mut world, "train", &Shape::ddp(0));
+    let replace = |world: &mut World| {
+        let Body::Apply(mut commands) = world.create("train", &Shape::ddp(0)) else { panic!() };
+        commands.insert(0, Apply::KeepRun(first));
+        world.command(Body::Apply(commands)).into_result()
+    };
+    let Ok(Accepted::Applied(second)) = replace(&mut world) else { panic!() };
+    assert_eq!([find(&world, "train@1"), find(&world, "train@2")], [Some(first), Some(second[0])]);
+    assert_eq!(replace(&mut world), Err(Reason::AlreadyExists { job: key("train") }));
 }

@@ -163,7 +163,7 @@ async fn add_steps(client: &Client, global: &Global, runs: &mut [Summary]) -> Re
         namespace: global.namespace.clone(),
         name: run.run.clone(),
     });
-    let request = api::CompareRunsRequest { runs: names.collect(), with_code: false };
+    let request = api::CompareRunsRequest { runs: names.collect(), ..Default::default() };
     let compared: Comparison = match client.compare_runs(request).await {
         Err(error) if error.is_unimplemented() => {
             print_message("warning: a coordinator before 0.5 compares no inputs and no curves");

@@ -1,0 +1,152 @@
+//! A run, as the list of runs has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+use crate::{JobPhase, RunNumber};
+
+/// The annotation in which a repetition names its run, such as `train@1`. A coordinator of 0.5
+/// would object to an unknown key with the usual prefix.
+pub const REPEATS: &str = "runs.muster.dev/repeats";
+
+/// The command that keeps the replica of an interactive program running.
+pub const PLACEHOLDER_COMMAND: [&str; 2] = ["sleep", "infinity"];
+
+/// One submission of a program or a manifest. Clients also store it in their histories, so fields
+/// are only ever added, with defaults.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunSummary {
+    /// The name under which it was submitted.
+    pub name: String,
+    /// Empty in the histories of versions before 0.5.
+    #[serde(default)]
+    pub uid: String,
+    /// The kind of its job.
+    #[serde(default)]
+    pub kind: String,
+    /// `None` if its job cannot stay when it is replaced.
+    #[serde(default)]
+    pub number: Option<RunNumber>,
+    /// Whether a later run has taken its name.
+    #[serde(default)]
+    pub is_replaced: bool,
+    /// The name that `muster run -- PROGRAM` has given it, without a suffix such as `-2`.
+    #[serde(default)]
+    pub program: Option<String>,
+    /// The run that it repeats.
+    #[serde(default)]
+    pub repeats: Option<String>,
+    /// Only in the histories of versions before 0.6 does it have its secrets.
+    pub command: Vec<String>,
+    pub directory: String,
+    pub phase: RunPhase,
+    /// The reason for a failure.
+    pub detail: String,
+    pub created_ms: u64,
+    /// `None` if the run never started.
+    pub started_ms: Option<u64>,
+    /// `None` while the run is active.
+    pub ended_ms: Option<u64>,
+    /// The values of its JSON, YAML and TOML files that differ from those of another run of its
+    /// project, by `PATH:KEY`.
+    #[serde(default)]
+    pub settings: BTreeMap<String, Value>,
+    /// The settings from files of which the run may have read another version.
+    #[serde(default)]
+    pub uncertain_settings: BTreeSet<String>,
+    /// The last value of each curve.
+    #[serde(default)]
+    pub metrics: BTreeMap<String, LastValue>,
+}
+
+impl RunSummary {
+    /// Returns the name that stays with the run, such as `train@2`, if it has one.
+    pub fn id(&self) -> Option<String> {
+        self.number.map(|number| format!("{}@{}", self.name, number.0))
+    }
+}
+
+/// The phase of a run's job, with `Interrupted` in place of `Suspended`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunPhase {
+    #[default]
+    Queued,
+    Starting,
+    Running,
+    Restarting,
+    Succeeded,
+    Failed,
+    Interrupted,
+}
+
+impl From<JobPhase> for RunPhase {
+    fn from(phase: JobPhase) -> Self {
+        match phase {
+            JobPhase::Suspended => Self::Interrupted,
+            JobPhase::Queued => Self::Queued,
+            JobPhase::Starting => Self::Starting,
+            JobPhase::Running => Self::Running,
+            JobPhase::Restarting => Self::Restarting,
+            JobPhase::Succeeded => Self::Succeeded,
+            JobPhase::Failed => Self::Failed,
+        }
+    }
+}
+
+impl fmt::Display for RunPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// The end of a curve. JSON has no numbers for `nan` and `inf`, so those are text there.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct LastValue(pub f64);
+
+impl Serialize for LastValue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.is_finite() {
+            serializer.serialize_f64(self.0)
+        } else {
+            serializer.serialize_str(&self.0.to_string().to_lowercase())
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for LastValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+        number.map(Self).ok_or_else(|| serde::de::Error::custom("expected a number"))
+    }
+}
+
+/// Restores a word of a command as it was typed; a manifest has `$$` for `$`.
+pub fn unescape(word: &str) -> String {
+    word.replace("$$", "$")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_record_of_version_0_4_opens_and_a_diverged_metric_survives() {
+        let stored = json!({
+            "name": "train", "command": ["a"], "directory": "/a", "phase": "Interrupted",
+            "detail": "", "createdMs": 1, "startedMs": null, "endedMs": 2,
+        });
+        let mut run: RunSummary = serde_json::from_value(stored).unwrap();
+        assert_eq!((run.phase, run.id()), (RunPhase::Interrupted, None));
+
+        run.metrics.insert("loss".into(), LastValue(f64::INFINITY));
+        assert_eq!(json!(run)["metrics"]["loss"], "inf");
+        assert_eq!(serde_json::from_value::<RunSummary>(json!(run)).unwrap(), run);
+    }
+}
