@@ -59,6 +59,11 @@ pub enum Transport {
 }
 
 impl Topology {
+    /// Whether the node has a port for InfiniBand, RoCE or EFA.
+    pub fn has_rdma(&self) -> bool {
+        self.nics.iter().any(|nic| nic.transport != Transport::Socket)
+    }
+
     /// Returns the distance between two GPUs. NVLink weighs most, then the NUMA node, then the PCIe
     /// switch.
     fn distance(&self, gpu_a: u32, gpu_b: u32) -> u32 {

@@ -70,6 +70,20 @@ pub fn diagnose(environments: &Path) -> Vec<Finding> {
     findings
 }
 
+/// Checks that jobs can run the programs and libraries that they get in a data directory.
+pub fn check_data_directory(data: &Path) -> Option<Finding> {
+    let existing = data.ancestors().find(|path| path.exists())?;
+    muster_shim::machine::programs::is_on_noexec_mount(existing).then(|| {
+        Check("data-dir").warning(
+            format!(
+                "{} is mounted with noexec, so jobs cannot run the scripts of a sent folder",
+                data.display()
+            ),
+            "Mount its file system without noexec, or choose another with --data-dir.",
+        )
+    })
+}
+
 /// Returns a warning with its fix, if a shutdown leaves the jobs of a user unit too little time.
 pub fn shutdown_warning() -> Option<String> {
     let Finding { message, fix, .. } = shutdown::check();

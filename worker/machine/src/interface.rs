@@ -4,7 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
-use muster_model::{Topology, Transport};
+use muster_model::Topology;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use tracing::warn;
 
@@ -51,8 +51,7 @@ pub(super) fn assignments() -> Vec<Assignment> {
 
 /// The variables that tell ranks which networks to use, on the node with this address.
 pub fn network_variables(address: &str, topology: &Topology) -> Vec<(&'static str, String)> {
-    let has_rdma = topology.nics.iter().any(|nic| nic.transport != Transport::Socket);
-    let mut variables = socket_variables(address, &assignments(), has_rdma);
+    let mut variables = socket_variables(address, &assignments(), topology.has_rdma());
     variables.extend(topology.nccl_ib_hca().map(|ports| ("NCCL_IB_HCA", ports)));
     variables
 }

@@ -7,6 +7,7 @@ pub(crate) mod inspection;
 pub mod limits;
 pub mod memory;
 pub mod processes;
+pub mod programs;
 pub mod random;
 pub mod rights;
 pub(crate) mod seccomp;

@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use muster_agent_core::launch::{self, Inputs, StartDirectory, value_of};
 use muster_model::annotations::EnvironmentChoice;
 use muster_model::{ContainerSpec, GenerationContext, JobOrigin};
-use rustix::fs::{Access, access};
 
 use crate::driver::LIBRARY_PATH;
 use crate::failure::Failure;
 use crate::files;
 use crate::image::{self, User};
-use crate::mounts::Namespaces;
+use crate::imports;
+use crate::machine::programs::{is_executable, is_on_noexec_mount};
+use crate::mounts::{Namespaces, View};
 use crate::mpi;
 use crate::record::{ContainerPlan, ImagePlan, Launch, TRAINING_DIR};
 use crate::training;
@@ -193,7 +194,16 @@ fn locate(
 
         let notice = replace_missing_python(launch, container, &mut argv[0]);
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
-        Ok(Program { file, argv, environment, directory, user, notice, directory_warning })
+        let mut program =
+            Program { file, argv, environment, directory, user, notice, directory_warning };
+        if let Some(project) = &namespaces.project
+            && namespaces.project_view != View::Overlay
+            && container.plan.image.is_none()
+        {
+            let notice = imports::redirect(&mut program, project);
+            program.notice = program.notice.or(notice);
+        }
+        Ok(program)
     };
 
     namespaces
@@ -381,11 +391,14 @@ fn find_executable(
         let Ok(found) = fs::metadata(file) else {
             continue;
         };
-        if found.is_file() && access(file, Access::EXEC_OK).is_ok() {
+        if is_executable(file) {
             return check_interpreter(file, launch).map(|()| file.to_owned());
         }
         let reason = if found.is_dir() {
             "is a directory"
+        } else if is_on_noexec_mount(file) {
+            "is on a file system that is mounted with noexec; mount it without, or start a script \
+             through its interpreter"
         } else {
             "is not executable; make it so with chmod +x"
         };

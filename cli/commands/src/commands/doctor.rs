@@ -23,7 +23,9 @@ pub(super) fn run(global: &Global, args: &Doctor) -> Result<ExitCode, Failure> {
         return client(Box::pin(gpu_test::run(global, &args.test, format)));
     }
 
-    let mut findings = diagnose(&environments_root(&local_data_dir(global)?));
+    let data = local_data_dir(global)?;
+    let mut findings = diagnose(&environments_root(&data));
+    findings.extend(muster_machine::doctor::check_data_directory(&data));
     findings.extend(isolation::check(global));
     match format {
         Format::Json | Format::Yaml => print_value(&json!(findings), format)?,

@@ -5,7 +5,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::fs::{Access, access};
+use muster_shim::machine::programs;
 
 use super::{Check, Finding};
 
@@ -21,16 +21,14 @@ pub(super) fn check() -> [Finding; 3] {
     [check_c_compiler(), check_python_headers(), check_cuda_compiler()]
 }
 
-fn find_program(name: impl AsRef<Path>) -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let mut candidates = env::split_paths(&path).map(|folder| folder.join(&name));
-    candidates.find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())
+fn find_program(name: &str) -> Option<PathBuf> {
+    programs::find(name, &env::var("PATH").unwrap_or_default())
 }
 
 fn check_c_compiler() -> Finding {
-    let found = match env::var_os("CC") {
-        Some(name) => find_program(name),
-        None => find_program("gcc").or_else(|| find_program("clang")),
+    let found = match env::var("CC") {
+        Ok(name) => find_program(&name),
+        Err(_) => find_program("gcc").or_else(|| find_program("clang")),
     };
     match found {
         Some(program) => C_COMPILER.ok(program.display().to_string()),
@@ -57,7 +55,7 @@ fn check_python_headers() -> Finding {
 }
 
 fn check_cuda_compiler() -> Finding {
-    let below = |home: &Path| find_program(home.join("bin/nvcc"));
+    let below = |home: &Path| find_program(&home.join("bin/nvcc").to_string_lossy());
     let found = match env::var_os("CUDA_HOME").or_else(|| env::var_os("CUDA_PATH")) {
         Some(home) => below(Path::new(&home)),
         None => find_program("nvcc").or_else(|| below(Path::new("/usr/local/cuda"))),

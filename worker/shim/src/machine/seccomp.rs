@@ -11,14 +11,14 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 /// `AUDIT_ARCH_*` of `linux/audit.h`.
 #[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: u32 = 0xc000_003e;
+const NATIVE_AUDIT_ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
-const ARCHITECTURE: u32 = 0xc000_00b7;
+const NATIVE_AUDIT_ARCH: u32 = 0xc000_00b7;
 
 /// Instructions of classic BPF.
 const LOAD_WORD: u16 = 0x20;
 const JUMP_IF_EQUAL: u16 = 0x15;
-pub(crate) const RETURN: u16 = 0x06;
+pub(crate) const RETURN_CONSTANT: u16 = 0x06;
 
 /// A system call whose thread waits for the result. It is answered when it is dropped.
 #[derive(Debug)]
@@ -68,14 +68,14 @@ fn install_filter(calls: &[c_long]) -> io::Result<OwnedFd> {
     let count = u8::try_from(calls.len()).expect("only a few calls are intercepted");
     let mut filter = vec![
         instruction(LOAD_WORD, std::mem::offset_of!(libc::seccomp_data, arch) as u32),
-        jump(ARCHITECTURE, 0, count + 1),
+        jump(NATIVE_AUDIT_ARCH, 0, count + 1),
         instruction(LOAD_WORD, std::mem::offset_of!(libc::seccomp_data, nr) as u32),
     ];
     filter.extend(
         calls.iter().zip((1..=count).rev()).map(|(call, rest)| jump(*call as u32, rest, 0)),
     );
-    filter.push(instruction(RETURN, libc::SECCOMP_RET_ALLOW));
-    filter.push(instruction(RETURN, libc::SECCOMP_RET_USER_NOTIF));
+    filter.push(instruction(RETURN_CONSTANT, libc::SECCOMP_RET_ALLOW));
+    filter.push(instruction(RETURN_CONSTANT, libc::SECCOMP_RET_USER_NOTIF));
 
     let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     let install = |flags: libc::c_ulong| {

@@ -7,6 +7,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, openat};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 /// Binds a socket named `name` in `directory`.
 ///
@@ -24,6 +26,22 @@ pub fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
 pub fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     let directory = open(directory)?;
     UnixStream::connect(short_path(&directory, name))
+}
+
+/// Connects without waiting, and returns a non-blocking stream, or `None` if the backlog is full.
+///
+/// # Errors
+/// As for connect(2).
+pub fn try_connect(directory: &Path, name: &str) -> io::Result<Option<UnixStream>> {
+    let directory = open(directory)?;
+    let address = SocketAddrUnix::new(short_path(&directory, name))?;
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    match rustix::net::connect(&stream, &address) {
+        Ok(()) => Ok(Some(stream.into())),
+        Err(Errno::AGAIN) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Connects to a socket in a subdirectory that a job controls. Neither `subdirectory` nor `name`

@@ -195,8 +195,7 @@ pub(crate) fn add_wrappers(environment: &mut [(String, String)], files_root: &st
     if !Path::new("/bin/sh").exists() {
         return;
     }
-    let is_installed =
-        |program: &&str| path.split(':').any(|folder| Path::new(folder).join(program).is_file());
+    let is_installed = |program: &&str| crate::machine::programs::find(program, path).is_some();
     let programs = MPI_LAUNCHERS.into_iter().filter(is_installed).chain([SSH]);
     let mut folders: Vec<String> =
         programs.map(|program| wrapper_dir(files_root, program)).collect();

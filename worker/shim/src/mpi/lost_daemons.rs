@@ -4,16 +4,12 @@
 //! Each remote shell of such a daemon keeps a connection to the shim, and sends a byte if the
 //! daemon fails. The shim reads the connections when the command has ended.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Read as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 
 use crate::machine::socket;
 
@@ -41,15 +37,7 @@ pub(crate) struct LostDaemons(UnixListener);
 /// # Errors
 /// As for connect(2).
 pub fn watch_daemon(folder: &Path) -> io::Result<Option<UnixStream>> {
-    let folder = File::open(folder)?;
-    let address = SocketAddrUnix::new(format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()))?;
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    match connect(&stream, &address) {
-        Ok(()) => Ok(Some(stream.into())),
-        Err(Errno::AGAIN) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    socket::try_connect(folder, SOCKET)
 }
 
 impl LostDaemons {

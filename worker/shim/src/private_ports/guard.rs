@@ -13,7 +13,7 @@ use rustix::net::{AddressFamily, connect};
 
 use super::tcp_socket;
 use crate::machine::random;
-use crate::machine::seccomp::{RETURN, instruction, jump};
+use crate::machine::seccomp::{RETURN_CONSTANT, instruction, jump};
 
 /// An instruction of classic BPF.
 const LOAD_HALF_WORD: u16 = 0x28;
@@ -87,8 +87,8 @@ fn accept_only_source_port(socket: BorrowedFd<'_>, port: u16) -> io::Result<()> 
     let mut filter = [
         instruction(LOAD_HALF_WORD, 0),
         jump(port.into(), 0, 1),
-        instruction(RETURN, u32::MAX),
-        instruction(RETURN, 0),
+        instruction(RETURN_CONSTANT, u32::MAX),
+        instruction(RETURN_CONSTANT, 0),
     ];
     let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     set_option(socket, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &program)

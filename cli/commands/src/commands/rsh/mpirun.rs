@@ -5,11 +5,10 @@
 //! whose ranks inherit them.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
+use muster_shim::machine::programs;
 use muster_shim::mpi::MPI_LAUNCHERS;
-use rustix::fs::{Access, access};
 
 use super::launcher::{FOLLOW_VARIABLE, Launcher, SEND_VARIABLE};
 use crate::output::print_message;
@@ -193,11 +192,8 @@ fn uses_muster_shell(launcher: &Launcher, parts: &[Part<'_>]) -> bool {
 /// Whether a part is not the value of an unknown option, which would be taken for a program.
 fn is_understood(launcher: &Launcher, part: &Part<'_>) -> bool {
     let Part::Program([program, ..]) = part else { return true };
-    let mut folders = launcher.variable("PATH").unwrap_or_default().split(':').chain(["."]);
-    folders.any(|folder| {
-        let path = Path::new(folder).join(program);
-        path.is_file() && access(&path, Access::EXEC_OK).is_ok()
-    })
+    let path = launcher.variable("PATH").unwrap_or_default();
+    programs::find(program, &format!("{path}:.")).is_some()
 }
 
 /// Whether the installation of `program` has another program.

@@ -9,7 +9,7 @@ use muster_agent_core::launch::value_of;
 use muster_agent_core::{FencingPromise, LeaseTracker, Replicas};
 use muster_blobs::BlobService;
 use muster_machine::{self as machine, FatalXids, GpuOffer, Machine};
-use muster_model::{ISOLATION_LABEL, Millis, Topology, Transport};
+use muster_model::{ISOLATION_LABEL, Millis, Topology};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
@@ -510,7 +510,7 @@ fn all_reduces(
         health: gpus.health.clone(),
         runtime: Arc::clone(runtime),
         isolates_users: config.isolates_users,
-        has_rdma: topology.nics.iter().any(|nic| nic.transport != Transport::Socket),
+        has_rdma: topology.has_rdma(),
         active: Mutex::default(),
     })
 }
