@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -484,9 +485,9 @@ def _make_base_findable(adapter: Path, model: Any, loaded: _Base) -> None:
     config_file = adapter / "adapter_config.json"
     config = json.loads(config_file.read_text())
 
-    if address.startswith("hf://"):
-        repository, _, revision = address.removeprefix("hf://").partition(":")
-        config.update(base_model_name_or_path=repository.rstrip("/"), revision=revision or None)
+    # The configuration cannot name a folder inside a repository.
+    if whole := re.fullmatch(r"hf://([^/]+/[^/:@]+)/?(?::(.+)|@([^/]+))?", address):
+        config.update(base_model_name_or_path=whole[1], revision=whole[2] or whole[3])
     elif not base.is_dir():
         # The hub's cache names the folder after the commit.
         is_snapshot = loaded.folder.parent.name == "snapshots"

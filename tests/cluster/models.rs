@@ -119,6 +119,8 @@ fn assert_copies(instance: &Instance, bucket: &str, storage: &Storage) {
         ("s3://runs/v1", "v1/weights", "from a bucket"),
         ("s3://runs/v1/weights", "weights", "from a bucket"),
         ("hf://team/model", "model/weights", "from the hub"),
+        ("hf://datasets/team/rows@v1/sample", "sample/a.csv", "1"),
+        ("hf://datasets/team/rows@v1/sample/b.csv", "b.csv", "2"),
     ] {
         let mut copy = instance.command(&["cp", address, "."]);
         copy.env("AWS_ENDPOINT_URL", format!("http://{bucket}")).env("HF_ENDPOINT", &storage.url);

@@ -18,6 +18,9 @@ def archive(name, content):
 
 
 LFS = {"oid": hashlib.sha256(b"from the hub").hexdigest()}
+SAMPLE = json.dumps(
+    [{"type": "file", "path": f"sample/{name}.csv", "size": 1} for name in "ab"]
+).encode()
 FILES = {
     "/model.tgz": archive("weights", b"from an archive"),
     "/escape.tgz": archive("../weights", b"outside"),
@@ -27,6 +30,10 @@ FILES = {
     "/api/models/team/model/tree/main?recursive=true": json.dumps(
         [{"type": "file", "path": "weights", "oid": "1", "size": 12, "lfs": LFS}]
     ).encode(),
+    "/api/datasets/team/rows/tree/v1/sample?recursive=true": SAMPLE,
+    "/api/datasets/team/rows/tree/v1/sample?recursive=false": SAMPLE,
+    "/datasets/team/rows/resolve/v1/sample/a.csv": b"1",
+    "/datasets/team/rows/resolve/v1/sample/b.csv": b"2",
     "/team/model/resolve/main/weights": b"from the hub",
 }
 

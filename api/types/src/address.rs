@@ -72,8 +72,8 @@ pub enum StorageUri<'a> {
     Gcs,
     /// `http(s)://HOST/FILE`.
     Http { host: &'a str },
-    /// `hf://OWNER/MODEL[:REVISION]`.
-    HuggingFace { repository: &'a str, revision: &'a str },
+    /// `hf://[datasets/]OWNER/NAME[@REVISION][/PATH]`, or with `:REVISION` at its end.
+    HuggingFace { repository: &'a str, revision: &'a str, path: &'a str },
     /// `models:/NAME/VERSION` or `models:/NAME@ALIAS`: a model in MLflow's registry.
     Mlflow { name: &'a str, version: MlflowVersion<'a> },
     /// `pvc://CLAIM[/PATH]`.
@@ -185,11 +185,7 @@ impl<'a> StorageUri<'a> {
             "http" | "https" if first.contains('@') => return Err(StorageUriError::UserInfo),
             "http" | "https" if path.ends_with(".git") => return Err(StorageUriError::Git),
             "http" | "https" => (Self::Http { host: first }, "https://HOST/FILE"),
-            "hf" => {
-                let (repository, revision) = rest.split_once(':').unwrap_or((rest, "main"));
-                let repository = repository.trim_end_matches('/');
-                (Self::HuggingFace { repository, revision }, "hf://OWNER/MODEL[:REVISION]")
-            }
+            "hf" => return parse_hub(rest),
             "pvc" => (Self::Claim { name: first, path }, "pvc://CLAIM/PATH"),
             "file" => (Self::Path(rest), "file:///PATH"),
             "checkpoint" => {
@@ -213,16 +209,10 @@ impl<'a> StorageUri<'a> {
         };
 
         let is_complete = match parsed {
-            Self::Path(path) | Self::Mlflow { name: path, .. } => !path.is_empty(),
+            Self::Path(path)
+            | Self::Mlflow { name: path, .. }
+            | Self::HuggingFace { repository: path, .. } => !path.is_empty(),
             Self::Http { host } => !host.is_empty() && !path.is_empty(),
-            Self::HuggingFace { repository, revision } => {
-                let is_name = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-                let has_owner = |name: &str| name.split('/').map(str::is_empty).eq([false, false]);
-                (has_owner(repository)
-                    || repository.strip_prefix("datasets/").is_some_and(has_owner))
-                    && repository.chars().all(is_name)
-                    && !revision.is_empty()
-            }
             Self::Checkpoint { job, pin, .. } => !job.is_empty() && pin != Some(""),
             Self::Version { model: name, version, .. } | Self::Data { name, version, .. } => {
                 !name.is_empty() && !version.is_empty()
@@ -233,6 +223,50 @@ impl<'a> StorageUri<'a> {
 
         if is_complete { Ok(parsed) } else { Err(StorageUriError::Form(form)) }
     }
+}
+
+/// Parses what follows `hf://`, in the syntax of the hub's library or of KServe.
+fn parse_hub(text: &str) -> Result<StorageUri<'_>, StorageUriError> {
+    let malformed = StorageUriError::Form("hf://[datasets/]OWNER/NAME[@REVISION][/PATH]");
+    let (text, last_revision) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
+    let text = text.trim_end_matches('/');
+
+    // With fewer parts, the first one is an owner.
+    let has_type = text.split('@').next().is_some_and(|name| name.split('/').count() > 2);
+    let (text, parts) = match text.split_once('/') {
+        Some(("datasets", _)) if has_type => (text, 3),
+        Some(("models", rest)) if has_type => (rest, 2),
+        Some(("spaces" | "kernels" | "buckets", _)) if has_type => return Err(malformed),
+        _ => (text, 2),
+    };
+    let (with_revision, mut path) = split_after_parts(text, parts);
+    let (repository, revision) = match (with_revision.split_once('@'), last_revision) {
+        (None, revision) => (with_revision, revision.unwrap_or("main")),
+        (Some((repository, "refs")), None)
+            if path.starts_with("pr/") || path.starts_with("convert/") =>
+        {
+            let revision;
+            (revision, path) = split_after_parts(&text[repository.len() + 1..], 3);
+            (repository, revision)
+        }
+        (Some(both), None) => both,
+        (Some(_), Some(_)) => return Err(malformed),
+    };
+
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let names = repository.split('/');
+    if names.clone().count() != parts || !names.clone().all(is_name) || revision.is_empty() {
+        return Err(malformed);
+    }
+    Ok(StorageUri::HuggingFace { repository, revision, path: path.trim_start_matches('/') })
+}
+
+/// Splits a path into its first `count` parts and the rest.
+fn split_after_parts(path: &str, count: usize) -> (&str, &str) {
+    let slash = path.match_indices('/').nth(count - 1);
+    slash.map_or((path, ""), |(at, _)| (&path[..at], &path[at + 1..]))
 }
 
 /// Parses what follows `models:/`.
@@ -302,11 +336,6 @@ mod tests {
         for (text, expected) in [
             ("s3://mnist", StorageUri::S3),
             ("https://host:8/a.zip?x=1", StorageUri::Http { host: "host:8" }),
-            ("hf://a/b", StorageUri::HuggingFace { repository: "a/b", revision: "main" }),
-            (
-                "hf://a/b:refs/pr/1",
-                StorageUri::HuggingFace { repository: "a/b", revision: "refs/pr/1" },
-            ),
             ("pvc://models/a/b/", StorageUri::Claim { name: "models", path: "a/b" }),
             ("file:///m", StorageUri::Path("/m")),
             ("../m", StorageUri::Path("../m")),
@@ -319,6 +348,27 @@ mod tests {
             ("job://t", StorageUri::JobFile { job: "t", path: "" }),
             ("run://r/loop/t/m", StorageUri::Artifact { run: "r", task: "loop/t", output: "m" }),
         ] {
+            assert_eq!(StorageUri::parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_the_hub_have_a_revision_and_a_path() {
+        for (text, repository, revision, path) in [
+            ("hf://a/b/", "a/b", "main", ""),
+            ("hf://a/b:refs/pr/1", "a/b", "refs/pr/1", ""),
+            ("hf://a/b/c:v@1", "a/b", "v@1", "c"),
+            ("hf://datasets/b@v1/c", "datasets/b", "v1", "c"),
+            ("hf://models/a/b@v1", "a/b", "v1", ""),
+            ("hf://datasets/a/b/c/d@e/", "datasets/a/b", "main", "c/d@e"),
+            (
+                "hf://datasets/a/b@refs/convert/parquet/c",
+                "datasets/a/b",
+                "refs/convert/parquet",
+                "c",
+            ),
+        ] {
+            let expected = StorageUri::HuggingFace { repository, revision, path };
             assert_eq!(StorageUri::parse(text), Ok(expected), "{text}");
         }
     }
@@ -382,7 +432,9 @@ mod tests {
             "s3://",
             "hdfs://a/b",
             "hf://gpt2",
-            "hf://a/b/c",
+            "hf://a/b@",
+            "hf://a/b@c:d",
+            "hf://spaces/a/b",
             "hf://a/b?x",
             "pvc://a/../b",
             "https://u:p@host/m",

@@ -63,8 +63,11 @@ impl ModelSource {
     /// The address without a query, and with the commit that was fetched from a hub.
     pub fn exact_address(&self, pin: Option<&ModelPin>) -> String {
         match (StorageUri::parse(&self.uri), pin.and_then(|pin| pin.version.as_ref())) {
-            (Ok(StorageUri::HuggingFace { repository, .. }), Some(commit)) => {
+            (Ok(StorageUri::HuggingFace { repository, path: "", .. }), Some(commit)) => {
                 format!("hf://{repository}:{commit}")
+            }
+            (Ok(StorageUri::HuggingFace { repository, path, .. }), Some(commit)) => {
+                format!("hf://{repository}@{commit}/{path}")
             }
             _ => without_query(&self.uri).to_owned(),
         }

@@ -77,8 +77,8 @@ pub(super) struct Source {
 impl Source {
     async fn open(remote: &Remote) -> Result<Self, Error> {
         let source = match StorageUri::parse(&remote.uri) {
-            Ok(StorageUri::HuggingFace { repository, revision }) => {
-                hub::list(remote, repository, revision).await?
+            Ok(StorageUri::HuggingFace { repository, revision, path }) => {
+                hub::list(remote, repository, revision, path).await?
             }
             Ok(StorageUri::Mlflow { name, version }) => mlflow::list(remote, name, version).await?,
             _ if remote.uri.starts_with("http") => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_blobs::Digest;
 use muster_model::{HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS};
-use percent_encoding::utf8_percent_encode;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, LINK};
 use serde::Deserialize;
@@ -80,10 +80,12 @@ async fn commit(web: &Web, url: &str) -> Result<Option<String>, Error> {
     }
 }
 
+/// Lists a repository, or the folder or file at `path` in it.
 pub(super) async fn list(
     remote: &Remote,
     repository: &str,
     revision: &str,
+    path: &str,
 ) -> Result<Source, Error> {
     let mut headers = HeaderMap::new();
     if let Some(token) = remote.settings.get("HF_TOKEN") {
@@ -94,7 +96,9 @@ pub(super) async fn list(
 
     let web = Web::new(headers)?;
     let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
-    let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
+    // The hub's syntax escapes the slashes of a branch's name.
+    let revision = percent_decode_str(revision).decode_utf8_lossy();
+    let revision = utf8_percent_encode(&revision, ESCAPED_IN_SEGMENT).to_string();
     let (repository, content) = match repository.strip_prefix("datasets/") {
         Some(name) if name.contains('/') => (name, Some(HUB_DATASET)),
         _ => (repository, remote.settings.get(HUB_CONTENT)),
@@ -109,37 +113,59 @@ pub(super) async fn list(
         None => commit(&web, &format!("{api}/revision/{revision}")).await?,
     };
     let revision = resolved.clone().unwrap_or(revision);
-    let mut url = format!("{api}/tree/{revision}?recursive=true");
+    let tree = format!("{api}/tree/{revision}");
 
+    let (folder, entries) = match list_files(&web, &tree, path, "recursive=true").await {
+        // Only folders can be listed, so the path may be that of a file.
+        Err(Error::Answer { status: StatusCode::NOT_FOUND, .. }) if !path.is_empty() => {
+            let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+            let listed = list_files(&web, &tree, parent, "recursive=false").await;
+            let mut entries = listed.map_err(explain_refusal)?;
+            entries.retain(|entry| entry.path == path);
+            (parent, entries)
+        }
+        listed => (path, listed.map_err(explain_refusal)?),
+    };
+
+    let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+    let file = |entry: Entry| {
+        let escaped = utf8_percent_encode(&entry.path, ESCAPED_IN_PATH);
+        Some(RemoteFile {
+            address: format!("{downloads}/resolve/{revision}/{escaped}"),
+            name: entry.path.strip_prefix(&prefix)?.to_owned(),
+            size: entry.size,
+            checksum: entry.checksum(),
+            version: entry.oid,
+        })
+    };
+    let mut files = entries.into_iter().filter_map(file).collect();
+    if remote.is_for_transformers || content == Some(HUB_WEIGHTS) {
+        keep_one_set_of_weights(&mut files);
+    }
+    Ok(Source { server: Server::Web(web), files, resolved })
+}
+
+/// Reads all pages of the listing of a folder.
+async fn list_files(web: &Web, tree: &str, folder: &str, query: &str) -> Result<Vec<Entry>, Error> {
+    let url = match folder {
+        "" => tree.to_owned(),
+        _ => format!("{tree}/{}", utf8_percent_encode(folder, ESCAPED_IN_PATH)),
+    };
+    let mut query = query.to_owned();
     let mut files = Vec::new();
     for _ in 0..MAX_PAGES {
-        let response = web.get(&url, None).await.map_err(explain_refusal)?;
+        let response = web.get(&format!("{url}?{query}"), None).await?;
         let next = web::header(&response, LINK).and_then(|link| next_query(&link));
         let entries: Vec<Entry> = web::json(response).await?;
-        for entry in entries.into_iter().filter(|entry| entry.r#type == "file") {
-            let path = utf8_percent_encode(&entry.path, ESCAPED_IN_PATH).to_string();
-            files.push(RemoteFile {
-                address: format!("{downloads}/resolve/{revision}/{path}"),
-                size: entry.size,
-                checksum: entry.checksum(),
-                version: entry.oid,
-                name: entry.path,
-            });
-        }
+        files.extend(entries.into_iter().filter(|entry| entry.r#type == "file"));
 
         match next {
             _ if files.len() > MAX_FILES => break,
             // Only the query is taken, so that the token stays with the hub.
-            Some(query) => url = format!("{api}/tree/{revision}?{query}"),
-            None => {
-                if remote.is_for_transformers || content == Some(HUB_WEIGHTS) {
-                    keep_one_set_of_weights(&mut files);
-                }
-                return Ok(Source { server: Server::Web(web), files, resolved });
-            }
+            Some(next) => query = next,
+            None => return Ok(files),
         }
     }
-
     Err(Error::TooManyFiles)
 }
 

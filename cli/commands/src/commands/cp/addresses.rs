@@ -133,7 +133,8 @@ impl Stored<'_> {
             StorageUri::Checkpoint { path, .. }
             | StorageUri::Version { path, .. }
             | StorageUri::Data { path, .. } => path,
-            StorageUri::HuggingFace { repository, .. } => repository,
+            StorageUri::HuggingFace { repository, path: "", .. } => repository,
+            StorageUri::HuggingFace { path, .. } => path,
             StorageUri::Mlflow { .. } => "",
             _ => without_query(self.text),
         }
