@@ -15,6 +15,9 @@ use crate::{MergeOrder, Timestamp};
 /// not tie a job to a node.
 pub const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 
+/// The cache under which a node also reports the sum of its items of [`DataKind::DataSet`].
+pub const KEPT_DATA_SETS: &str = "kept-data-sets";
+
 /// A kind of data on a node. The numbers are part of stored keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataKind {
@@ -34,10 +37,12 @@ pub enum DataKind {
     Logs = 7,
     /// One of the node's own caches.
     Cache = 8,
+    /// The versions of a data set that the node keeps, and never evicts.
+    DataSet = 9,
 }
 
 impl DataKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Claim,
         Self::Home,
         Self::Outputs,
@@ -47,6 +52,7 @@ impl DataKind {
         Self::Folders,
         Self::Logs,
         Self::Cache,
+        Self::DataSet,
     ];
 
     /// The name in commands and in the API.
@@ -61,6 +67,7 @@ impl DataKind {
             Self::Folders => "folders",
             Self::Logs => "logs",
             Self::Cache => "cache",
+            Self::DataSet => "data-set",
         }
     }
 
@@ -298,7 +305,7 @@ pub enum DataRefusal {
     Shared,
     #[error("new jobs could write to it; cordon its node first")]
     NotCordoned,
-    #[error("only claims, homes, outputs and artifacts can be moved")]
+    #[error("only claims, homes, outputs, artifacts and the logs of a job can be moved")]
     NotMovable,
     #[error("only claims and homes can be deleted here; other files go with their job or run")]
     NotDeletable,

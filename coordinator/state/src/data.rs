@@ -126,6 +126,17 @@ impl DataKey {
         Self { kind: DataKind::Outputs, namespace, name: job.uid.0.clone(), place }
     }
 
+    pub fn logs(job: &Job, place: Place) -> Self {
+        Self { kind: DataKind::Logs, ..Self::outputs(job, place) }
+    }
+
+    /// Whether a drain takes this data to another node. A sum of logs cannot be moved, so the logs
+    /// on a cordoned node have a record for each job.
+    pub fn is_movable(&self) -> bool {
+        let is_sum = ["", Self::EARLIER_RUNS].contains(&self.name.as_str());
+        self.kind.is_original() || self.kind == DataKind::Logs && !is_sum
+    }
+
     /// Whether the replicas of a job may write to or depend on this data.
     fn is_used_by(&self, job: &Job) -> bool {
         if job.key.namespace.as_str() != self.namespace {
@@ -137,7 +148,7 @@ impl DataKey {
             DataKind::Claim => {
                 job.gang.roles.iter().any(|role| role.pod.claims().contains_key(&*self.name))
             }
-            DataKind::Outputs => job.uid.0 == self.name,
+            DataKind::Outputs | DataKind::Logs => job.uid.0 == self.name,
             DataKind::Home => true,
             _ => false,
         }
@@ -233,14 +244,43 @@ impl State {
         matches!(key.place, Place::Node(node) if self.node(node).is_none())
     }
 
-    /// Returns the node that now has the files and logs that a job has written on `node`.
+    /// Returns the node that now has the files that a job has written on `node`.
     pub fn node_with_files(&self, job: &Job, node: NodeId) -> NodeId {
-        let key = DataKey::outputs(job, Place::Node(node));
+        self.moved_to(&DataKey::outputs(job, Place::Shared), node).unwrap_or(node)
+    }
+
+    /// Returns the node that now has the logs and curves that a job has written on `node`.
+    pub fn node_with_logs(&self, job: &Job, node: NodeId) -> NodeId {
+        let moved = self.moved_to(&DataKey::logs(job, Place::Shared), node);
+        moved.unwrap_or_else(|| self.node_with_files(job, node))
+    }
+
+    /// Whether the logs of a job on a node need a record of their own, so that a drain can move
+    /// them, or because they have been moved.
+    pub fn tracks_logs(&self, job: &Job, node: NodeId) -> bool {
+        let record = self.tables().data.get(&DataKey::logs(job, Place::Node(node)));
+        let is_moved = |record: &DataRecord| {
+            record.phase != DataPhase::Present || record.origins().next().is_some()
+        };
+        let is_cordoned = self.node(node).is_some_and(|node| node.cordoned.is_some());
+        self.meta().level.supports(Feature::DataDetails)
+            && !job.gang.is_service()
+            && (is_cordoned || record.is_some_and(is_moved))
+    }
+
+    /// Whether these are logs that a move of their job's outputs takes along.
+    pub fn moves_with_outputs(&self, key: &DataKey) -> bool {
+        let outputs = DataKey { kind: DataKind::Outputs, ..key.clone() };
+        key.kind == DataKind::Logs
+            && self.tables().data.get(&outputs).is_some_and(DataRecord::has_files)
+    }
+
+    fn moved_to(&self, key: &DataKey, node: NodeId) -> Option<NodeId> {
         let is_kept = |record: &DataRecord| record.phase != DataPhase::Discarded;
-        let mut copies = self.copies_of(&key).filter(|(_, record)| is_kept(record));
+        let mut copies = self.copies_of(key).filter(|(_, record)| is_kept(record));
         match copies.find(|(_, record)| record.origins().any(|origin| origin == node)) {
-            Some((DataKey { place: Place::Node(holder), .. }, _)) => *holder,
-            _ => node,
+            Some((DataKey { place: Place::Node(holder), .. }, _)) => Some(*holder),
+            _ => None,
         }
     }
 
@@ -261,7 +301,7 @@ impl State {
         Some(&moved.node)
     }
 
-    /// Returns the job that outputs or a model belong to, if it still exists.
+    /// Returns the job that outputs, logs or a model belong to, if it still exists.
     pub fn job_of_data(&self, key: &DataKey) -> Option<JobId> {
         self.job_by_uid(&Uid(key.name.clone()))
     }

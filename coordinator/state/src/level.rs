@@ -158,6 +158,8 @@ pub enum Feature {
     Downloads,
     /// The metrics of a job's earlier attempts, in a row that older members would never delete.
     EarlierMetrics,
+    /// What a node has seen a run in place read and write.
+    Observations,
     /// Jobs that stay under a name such as `train@2`, and the numbers of later runs.
     EarlierRuns,
     /// EFA ports in the topology of nodes.
@@ -340,7 +342,7 @@ impl Feature {
             | Self::Downloads => Level::V0_5,
             Self::CudaNeeds
             | Self::DataDetails
-            | Self::ClaimMerges
+            | Self::Observations | Self::ClaimMerges
             | Self::RunNumbers
             | Self::NameReuse => Level::V0_6,
         }
@@ -407,6 +409,7 @@ impl fmt::Display for Feature {
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::MaintenanceWindows => "maintenance windows",
             Self::Metrics => "metrics",
+            Self::Observations => "a record of what it reads and writes",
             Self::ModelPins => "pinned models",
             Self::ModelVersions => "versions of models",
             Self::NameReuse => "the name of a job that is being deleted",

@@ -62,7 +62,7 @@ pub(super) async fn open(
         tail: (!is_whole).then_some(TAIL_LINES),
         container: None,
     };
-    let node = replica.map(|replica| state.node_with_files(job, replica.node));
+    let node = replica.map(|replica| state.node_with_logs(job, replica.node));
     let reader = context.calls.read_log(node, request);
     let chunks = stream::unfold(Some(reader), move |reader| async move {
         let mut reader = reader?;

@@ -119,14 +119,14 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     assert!(!run(&cluster, "disk -o wide").stdout.contains("cache/"));
 
     let drained = admin(&cluster, "nodes drain node-1").ok();
-    for name in ["claim/results", "home", "outputs/train"] {
+    for name in ["claim/results", "home", "outputs/train", "logs/write"] {
         assert!(drained.stderr.contains(&format!("{name} of vision on node-1")), "{drained:?}");
     }
     apply(&cluster, &job("read", LISTING));
     wait_for_reason(&cluster, "read", "its claim results is on node node-1, which is cordoned");
 
     let node = admin(&cluster, "nodes drain node-1 --move-data -o json").ok().json();
-    assert_eq!(node["status"]["movedData"].as_array().map(Vec::len), Some(3), "{node:#}");
+    assert_eq!(node["status"]["movedData"].as_array().map(Vec::len), Some(4), "{node:#}");
     cluster.wait_for_phase("read", "Succeeded");
     assert_eq!(run(&cluster, "logs read").stdout, written);
     until("the source of the claim is deleted", || (!claim_on(&cluster, 1).exists()).then_some(()));
@@ -141,6 +141,24 @@ fn jobs_follow_their_claim_and_a_drain_moves_the_only_copies() {
     until("no home is left", || items(&cluster, "home").is_empty().then_some(()));
     let foreign = cluster.muster(&["disk", "--team", "default"]);
     assert!(foreign.code != 0 && foreign.stderr.contains("M1014"), "{foreign:?}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_log_and_curves_of_a_job_without_outputs_follow_each_drain() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    run_on(&cluster, 1, "fit", "for n in $(seq 2000); do echo step=$n loss=$n; done");
+    let read = || ["logs fit", "curves fit --csv"].map(|command| run(&cluster, command).stdout);
+    let before = read();
+
+    for (from, to) in [("node-1", "node-2"), ("node-2", "node-1")] {
+        admin(&cluster, &format!("nodes uncordon {to}")).ok();
+        admin(&cluster, &format!("nodes drain {from} --move-data --to {to}")).ok();
+        until("the source is deleted", || {
+            items(&cluster, "logs").iter().all(|logs| logs["node"] == to).then_some(())
+        });
+        assert_eq!(read(), before);
+    }
 }
 
 #[test]

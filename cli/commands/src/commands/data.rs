@@ -29,6 +29,9 @@ pub(crate) enum DataCommand {
     List {
         /// The data set.
         name: Option<String>,
+        /// List those of all namespaces.
+        #[arg(long, short = 'A', conflicts_with = "name")]
+        all_namespaces: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -67,8 +70,8 @@ pub(crate) struct AddData {
 pub(super) async fn run(global: &Global, command: DataCommand) -> Result<ExitCode, Failure> {
     match command {
         DataCommand::Add(args) => Box::pin(add::run(global, &args)).await?,
-        DataCommand::List { name, output } => {
-            show::list(global, DataSets, name.as_deref(), output.output).await?;
+        DataCommand::List { name, all_namespaces, output } => {
+            show::list(global, DataSets, name.as_deref(), all_namespaces, output.output).await?;
         }
         DataCommand::Show { version, output } => {
             show::show(global, DataSets, &version, output.output).await?;

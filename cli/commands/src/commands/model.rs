@@ -22,8 +22,9 @@ use crate::output::{line, print_message, print_value};
 pub(super) async fn run(global: &Global, command: ModelCommand) -> Result<ExitCode, Failure> {
     match command {
         ModelCommand::Add(args) => add::run(global, &args).await?,
-        ModelCommand::List { name, output } => {
-            show::list(global, Catalog::Models, name.as_deref(), output.output).await?;
+        ModelCommand::List { name, all_namespaces, output } => {
+            show::list(global, Catalog::Models, name.as_deref(), all_namespaces, output.output)
+                .await?;
         }
         ModelCommand::Show { version, output } => {
             show::show(global, Catalog::Models, &version, output.output).await?
@@ -123,7 +124,11 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let (name, numbers) = parse_removal(catalog, args)?;
     let request = Change::Remove(api::RemoveModelVersions { numbers, forget: args.forget });
-    let removed = change(&connect(global)?, global, catalog, name, request).await?.numbers;
+    let reply = change(&connect(global)?, global, catalog, name, request).await?;
+    for warning in &reply.warnings {
+        print_message(format!("warning: {warning}"));
+    }
+    let removed = reply.numbers;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
             print_value(&json!({catalog.command(): name, "removed": removed}), format)?;

@@ -38,6 +38,10 @@ pub(crate) fn describe(state: &State, id: NodeId, node: &Node) -> String {
             "{full}, and the home of {namespace} takes {size} of it; `muster disk delete home \
              --node {name} -n {namespace}` frees that"
         ),
+        DataKind::DataSet => format!(
+            "{full}, and the data sets of {namespace} take {size} of it; `muster data list -n \
+             {namespace}` lists them, and `muster data rm` removes versions"
+        ),
         _ => format!("{full}, and {kind} data of {namespace} takes {size} of it; {listing}"),
     }
 }

@@ -169,7 +169,7 @@ fn find_source(
         replica: gang.rank_name(rank),
         has_restarted: restarts > 0,
         generation: record.fence.generation.0,
-        node: state.node_with_files(job, record.node),
+        node: state.node_with_logs(job, record.node),
         is_prepared: !matches!(record.phase, ReplicaPhase::Assigned),
         containers: containers.map(|container| container.name.clone()).collect(),
         main: pod.containers.get(pod.main).map(|main| main.name.clone()).unwrap_or_default(),

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_model::data::DataKind;
+use muster_model::data::{DataKind, KEPT_DATA_SETS};
 use muster_model::{NAMESPACE_IDS, NodeId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::{answer, question};
 use muster_state::{
-    DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, FoundData, Inventory, Place,
-    RecordsByPlace, State,
+    DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, Feature, FoundData,
+    Inventory, Place, RecordsByPlace, State,
 };
 use tracing::debug;
 
@@ -113,6 +113,10 @@ fn commands(
         for item in std::mem::take(&mut answer.items) {
             items.add(item, *node, is_exact);
         }
+        // Otherwise the data sets would count twice.
+        if items.found.keys().any(|key| key.kind == DataKind::DataSet) {
+            items.found.retain(|key, _| key.kind != DataKind::Cache || key.name != KEPT_DATA_SETS);
+        }
         updates.extend(records.updates(&Inventory {
             node: *node,
             volume: answer.volume.clone(),
@@ -178,7 +182,10 @@ impl Items<'_> {
             DataKind::Home => {
                 data.namespace = self.teams.get(&data.name).copied().cloned().unwrap_or_default();
             }
-            DataKind::Outputs | DataKind::Folders | DataKind::Logs => self.assign_to_job(&mut data),
+            DataKind::Outputs | DataKind::Folders | DataKind::Logs => {
+                self.assign_to_job(&mut data, node)
+            }
+            DataKind::DataSet if !self.state.meta().level.supports(Feature::DataDetails) => return,
             DataKind::ArtifactCopies => {
                 let run = Uid(std::mem::take(&mut data.name));
                 if data.namespace.is_empty() {
@@ -224,7 +231,7 @@ impl Items<'_> {
         }
     }
 
-    fn assign_to_job(&self, data: &mut FoundData) {
+    fn assign_to_job(&self, data: &mut FoundData, node: NodeId) {
         let tables = self.state.tables();
         let id = self.state.job_by_uid(&Uid(data.name.clone()));
         let job = id.and_then(|id| tables.jobs.get(&id));
@@ -242,7 +249,9 @@ impl Items<'_> {
             data.kind = DataKind::Folders;
         }
 
-        if matches!(data.kind, DataKind::Outputs | DataKind::Model) {
+        let is_tracked =
+            data.kind == DataKind::Logs && job.is_some_and(|job| self.state.tracks_logs(job, node));
+        if is_tracked || matches!(data.kind, DataKind::Outputs | DataKind::Model) {
             data.owner = job.and_then(|job| job.owner.clone());
         } else if key.is_some_and(|key| key.is_earlier_run()) {
             muster_state::DataKey::EARLIER_RUNS.clone_into(&mut data.name);

@@ -130,7 +130,8 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
         matches!(key.place, Place::Node(id) if state.place_of(key.kind, id) == key.place);
     let has_twin = matches!(record.phase, DataPhase::Copied { .. }) && target.is_some();
     // An empty claim still ties its jobs to the node.
-    let is_only_copy = key.kind.is_original()
+    let is_only_copy = key.is_movable()
+        && !state.moves_with_outputs(key)
         && is_local
         && (record.has_files() || record.role == DataRole::Primary)
         && !matches!(item_state, ItemState::Missing | ItemState::Deleting)

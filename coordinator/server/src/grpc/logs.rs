@@ -335,7 +335,7 @@ fn index_logs(
         (generation <= latest).then(|| AvailableLog {
             key: (job.gang.rank_name(id.rank), generation),
             index: listed.as_ref().and_then(|listed| listed.get(id.rank.0)),
-            node: (generation == latest).then(|| state.node_with_files(job, replica.node)),
+            node: (generation == latest).then(|| state.node_with_logs(job, replica.node)),
             job_uid: job.uid.to_string(),
             may_be_missing: false,
         })
@@ -352,7 +352,7 @@ fn finished_logs(state: &State, job: &Job, wanted: u32) -> Vec<AvailableLog> {
         let last = finished.replica.fence.generation.0;
         let generation = if wanted == 0 { last } else { wanted };
         if job.generation_before(finished.position).0 < generation && generation <= last {
-            let node = state.node_with_files(job, finished.replica.node);
+            let node = state.node_with_logs(job, finished.replica.node);
             logs.push(AvailableLog {
                 key: (finished.gang.rank_name(finished.rank), generation),
                 index: None,
@@ -409,7 +409,7 @@ fn available_logs(
             AvailableLog {
                 key: (job.gang.rank_name(rank), generation),
                 index: None,
-                node: replica.map(|replica| state.node_with_files(job, replica.node)),
+                node: replica.map(|replica| state.node_with_logs(job, replica.node)),
                 job_uid: job.uid.to_string(),
                 may_be_missing: current && gang.phase == GangPhase::Waiting,
             }

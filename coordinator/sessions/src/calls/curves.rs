@@ -73,7 +73,7 @@ impl CurveSource {
     pub fn of(state: &State, job: &Job) -> Self {
         let summary = state.curves(job.id).unwrap_or_default().into_owned();
         let locate = |recording: &Recording| {
-            let node = state.node_with_files(job, recording.node);
+            let node = state.node_with_logs(job, recording.node);
             let name = state.node(node).map(|node| node.name.to_string());
             let call = wire::PointsCall {
                 job_uid: job.uid.to_string(),

@@ -57,6 +57,13 @@ pub(crate) fn decide(draft: &mut Draft<'_>, command: &DataCommand) -> Result<Acc
                 return Err(Reason::StalePlan { reason: "the job is starting".into() });
             }
             finish_move(draft, key, record, to);
+            let logs = DataKey { kind: DataKind::Logs, ..key.clone() };
+            if key.kind == DataKind::Outputs
+                && let Some(record) = state.tables().data.get(&logs)
+                && record.phase != DataPhase::Discarded
+            {
+                finish_move(draft, &logs, record.clone(), to);
+            }
         }
         DataCommand::FailMove { key, id, error } => {
             let (mut record, _) = moving(state, key, *id)?;
@@ -117,7 +124,7 @@ fn start_move(draft: &mut Draft<'_>, key: &DataKey, targets: &[NodeId]) -> Resul
     let state = draft.base;
     let record = state.tables().data.get(key).ok_or(DataRefusal::NotFound)?;
     match record.phase {
-        _ if !key.kind.is_original() => return Err(DataRefusal::NotMovable),
+        _ if !key.is_movable() => return Err(DataRefusal::NotMovable),
         // The request is a repetition.
         DataPhase::Moving { to, .. } if targets.contains(&to) => return Ok(()),
         DataPhase::Discarded => return Err(DataRefusal::NotFound),
@@ -169,7 +176,9 @@ fn finish_move(draft: &mut Draft<'_>, key: &DataKey, source: DataRecord, to: Nod
         }
         _ => DataRecord { node: state.name_of_place(target.place), origin, ..source.clone() },
     };
-    if key.kind == DataKind::Outputs && draft.supports(Feature::OutputHolders) {
+    if matches!(key.kind, DataKind::Outputs | DataKind::Logs)
+        && draft.supports(Feature::OutputHolders)
+    {
         let own = match key.place {
             Place::Node(node) => Some(node),
             Place::Shared => None,
@@ -283,7 +292,7 @@ impl State {
     }
 
     /// Whether moved data goes into a subdirectory if the target has a directory of its own. The
-    /// files that jobs expect in a claim must keep their paths. Outputs are joined instead.
+    /// files that jobs expect in a claim must keep their paths. Outputs and logs are joined.
     pub fn may_nest(&self, key: &DataKey, to: NodeId) -> bool {
         let data = &self.tables().data;
         let own = data.get(&key.at(self.place_of(key.kind, to)));
@@ -291,7 +300,7 @@ impl State {
             return false;
         }
         match (key.kind, data.get(key).map(|record| record.role)) {
-            (DataKind::Home, _) | (DataKind::Claim, Some(DataRole::Extra)) => true,
+            (DataKind::Home | DataKind::Logs, _) | (DataKind::Claim, Some(DataRole::Extra)) => true,
             (DataKind::Outputs, _) => {
                 self.meta().level.supports(Feature::OutputHolders)
                     && self.node(to).is_some_and(Node::lists_outputs)

@@ -318,10 +318,11 @@ pub(crate) fn bind_data(
 }
 
 /// Stops looking elsewhere for the files of a job that returns to a node from which its earlier
-/// outputs were moved.
+/// outputs or logs were moved.
 fn forget_origins(draft: &mut Draft<'_>, job: &Job, slots: &[Slot]) {
     let state = draft.base;
-    for (key, record) in state.copies_of(&DataKey::outputs(job, Place::Shared)) {
+    let keys = [DataKey::outputs(job, Place::Shared), DataKey::logs(job, Place::Shared)];
+    for (key, record) in keys.iter().flat_map(|key| state.copies_of(key)) {
         let is_left = |node: &NodeId| slots.iter().all(|slot| slot.node != *node);
         if !record.origins().all(|node| is_left(&node)) {
             let mut record = record.clone();

@@ -11,6 +11,7 @@ use muster_disk::{
 };
 use muster_environments::EnvironmentStore;
 use muster_folders::{FolderCache, WhenBusy};
+use muster_model::data::KEPT_DATA_SETS;
 use muster_models::data_sets::DataSetStore;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -143,7 +144,7 @@ impl NodeCaches {
         let mut budgets: Vec<BudgetUsage> = pools.collect();
 
         if let size @ 1.. = DataSetStore::new(data_sets.clone()).kept_bytes() {
-            let kept = CacheUsage { name: "kept-data-sets", size, path: data_sets };
+            let kept = CacheUsage { name: KEPT_DATA_SETS, size, path: data_sets };
             budgets.push(BudgetUsage { limit: None, caches: vec![kept] });
         }
 

@@ -150,6 +150,17 @@ impl DataSetStore {
         self.bytes_of(Slot::is_kept)
     }
 
+    /// Divides [`Self::kept_bytes`] by the namespaces and names of the data sets.
+    pub fn kept_bytes_by_set(&self) -> BTreeMap<(String, String), u64> {
+        let mut sets = BTreeMap::new();
+        for (slot, bytes) in self.estimate_sizes().into_iter().flatten() {
+            if slot.is_kept() {
+                *sets.entry((slot.id.namespace, slot.id.name)).or_default() += bytes;
+            }
+        }
+        sets
+    }
+
     fn bytes_of(&self, counts: fn(&Slot) -> bool) -> u64 {
         let copies = self.estimate_sizes().into_iter().flatten();
         copies.filter(|(slot, _)| counts(slot)).map(|(_, bytes)| bytes).sum()

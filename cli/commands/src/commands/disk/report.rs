@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_client::api;
 use muster_disk::human_size;
-use muster_model::data::DataKind;
+use muster_model::data::{DataKind, KEPT_DATA_SETS};
 use serde_json::{Value, json};
 
 use crate::args::Format;
@@ -13,12 +13,13 @@ use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 /// The columns of sizes, and the kinds of data that each of them sums.
-const COLUMNS: [(&str, &[DataKind]); 8] = [
+const COLUMNS: [(&str, &[DataKind]); 9] = [
     ("HOMES", &[DataKind::Home]),
     ("CLAIMS", &[DataKind::Claim]),
     ("OUTPUTS", &[DataKind::Outputs]),
     ("ARTIFACTS", &[DataKind::Artifacts, DataKind::ArtifactCopies]),
     ("MODELS", &[DataKind::Model]),
+    ("DATA-SETS", &[DataKind::DataSet]),
     ("LOGS", &[DataKind::Logs]),
     ("CACHES", &[DataKind::Folders, DataKind::Cache]),
     ("TOTAL", &DataKind::ALL),
@@ -162,7 +163,14 @@ fn to_json(listing: &api::ListDataReply) -> Value {
         let size: u64 = present.filter_map(|item| item.bytes).sum();
         let (caches, others): (Vec<&api::DataItem>, Vec<&api::DataItem>) =
             items.into_iter().partition(|item| data::kind(item) == Some(DataKind::Cache));
-        let caches = caches.iter().map(|item| json!({"name": item.label, "size": item.bytes}));
+        let mut caches: BTreeMap<&str, Option<u64>> =
+            caches.iter().map(|item| (&*item.label, item.bytes)).collect();
+        // Scripts of 0.5 read the sum of the data sets here.
+        let data_sets = others.iter().filter(|item| data::kind(item) == Some(DataKind::DataSet));
+        if let Some(bytes) = data_sets.filter_map(|item| item.bytes).reduce(u64::saturating_add) {
+            caches.insert(KEPT_DATA_SETS, Some(bytes));
+        }
+        let caches = caches.iter().map(|(name, size)| json!({"name": name, "size": size}));
         json!({
             "node": (!name.is_empty()).then_some(name),
             "problem": node.map(|node| &node.problem).filter(|problem| !problem.is_empty()),

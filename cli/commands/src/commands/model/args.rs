@@ -14,6 +14,9 @@ pub(crate) enum ModelCommand {
     List {
         /// The model.
         name: Option<String>,
+        /// List those of all namespaces.
+        #[arg(long, short = 'A', conflicts_with = "name")]
+        all_namespaces: bool,
         #[command(flatten)]
         output: Output,
     },

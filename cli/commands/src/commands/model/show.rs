@@ -42,6 +42,8 @@ struct Status {
 #[derive(Deserialize)]
 struct Metadata {
     name: String,
+    #[serde(default)]
+    namespace: String,
 }
 
 impl StoredModel {
@@ -120,6 +122,7 @@ impl StoredModel {
         let name = &self.metadata.name;
         let mut item = json!(ModelVersion { request: String::new(), ..version.clone() });
         item[self.kind.command()] = json!(name);
+        item["namespace"] = json!(self.metadata.namespace);
         item["uri"] = json!(format!("{}://{name}@{}", self.kind.command(), version.number));
         item["aliases"] = json!(self.spec.aliases_of(version.number));
         item["missing"] = json!(self.is_missing(version));
@@ -204,13 +207,15 @@ pub(crate) async fn list(
     global: &Global,
     catalog: Catalog,
     name: Option<&str>,
+    all_namespaces: bool,
     format: Format,
 ) -> Result<(), Failure> {
     let client = connect(global)?;
     let models = match name {
         Some(name) => vec![fetch(&client, global, catalog, name).await?],
         None => {
-            let objects = objects::list(&client, catalog.resource(), &global.namespace).await?;
+            let namespace = if all_namespaces { "" } else { &global.namespace };
+            let objects = objects::list(&client, catalog.resource(), namespace).await?;
             let parse = |object: &api::Object| decode(&object.json);
             objects.iter().map(parse).collect::<Result<_, _>>()?
         }
@@ -240,7 +245,14 @@ pub(crate) async fn list(
             if is_wide {
                 header.extend(["commit", "copy", "digest"]);
             }
-            let rows = versions.iter().map(|(model, it)| model.row(it, is_wide)).collect();
+            let mut rows: Vec<_> =
+                versions.iter().map(|(model, it)| model.row(it, is_wide)).collect();
+            if all_namespaces {
+                header.insert(0, "namespace");
+                for (row, (model, _)) in rows.iter_mut().zip(&versions) {
+                    row.insert(0, model.metadata.namespace.clone());
+                }
+            }
             print_rows(&TextTable { header, rows });
         }
     }
@@ -254,7 +266,8 @@ pub(crate) async fn show(
     format: Format,
 ) -> Result<(), Failure> {
     let name = word.split_once('@').map_or(word, |(name, _)| name);
-    let model = fetch(&connect(global)?, global, catalog, name).await?;
+    let client = connect(global)?;
+    let model = fetch(&client, global, catalog, name).await?;
     let version = match word.split_once('@') {
         Some((_, wanted)) => model.version(wanted)?,
         None => model.spec.versions.last().ok_or_else(|| {
@@ -265,6 +278,7 @@ pub(crate) async fn show(
     };
 
     let title = format!("{name}@{}", version.number);
+    check_run(&client, global, &title, &version.origin).await;
     match format {
         Format::Json | Format::Yaml => return print_value(&model.to_json(version), format),
         Format::Name => line(title),
@@ -283,6 +297,22 @@ pub(crate) async fn show(
         }
     }
     Ok(())
+}
+
+/// Warns if the run that an origin names is not the one that has made the version. A number may
+/// have been given again before version 0.6, or after a restore.
+async fn check_run(client: &Client, global: &Global, version: &str, origin: &VersionOrigin) {
+    let Some((run, maker)) = origin.inputs.get("run").zip(origin.job.as_ref()) else { return };
+    match client.get(crate::target::get_request("", &global.namespace, run)).await {
+        Ok(job) if job.r#ref.as_ref().is_some_and(|job| job.uid != maker.uid) => {
+            print_message(format!(
+                "warning: the run that made {version} was deleted, and {run} is now another one"
+            ))
+        }
+        Err(error) if error.is_not_found() => print_message(format!("{run} has been deleted")),
+        // The version can be shown to somebody who may not read jobs.
+        _ => {}
+    }
 }
 
 fn print_known(label: &str, value: &str) {

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
+use muster_model::data::DataKind;
 use serde_json::{Value, json};
 
 use super::args::Remove;
@@ -18,6 +19,8 @@ use crate::output::{StatusBar, line, print_message, print_value};
 pub(super) struct OnlyCopies {
     remaining: Vec<api::DataItem>,
     moved: Vec<api::DataItem>,
+    /// The logs that are listed only as sums, as all are until their node is cordoned.
+    summed_logs: Vec<api::DataItem>,
 }
 
 impl OnlyCopies {
@@ -31,7 +34,13 @@ impl OnlyCopies {
                         node.name, node.problem
                     ));
                 }
-                Self { remaining: select(listing, nodes), moved: Vec::new() }
+                let is_summed_log = |item: &&api::DataItem| {
+                    data::kind(item) == Some(DataKind::Logs)
+                        && !data::namespace(item).is_empty()
+                        && item.data.as_ref().is_some_and(|data| data.name == item.label)
+                };
+                let summed_logs = listing.items.iter().filter(is_summed_log).cloned().collect();
+                Self { remaining: select(listing, nodes), moved: Vec::new(), summed_logs }
             }
             // A coordinator of an older version keeps no records.
             Err(error) if error.is_unimplemented() => Self::default(),
@@ -59,7 +68,7 @@ impl OnlyCopies {
 
         let targets = target.map_or_else(|| data::by_free_space(&listing), |to| vec![to.clone()]);
         let moved = data::move_all(client, select(listing, nodes), &targets, status_bar).await?;
-        Ok(Self { remaining: Vec::new(), moved })
+        Ok(Self { moved, ..Self::default() })
     }
 
     /// Lists the remaining copies below a heading, if there are any.
@@ -91,7 +100,7 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
     let name = &args.name;
     let nodes = std::slice::from_ref(name);
     let mut copies = OnlyCopies::find(client, nodes).await;
-    if args.data.move_data && !copies.remaining.is_empty() {
+    if args.data.move_data && (!copies.remaining.is_empty() || !copies.summed_logs.is_empty()) {
         client.cordon_node(name, true).await?;
         let target = args.data.to.as_ref();
         copies = OnlyCopies::relocate(client, nodes, target, &StatusBar::new()).await?;
@@ -117,6 +126,10 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
         "only this node had the following data. It is missing until the machine joins again, or \
          until `muster disk delete` accepts its loss",
     );
+    if !copies.summed_logs.is_empty() {
+        let logs = data::lines(&copies.summed_logs);
+        print_message(format!("warning: these logs and curves were not moved:\n{logs}"));
+    }
 
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {

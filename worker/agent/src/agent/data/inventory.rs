@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use muster_disk::{Discarded, FileSystem};
 use muster_model::data::{ARTIFACT_CLAIM, DataKind};
+use muster_models::data_sets::DataSetStore;
 use muster_proto::v1 as wire;
 use tracing::{info, warn};
 
 use super::{FOLDERS_DIR, HOMES_DIR, LOGS_DIR, Layout, NodeData, is_plain};
+use crate::agent::caches::CacheKind;
 use crate::agent::step_folders::COPIES_DIR;
 
 /// A file in the directory of claims by which nodes find out that they share it.
@@ -79,6 +81,12 @@ impl NodeData {
         for (name, bytes) in self.sizes.caches() {
             let kind = DataKind::Cache.to_string();
             let data = Some(wire::DataName { kind, namespace: String::new(), name: name.into() });
+            inventory.items.push(wire::InventoryItem { data, bytes: Some(bytes), group: 0 });
+        }
+        let data_sets = DataSetStore::new(layout.caches.path(CacheKind::DataSets));
+        for ((namespace, name), bytes) in data_sets.kept_bytes_by_set() {
+            let data =
+                Some(wire::DataName { kind: DataKind::DataSet.to_string(), namespace, name });
             inventory.items.push(wire::InventoryItem { data, bytes: Some(bytes), group: 0 });
         }
 

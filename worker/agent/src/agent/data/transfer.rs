@@ -1,4 +1,4 @@
-//! Takes over a claim, a home or the outputs of a job from another node.
+//! Takes over a claim, a home, or the outputs or logs of a job from another node.
 //!
 //! The files arrive in a directory that no job can reach. They get their place by a rename, once
 //! they have been verified and are on the disk.
@@ -192,6 +192,10 @@ impl NodeData {
             let place = || {
                 if kind == DataKind::Outputs && request.may_nest {
                     return self.layout.join_outputs(&arrival, &tree.name, &request, &*runtime);
+                }
+                if kind == DataKind::Logs {
+                    self.layout.place_logs_and_account(&arrival, &tree.name)?;
+                    return muster_disk::sync_file_system(self.layout.data());
                 }
                 self.layout.place(&arrival, &tree, &request)
             };
