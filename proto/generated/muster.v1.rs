@@ -549,17 +549,27 @@ pub struct RecordCodeRequest {
     pub left_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "6")]
     pub more_left_out: u64,
+    /// The job's directory, relative to the root of the code. Empty if that is the root.
+    #[prost(string, tag = "7")]
+    pub directory: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordCodeReply {}
+pub struct RecordCodeReply {
+    /// Whether `directory` is recorded. False before version 0.6.
+    #[prost(bool, tag = "1")]
+    pub has_directory: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunRecordReply {
     /// muster_model::run_record::RunRecord as JSON.
     #[prost(bytes = "vec", tag = "1")]
     pub json: ::prost::alloc::vec::Vec<u8>,
-    /// The FolderList of the code, if it can be read.
+    /// The FolderList of the code in the run's directory, if it can be read.
     #[prost(bytes = "vec", tag = "2")]
     pub list: ::prost::alloc::vec::Vec<u8>,
+    /// That of the whole code, if the run started below its root. Since version 0.6.
+    #[prost(bytes = "vec", tag = "3")]
+    pub root_list: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareRunsRequest {
@@ -583,7 +593,7 @@ pub struct CompareRunsReply {
 pub struct ListRunsRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
-    /// Only the runs that were submitted under this name, or only one such as train@2.
+    /// Only the runs that were submitted under this name, also with a suffix such as -2, or only one such as train@2.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// Of the runs that have ended, return only this many: those that ended last.
@@ -1737,6 +1747,8 @@ pub mod outputs_question {
         Digest = 1,
         /// The answer is the files as records of a tree.
         Read = 2,
+        /// Removes the path from a job that has ended. The answer is an OutputsHeader. Since version 0.6.
+        Remove = 3,
     }
     impl Operation {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1748,6 +1760,7 @@ pub mod outputs_question {
                 Self::List => "LIST",
                 Self::Digest => "DIGEST",
                 Self::Read => "READ",
+                Self::Remove => "REMOVE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1756,6 +1769,7 @@ pub mod outputs_question {
                 "LIST" => Some(Self::List),
                 "DIGEST" => Some(Self::Digest),
                 "READ" => Some(Self::Read),
+                "REMOVE" => Some(Self::Remove),
                 _ => None,
             }
         }
@@ -1837,6 +1851,9 @@ pub struct OutputsHeader {
     /// The node's clock, from which the times of its files come, in nanoseconds since the Unix epoch.
     #[prost(int64, optional, tag = "7")]
     pub now_ns: ::core::option::Option<i64>,
+    /// What is in doubt about the files of a run in place.
+    #[prost(string, tag = "8")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// A node whose files a restart has taken over, up to a generation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6491,6 +6508,10 @@ pub struct DataSetUpload {
     /// Chooses the node with the most room, instead of one that has earlier versions.
     #[prost(bool, tag = "3")]
     pub needs_room: bool,
+    /// Asks only whether some node may have room for files of this size, before they are hashed.
+    /// The reply is no_room, or nothing. The id has no digest.
+    #[prost(uint64, tag = "4")]
+    pub planned_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataSetUploadReply {
@@ -7450,7 +7471,10 @@ pub struct Report {
     /// muster_model::downloads::DownloadPins.
     #[prost(bytes = "vec", tag = "21")]
     pub model_pins: ::prost::alloc::vec::Vec<u8>,
-    #[prost(oneof = "report::What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 36, 37")]
+    #[prost(
+        oneof = "report::What",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 36, 37, 38"
+    )]
     pub what: ::core::option::Option<report::What>,
 }
 /// Nested message and enum types in `Report`.
@@ -7489,7 +7513,22 @@ pub mod report {
         /// Precedes `ready`: muster_model::package_pins::PackagePins as JSON.
         #[prost(bytes, tag = "37")]
         Packages(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "38")]
+        Run(super::ObservedRun),
     }
+}
+/// What a run in place has read and written.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObservedRun {
+    /// muster_model::observation::Observation as JSON.
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: ::prost::alloc::vec::Vec<u8>,
+    /// The FolderList of the code that has run. Empty if it is unknown.
+    #[prost(bytes = "vec", tag = "2")]
+    pub list: ::prost::alloc::vec::Vec<u8>,
+    /// The contents of its newest files.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub texts: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// The latest progress that the program has reported.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7862,6 +7901,12 @@ pub struct FilesCall {
     /// With outputs: the question is about this claim, not about a job.
     #[prost(message, optional, tag = "9")]
     pub claim: ::core::option::Option<ClaimWanted>,
+    /// If not 0, the job is a run in place that ended then, and a path stands for what it wrote.
+    #[prost(uint64, tag = "10")]
+    pub run_ended_ms: u64,
+    /// Whether another run was in its folder that this node has not observed.
+    #[prost(bool, tag = "11")]
+    pub has_unseen_rival: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimWanted {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use muster_blobs::Digest;
+use muster_disk::{FileSystem, human_size};
 use muster_outputs::versions::Kind;
 use muster_outputs::{Output, Rivals, is_bookkeeping};
 use muster_proto::v1::outputs_question::Operation;
@@ -94,6 +95,7 @@ impl Download {
         }
 
         result.transferred_bytes = wanted.iter().map(|at| listing.outputs[*at].size()).sum();
+        require_room(&self.to, result.transferred_bytes)?;
         for (position, reason) in self.transfer(&listing, &places, &top, wanted).await? {
             let output = &listing.outputs[position];
             let node = &listing.nodes[output.nodes[0]];
@@ -195,6 +197,27 @@ impl Download {
     }
 }
 
+/// Fails if the file system of a destination has fewer free bytes than a copy needs.
+///
+/// # Errors
+/// Of the kind [`io::ErrorKind::StorageFull`].
+pub fn require_room(to: &Path, bytes: u64) -> io::Result<()> {
+    // Some file systems report no size.
+    match FileSystem::of(to) {
+        Ok(disk) if disk.capacity > 0 && disk.available < bytes => {
+            let message = format!(
+                "the copy needs {}, and the disk of {} has {} free; copy a part, or choose another \
+                 destination",
+                human_size(bytes),
+                to.display(),
+                human_size(disk.available)
+            );
+            Err(io::Error::new(io::ErrorKind::StorageFull, message))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Creates a directory or a link, or the directory of a file.
 fn create_entry(output: &Output, path: &Path) -> io::Result<()> {
     if output.kind == Kind::Directory {
@@ -232,5 +255,17 @@ impl Receiver {
             }
         }
         Ok(missed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_that_exceeds_the_disk_is_refused() {
+        let to = std::env::temp_dir().join("not/yet/there");
+        require_room(&to, 1).unwrap();
+        assert_eq!(require_room(&to, u64::MAX).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }

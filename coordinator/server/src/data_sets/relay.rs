@@ -7,9 +7,11 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use muster_apiserver::with_code;
 use muster_controllers::model_versions::Model;
+use muster_disk::human_size;
 use muster_kinds::ResourceStatus as _;
 use muster_kinds::models::{Catalog, CopyState, DataSetStatus};
 use muster_model::{ErrorCode, NodeId};
+use muster_proto::v1::data_set_upload_reply::Step;
 use muster_proto::v1::{self as wire, DataSetId, call_input};
 use muster_sessions::{AgentCalls, Call, CallError, CallOutput};
 use muster_state::State;
@@ -110,6 +112,21 @@ pub(crate) async fn upload(
     pieces: Streaming<wire::DataSetPiece>,
 ) -> Result<Replies, Status> {
     let found = survey(calls, state, upload.id.as_ref()).await;
+    if upload.planned_bytes > 0 {
+        let most = found.iter().map(|(_, answer)| most_room(answer)).max();
+        let refusal = most.filter(|most| *most < upload.planned_bytes).map(|most| {
+            let reason = format!(
+                "it needs {}, and no node has room for more than {}; remove versions with `muster \
+                 data rm`, or keep data of this size on shared storage, and mount it with \
+                 `--volume /PATH:/data:ro`",
+                human_size(upload.planned_bytes),
+                human_size(most)
+            );
+            wire::DataSetUploadReply { step: Some(Step::NoRoom(reason)) }
+        });
+        return Ok(tokio_stream::iter(refusal.map(Ok)).boxed());
+    }
+
     let best = found.iter().max_by_key(|(node, answer)| {
         let copies = if upload.needs_room { &[] } else { &answer.copies[..] };
         let same = copies.iter().find(|copy| copy.id == upload.id).map(|copy| copy.is_complete);
@@ -127,6 +144,14 @@ pub(crate) async fn upload(
     let replies = call(calls, state, node, Call::DataSetUpload { upload, inputs }).await?;
     let malformed = |error: prost::DecodeError| Status::internal(error.to_string());
     Ok(replies.map(move |data| wire::DataSetUploadReply::decode(data?).map_err(malformed)).boxed())
+}
+
+/// The size of the largest version that could fit on a node, if it shared all files of the earlier
+/// ones. An interrupted upload may have brought any part of it.
+fn most_room(node: &wire::DataSetCopies) -> u64 {
+    let shared =
+        node.copies.iter().map(|copy| if copy.is_complete { copy.bytes } else { u64::MAX });
+    shared.fold(node.spare_bytes, u64::saturating_add)
 }
 
 /// Returns the data of a call, with errors that name the node.

@@ -181,3 +181,23 @@ fn a_copy_of_an_unknown_version_stays_for_a_week_however_old_it_is() {
     add_clean(&instance, "three");
     until("the copy is deleted", || (!copy.exists()).then_some(()));
 }
+
+#[test]
+fn a_data_set_counts_for_its_team_and_one_without_room_is_not_read() {
+    let instance = Instance::up();
+    let file = instance.data().join("rows");
+    let add = || instance.muster(&["data", "add", "rows", file.to_str().unwrap(), "-n", "default"]);
+    fs::write(&file, "12345").unwrap();
+    add().ok();
+
+    let listed = instance.muster(&["data", "list", "-A", "-n", "other", "-o", "json"]).ok().json();
+    assert_eq!(listed["items"][0]["namespace"], "default");
+    let node = &instance.muster(&["disk", "--cluster", "-o", "json"]).ok().json()[0];
+    let item = node["data"].as_array().unwrap().iter().find(|item| item["kind"] == "data-set");
+    let item = item.unwrap_or_else(|| panic!("{node:#}"));
+    assert!(item["namespace"] == "default" && item["name"] == "rows" && item["size"] == 5);
+
+    // Hashing it would take hours.
+    fs::File::create(&file).unwrap().set_len(15 << 40).unwrap();
+    assert_eq!(add().code, 3);
+}

@@ -50,16 +50,17 @@ async fn add(
     args: &AddData,
     source: &Source,
 ) -> Result<(String, u64), Failure> {
-    let (index, files) = source.read(client, global).await?;
+    let mut id = api::DataSetId {
+        namespace: global.namespace.clone(),
+        name: args.name.clone(),
+        digest: String::new(),
+    };
+    let (index, files) = source.read(client, global, &id).await?;
     if index.files == 0 {
         return Err(refused("it has no files; check the path"));
     }
 
-    let id = api::DataSetId {
-        namespace: global.namespace.clone(),
-        name: args.name.clone(),
-        digest: index.digest().to_string(),
-    };
+    id.digest = index.digest().to_string();
     let sent_bytes = upload(client, &id, &index, &files).await?;
     files.check_unchanged().await?;
 

@@ -35,6 +35,10 @@ impl Bucket {
         Ok(Self { objects: objects(&location).await?, location })
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.objects.iter().map(|object| object.size).sum()
+    }
+
     pub(super) async fn index(&self, counter: &Counter) -> Result<Index, Failure> {
         let mut digests = pin!(self.read(|_| true).map_ok(|bytes| {
             counter.add(bytes.len());

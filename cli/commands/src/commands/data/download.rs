@@ -5,7 +5,7 @@ use std::path::Path;
 
 use futures_util::TryStreamExt as _;
 use muster_client::api;
-use muster_folders::outputs::StagingDirectory;
+use muster_folders::outputs::{StagingDirectory, require_room};
 use muster_folders::sets::{Access, Index, Receiver};
 use muster_folders::tree::chunks::{ChunkReader, read_stream};
 use muster_kinds::models::Catalog;
@@ -53,6 +53,8 @@ pub(crate) async fn download(
             let message = format!("{name}@{version} has no file or folder {path}");
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
+
+        require_room(to, receiver.bytes)?;
 
         let pieces = read(Some(receiver.missing().0.clone())).await?;
         read_stream(pieces, move |input: &mut ChunkReader| receiver.receive(input)).await??;

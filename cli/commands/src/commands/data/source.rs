@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::bucket::Bucket;
 use super::refused;
-use super::upload::piece;
+use super::upload::{check_room, piece};
 use crate::args::Global;
 use crate::commands::cp::{Counter, download_from_job};
 use crate::connect::data_dir;
@@ -65,11 +65,12 @@ impl Source {
         }
     }
 
-    /// Lists and hashes the files.
+    /// Lists the files, and hashes them unless the data set `id` has no room for them.
     pub(super) async fn read(
         &self,
         client: &Client,
         global: &Global,
+        id: &api::DataSetId,
     ) -> Result<(Index, Files), Failure> {
         let message = format!("reading {self}");
         let counter = Counter::default();
@@ -77,10 +78,17 @@ impl Source {
             Self::Bucket(uri) => {
                 let bucket =
                     Spinner::show_during(&format!("listing {uri}"), Bucket::list(uri)).await?;
+                check_room(client, id, bucket.bytes()).await?;
                 let index = counter.show_during(&message, bucket.index(&counter)).await?;
                 Ok((index, Files::Bucket(bucket)))
             }
             Self::Local(path) => {
+                // This leaves out what links lead to. The scan reports what cannot be read.
+                let top = std::fs::canonicalize(path)?;
+                let listing = spawn_blocking(move || muster_disk::bytes_in(&top).unwrap_or(0));
+                let bytes = Spinner::show_during(&format!("listing {self}"), listing).await;
+                check_room(client, id, bytes.map_err(refused)?).await?;
+
                 let name = Digest::of(format!("data set {}", path.display()).as_bytes());
                 let cache = data_dir(global)?.join("folders").join(name.digits());
                 let scanning = scan(path.clone(), Links::All, Some(cache), counter.clone());

@@ -15,6 +15,31 @@ use crate::output::Spinner;
 
 const CHANNEL_CAPACITY: usize = 8;
 
+/// Refuses files for which no node can have room, before they are read. `id` has no digest yet.
+pub(super) async fn check_room(
+    client: &Client,
+    id: &api::DataSetId,
+    planned_bytes: u64,
+) -> Result<(), Failure> {
+    if planned_bytes == 0 {
+        return Ok(());
+    }
+    let (pieces, receiver) = mpsc::channel(1);
+    let upload = api::DataSetUpload { id: Some(id.clone()), planned_bytes, ..Default::default() };
+    let question = api::DataSetPiece { upload: Some(upload), data: Bytes::new() };
+    pieces.send(question).await.map_err(refused)?;
+    drop(pieces);
+
+    // A coordinator of 0.5 does not know the question, and the upload reports any other failure.
+    let reply = async { client.send_data_set(receiver).await?.next().await };
+    match reply.await {
+        Ok(Some(api::DataSetUploadReply { step: Some(Step::NoRoom(reason)) })) => {
+            Err(refused(reason))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns how many bytes of the files were sent.
 pub(super) async fn upload(
     client: &Client,
@@ -26,7 +51,12 @@ pub(super) async fn upload(
     loop {
         let (pieces, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let index_bytes = index.encoded().len() as u64;
-        let upload = Some(api::DataSetUpload { id: Some(id.clone()), index_bytes, needs_room });
+        let upload = Some(api::DataSetUpload {
+            id: Some(id.clone()),
+            index_bytes,
+            needs_room,
+            planned_bytes: 0,
+        });
         pieces.send(api::DataSetPiece { upload, data: Bytes::new() }).await.map_err(refused)?;
         let mut replies = client.send_data_set(receiver).await?;
 
