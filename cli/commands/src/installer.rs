@@ -155,13 +155,18 @@ fn install(request: &Request) -> Result<Report, Error> {
     lock.lock()?;
 
     let settings = Settings::read(&layout.settings)?.with(&request.servers, &request.options);
-    let is_new = layout.node_name(&request.cluster)?.is_none();
+    let known_name = layout.node_name(&request.cluster)?;
+    // The certificate of a node that was removed has usually been revoked.
+    let is_new = known_name.as_ref().is_none_or(|name| !request.taken_names.contains(name));
     let manager = Manager::choose();
     manager.check_unit(&layout, &request.options)?;
     let agent_data = layout.data.join(AGENT_DIRECTORY);
     let had_agent = agent_data.try_exists()?;
-    if is_new {
+    if known_name.is_none() {
         join(&own_program, &layout, &settings, &request.token)?;
+    } else if is_new {
+        manager.stop(&layout)?;
+        join_again(&own_program, &layout, &settings, &request.token)?;
     }
     let node = layout.node_name(&request.cluster)?;
     let node = node.ok_or_else(|| Error::Certificate(layout.data.clone()))?;
@@ -218,6 +223,23 @@ fn join(program: &Path, layout: &Layout, settings: &Settings, token: &str) -> Re
         fs::remove_dir_all(&layout.data)?;
     }
     joined
+}
+
+/// Replaces the certificate, which the agent would prefer to the token.
+fn join_again(
+    program: &Path,
+    layout: &Layout,
+    settings: &Settings,
+    token: &str,
+) -> Result<(), Error> {
+    let certificate = layout.data.join(AGENT_DIRECTORY).join(IDENTITY_FILE);
+    let earlier = certificate.with_extension("old");
+    fs::rename(&certificate, &earlier)?;
+    if let Err(error) = join(program, layout, settings, token) {
+        fs::rename(earlier, certificate)?;
+        return Err(error);
+    }
+    Ok(fs::remove_file(earlier)?)
 }
 
 fn run_command(name: &str, command: &mut Command) -> Result<(), Error> {

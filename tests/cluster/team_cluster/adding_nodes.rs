@@ -93,6 +93,11 @@ fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
     assert_eq!(cluster.wait_for_phase("job", "Running")["restarts"], 0);
     run(&cluster, "delete job");
 
+    // A node that was retired joins again, although its refused agent still runs.
+    owner("token revoke agent/node-2").ok();
+    until("the node can be removed", || (owner("nodes remove node-2").code == 0).then_some(()));
+    assert_eq!(owner("nodes add boss@gpu2 -o json").ok().json()[0]["result"], "Joined");
+
     // No job may run here: these machines share the control groups of agents with the same path.
     let twice = owner("nodes add boss@gpu1");
     assert!(twice.stderr.contains("already has a node node-1"), "{twice:#?}");

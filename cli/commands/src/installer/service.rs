@@ -105,16 +105,24 @@ impl Manager {
         if self.property("DelegateSubgroup")?.is_empty() { Err(Error::OldSystemd) } else { Ok(()) }
     }
 
-    /// Starts the agent in place of the one that runs, whose ranks go on.
-    pub(super) fn restart(self, layout: &Layout) -> Result<(), Error> {
+    pub(super) fn stop(self, layout: &Layout) -> Result<(), Error> {
         stop_background_agent(layout)?;
         if self != Self::None {
             self.systemctl(&["daemon-reload"])?;
-            self.systemctl(&["stop", UNIT])?;
+            // Before its first start, the unit does not exist.
+            if self.systemctl(&["cat", UNIT]).is_ok() {
+                self.systemctl(&["stop", UNIT])?;
+            }
         }
         if has_agent(&layout.data) {
             return Err(Error::ForeignAgent);
         }
+        Ok(())
+    }
+
+    /// Starts the agent in place of the one that runs, whose ranks go on.
+    pub(super) fn restart(self, layout: &Layout) -> Result<(), Error> {
+        self.stop(layout)?;
 
         let mut child = None;
         if self == Self::None {
