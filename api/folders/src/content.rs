@@ -129,7 +129,7 @@ impl Content {
         }
     }
 
-    pub(crate) fn digests(&self) -> &[Digest] {
+    pub fn digests(&self) -> &[Digest] {
         &self.digests
     }
 

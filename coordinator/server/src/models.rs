@@ -3,6 +3,7 @@
 mod copies;
 mod import;
 mod missing;
+mod modules;
 mod receive;
 mod weights;
 

@@ -3,7 +3,6 @@
 mod choice;
 mod companions;
 mod libraries;
-mod pickle;
 mod transformers;
 
 use std::collections::VecDeque;
@@ -17,7 +16,7 @@ use crate::format::Format;
 use choice::{Candidate, choice_of_0_3, choose};
 pub use companions::companions;
 pub(crate) use libraries::Libraries;
-use libraries::{ends, find};
+use muster_pickles::{ends, find};
 pub(crate) use transformers::{BaseWeights, Transformers};
 
 const MAX_DEPTH: usize = 4;

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use muster_blobs::Digest;
 use muster_model::annotations::{PACKAGES, PROCESS_PACKAGES, RUNTIME, WARM, WarmStart};
 use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec};
+use muster_pickles::package_name;
 
 use crate::format::Format;
 use crate::inspect::{Inspection, Rules};
@@ -293,12 +294,6 @@ fn annotate(pod: &mut PodSpec, model: &Inspection) {
         packages.extend(own);
         pod.annotations.insert(key.into(), packages.join(", "));
     }
-}
-
-pub(crate) fn package_name(requirement: &str) -> String {
-    let is_in_name = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
-    let name: String = requirement.trim().chars().take_while(is_in_name).collect();
-    name.to_lowercase().replace('_', "-")
 }
 
 #[cfg(test)]

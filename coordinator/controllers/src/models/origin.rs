@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
+use muster_model::annotations::EnvironmentChoice;
 use muster_model::curves::{Axis, Source};
+use muster_model::run_record::SoftwareSource;
 use muster_model::secrets::{asterisks, value_without_secrets, without_secrets};
 use muster_model::{
     COMMIT_VARIABLE, CheckpointId, DIRTY_VARIABLE, EnvSource, GangSpec, Generation, JobId,
@@ -139,7 +141,7 @@ fn last_unrepeated_step(spans: &[Span], checkpoint: CheckpointId) -> Option<Trai
 
 fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
     let job = outputs::find_job(scope, name)?;
-    let location = outputs::job_file(scope, name, path)?.location;
+    let location = outputs::job_output(scope, name, path)?.location;
 
     let mut metrics = reported_until(scope.state, job, None);
     let collected = scope.state.tables().metrics.get(&scope.state.metrics_owner(job));
@@ -169,6 +171,8 @@ fn artifact(
     let mut inputs = task_inputs(task);
     let read = job.and_then(|job| scope.state.current_inputs(job.id));
     inputs.extend(read.iter().flat_map(addresses_read));
+    let code = job.and_then(|job| job.gang.main_gang().roles[0].pod.options().folder());
+    inputs.extend(code.map(|digest| ("code".into(), digest.to_owned())));
     let origin = VersionOrigin {
         run: object.map(|run| Maker { name: name.to_owned(), uid: run.uid.to_string() }),
         inputs,
@@ -188,6 +192,22 @@ fn trained_by(state: &State, job: &Job, generation: Option<Generation>) -> Versi
         Some(own) => VersionOrigin { inputs: job_inputs(&own), ..made_by(job, &own.spec) },
         None => VersionOrigin { job: Some(maker(job)), ..VersionOrigin::default() },
     };
+
+    // A manifest has to name an image, also if its node runs other programs.
+    if let Some(software) = state.software(job.id) {
+        let image = origin.inputs.remove("image");
+        origin.inputs.extend(match software.source {
+            SoftwareSource::Image => image.map(|image| ("image".into(), image)),
+            SoftwareSource::Host => Some(("environment".into(), "the node's own".into())),
+            SoftwareSource::Built => Some(("environment".into(), "built by Muster".into())),
+        });
+        origin.inputs.extend(software.python.map(|python| ("python".into(), python.version)));
+    }
+
+    if let Some(observation) = state.observation(job.id).filter(|it| !it.uncertain.is_empty()) {
+        let paths = Vec::from_iter(observation.uncertain).join(" ");
+        origin.inputs.insert("uncertain-code".into(), paths);
+    }
 
     let mut earlier: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, address) in history.iter().flatten().flat_map(volumes_read) {
@@ -257,7 +277,9 @@ fn job_inputs(read: &GangInputs) -> BTreeMap<String, String> {
     let container = pod.main_container();
     let mut inputs = volumes_read(read);
     inputs.insert("command".into(), command_line(container.command.iter().chain(&container.args)));
-    inputs.insert("image".into(), container.image.clone());
+    if pod.options().environment() != Some(EnvironmentChoice::Host) {
+        inputs.insert("image".into(), container.image.clone());
+    }
     inputs.extend(pod.options().folder().map(|folder| ("code".into(), folder.to_owned())));
     inputs.extend(pod.options().packages().map(|list| ("packages".into(), list.to_owned())));
     inputs.retain(|_, value| !value.is_empty());

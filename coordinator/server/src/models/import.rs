@@ -16,13 +16,14 @@ use muster_disk::{FileSystem, human_size};
 use muster_folders::outputs::Rivals;
 use muster_folders::{Digest, EntryKind, FolderWriter, Store};
 use muster_kinds::models::VersionOrigin;
-use muster_model::{JobId, ModelLocation, Namespace, Shards};
+use muster_model::{JobId, ModelLocation, Namespace, Shards, Uid};
 use muster_proto::v1 as wire;
 use muster_state::State;
 use muster_web::{ArtifactContent, read_artifact};
 use serde::Deserialize;
 use tokio::task::{JoinError, spawn_blocking};
 
+use super::modules::{Contents, StepProject};
 use super::receive::{self, Files, Receiver};
 use super::weights;
 use crate::grpc::FileSource;
@@ -97,6 +98,8 @@ pub(crate) struct Importer<'a> {
     /// The bytes that the limit for all models leaves.
     allowance: u64,
     receiver: Receiver,
+    /// Whether the files become a version, which has to be complete enough to be served.
+    is_version: bool,
 }
 
 /// An entry of a shard's manifest.
@@ -117,13 +120,14 @@ impl<'a> Importer<'a> {
         let allowance = limit.saturating_sub(super::stored_bytes(state));
         let writer = Arc::new(FolderWriter::new(store)?);
         let receiver = Receiver { writer, max_bytes: allowance.min(disk.spare()) };
-        Ok(Self { context, state, store, allowance, receiver })
+        Ok(Self { context, state, store, allowance, receiver, is_version: true })
     }
 
     /// Lifts the limit for models, for files that are stored only while a client reads them.
     pub(crate) fn without_limit(mut self) -> Result<Self, ImportError> {
         self.allowance = FileSystem::of(self.store.root())?.spare();
         self.receiver.max_bytes = self.allowance;
+        self.is_version = false;
         Ok(self)
     }
 
@@ -182,7 +186,20 @@ impl<'a> Importer<'a> {
             origin = best.origin;
         }
         let files = files.into_iter().map(|(path, file)| (path, (file.content, file.mode)));
-        Ok((self.finish(files.collect()).await?, origin))
+        let mut files: Contents = files.collect();
+        if self.is_version
+            && let OutputFiles::Artifact { task, .. } = &output.files
+            && let Some(step) = &task.step
+            && let Some(job) = self.state.job_by_uid(&Uid(step.0.clone()))
+            && let Some(project) = self.state.job(job).and_then(StepProject::of)
+        {
+            let store = self.store.clone();
+            let add = move || project.add_modules(&store, &mut files).map(|it| (files, it));
+            let warning;
+            (files, warning) = spawn_blocking(add).await??;
+            warnings.extend(warning);
+        }
+        Ok((self.finish(files).await?, origin))
     }
 
     /// Reads a file or folder from all nodes that have a part of it.
@@ -196,9 +213,9 @@ impl<'a> Importer<'a> {
         let first = first.ok_or(ImportError::OutOfReach)?;
         let nodes = self.context.calls.nodes_with_outputs(self.state, job, None);
         // All nodes see any other location alike, and older agents only send archives.
-        let (ModelLocation::JobFolder { .. }, Ok(nodes)) = (location, nodes) else {
-            return self.read(first).await;
-        };
+        let is_listed = matches!(location, ModelLocation::JobFolder { .. })
+            || matches!(location, ModelLocation::Path(path) if !path.starts_with('/'));
+        let (true, Ok(nodes)) = (is_listed, nodes) else { return self.read(first).await };
 
         let path = first.request.files.map(|files| files.path).unwrap_or_default();
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
@@ -342,6 +359,7 @@ impl<'a> Importer<'a> {
                 directory = "/".into();
                 PathBuf::from(path.trim_start_matches('/'))
             }
+            ModelLocation::Path(path) => PathBuf::from(path),
             _ => return Err(ImportError::OutOfReach),
         };
         let path: PathBuf = start.join(path).components().collect();
@@ -373,10 +391,7 @@ impl<'a> Importer<'a> {
         self.receiver.archive(name, chunks.boxed()).await
     }
 
-    async fn finish(
-        self,
-        files: BTreeMap<PathBuf, (muster_folders::Content, u32)>,
-    ) -> Result<Imported, ImportError> {
+    async fn finish(self, files: Contents) -> Result<Imported, ImportError> {
         let bytes = files.values().map(|(content, _)| content.size()).sum();
         let count = files.len();
         if count == 0 {

@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::{Component, Path, PathBuf};
 
-use super::libraries::{REQUIREMENTS_FILE, ends, protobuf_field};
-use super::pickle::{Modules, python_files};
+use muster_pickles::{Modules, ends};
+
+use super::libraries::{REQUIREMENTS_FILE, protobuf_field};
 use super::{classify, inspect};
 use crate::format::Format;
 
@@ -35,14 +36,7 @@ pub fn companions(model: &Path, project: &Path) -> io::Result<BTreeMap<PathBuf, 
     let mut found = BTreeMap::new();
     match format {
         Some(Format::Sklearn) => {
-            let modules = Modules::of(&ends(&file)?, &[folder, project]);
-            for module in modules.own.values() {
-                // A package such as `data` may also hold a data set, or keys.
-                let parent = module.parent().unwrap_or(module);
-                for path in python_files(module) {
-                    found.insert(path.strip_prefix(parent).unwrap_or(&path).to_owned(), path);
-                }
-            }
+            found = Modules::of(&ends(&file)?, &[folder, project]).own_files();
             found.insert(REQUIREMENTS_FILE.into(), folder.join(REQUIREMENTS_FILE));
         }
         Some(Format::Onnx) => {

@@ -1,23 +1,16 @@
 //! Reads from a model's bytes which libraries saved it.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
+use std::io::{self, BufReader};
 use std::path::Path;
 
-use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use muster_pickles::{Modules, ends, ends_of_stream, find, package_name};
 use serde::{Deserialize, Serialize};
 
-use super::pickle::Modules;
 use super::transformers::{self, Transformers};
 use crate::format::Format;
 use crate::predictor::SERVER_IMPORTS;
-use crate::server::package_name;
 
-/// Libraries write their version near the beginning or the end of a file.
-const HEAD_BYTES: u64 = 16 << 20;
-const TAIL_BYTES: u64 = 1 << 20;
-/// A compressed file has to be read to reach its end.
-const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 /// The newest XGBoost that reads the binary format, which has no version that is easy to find.
 const BINARY_XGBOOST: &str = "1.7.6";
 
@@ -115,54 +108,6 @@ fn is_outdated_mlflow(requirement: &str) -> bool {
     requirement.strip_prefix("mlflow==").is_some_and(|version| {
         version.split('.').map(|part| part.parse::<u32>().unwrap_or(0)).lt(MIN_MLFLOW)
     })
-}
-
-/// Returns the beginning and the end of a file, decompressed if joblib compressed it.
-pub(super) fn ends(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = BufReader::new(File::open(path)?);
-    let size = file.get_ref().metadata()?.len();
-    let start = file.fill_buf()?;
-    let is_gzip = start.starts_with(&[0x1f, 0x8b]);
-    let is_zlib = start.starts_with(&[0x78]);
-    if is_gzip {
-        return Ok(ends_of_stream(MultiGzDecoder::new(file)));
-    } else if is_zlib {
-        return Ok(ends_of_stream(ZlibDecoder::new(file)));
-    }
-    let mut bytes = Vec::new();
-    file.by_ref().take(HEAD_BYTES).read_to_end(&mut bytes)?;
-    file.seek(SeekFrom::Start(size.saturating_sub(TAIL_BYTES).max(HEAD_BYTES)))?;
-    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// A damaged stream ends early. The library that loads it reports that better.
-fn ends_of_stream(stream: impl Read) -> Vec<u8> {
-    let mut stream = stream.take(MAX_DECOMPRESSED_BYTES);
-    let mut read = |limit: u64| {
-        let mut bytes = Vec::new();
-        let _ = stream.by_ref().take(limit).read_to_end(&mut bytes);
-        bytes
-    };
-    let head = read(HEAD_BYTES);
-    let mut earlier = Vec::new();
-    let mut last = read(TAIL_BYTES);
-    while last.len() as u64 == TAIL_BYTES {
-        earlier = std::mem::replace(&mut last, read(TAIL_BYTES));
-    }
-    [head, earlier, last].concat()
-}
-
-/// Returns what follows the first occurrence of `needle`.
-pub(super) fn find<'a>(bytes: &'a [u8], needle: &[u8]) -> Option<&'a [u8]> {
-    let mut rest = bytes;
-    loop {
-        // This uses the standard library's fast search for one byte.
-        rest.skip_until(*needle.first()?).ok().filter(|skipped| *skipped > 0)?;
-        if let Some(after) = rest.strip_prefix(&needle[1..]) {
-            return Some(after);
-        }
-    }
 }
 
 /// Returns the dotted number that comes shortly after `key`.

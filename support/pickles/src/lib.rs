@@ -1,12 +1,13 @@
-//! Finds the modules that a pickle needs, and their files or packages. Nothing is unpickled.
+//! L2: finds the modules that a pickle needs, and their files or packages. Nothing is unpickled.
+
+mod excerpt;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use super::libraries::find;
-use crate::server::package_name;
+pub use self::excerpt::{ends, ends_of_stream, find};
 
 const SHORT_BINUNICODE: u8 = 0x8c;
 const MEMOIZE: u8 = 0x94;
@@ -70,16 +71,16 @@ const CODE_PICKLERS: [&str; 2] = ["cloudpickle", "dill"];
 
 /// The top-level modules that a pickle needs.
 #[derive(Debug, Default)]
-pub(super) struct Modules {
+pub struct Modules {
     /// Those that it names, and those that the user's own import.
-    pub(super) names: BTreeSet<String>,
+    pub names: BTreeSet<String>,
     /// The file or folder of each of the user's own.
-    pub(super) own: BTreeMap<String, PathBuf>,
+    pub own: BTreeMap<String, PathBuf>,
 }
 
 impl Modules {
     /// The user's own modules are looked for in `folders`, in this order.
-    pub(super) fn of(pickle: &[u8], folders: &[&Path]) -> Self {
+    pub fn of(pickle: &[u8], folders: &[&Path]) -> Self {
         let mut modules = Self::default();
         let mut pending = Vec::from_iter(named_modules(pickle));
         pending.extend(modules_named_earlier(pickle, folders));
@@ -105,10 +106,23 @@ impl Modules {
         modules
     }
 
+    /// Returns the Python files of the user's own modules by their paths beside the pickle. Other
+    /// files are left out, because a package such as `data` may also hold a data set, or keys.
+    pub fn own_files(&self) -> BTreeMap<PathBuf, PathBuf> {
+        let mut files = BTreeMap::new();
+        for module in self.own.values() {
+            let parent = module.parent().unwrap_or(module);
+            for path in python_files(module) {
+                files.insert(path.strip_prefix(parent).unwrap_or(&path).to_owned(), path);
+            }
+        }
+        files
+    }
+
     /// Returns the packages to install: those of the known modules, and those of `listed`, the
     /// lines of a requirements file, that the model may need. That file often describes a whole
     /// project, so all of it is taken only if the model has code that is not known.
-    pub(super) fn packages(&self, listed: &[String]) -> Vec<String> {
+    pub fn packages(&self, listed: &[String]) -> Vec<String> {
         let known = self.names.iter().filter_map(|name| package_of(name));
         let mut packages: Vec<String> = known.map(str::to_owned).collect();
         let is_unknown = |name: &String| CODE_PICKLERS.contains(&&**name) || !is_provided(name);
@@ -132,6 +146,13 @@ impl Modules {
         }
         packages
     }
+}
+
+/// Returns the normalized name of the package in a requirement.
+pub fn package_name(requirement: &str) -> String {
+    let is_in_name = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
+    let name: String = requirement.trim().chars().take_while(is_in_name).collect();
+    name.to_lowercase().replace('_', "-")
 }
 
 fn package_of(module: &str) -> Option<&'static str> {
@@ -247,7 +268,7 @@ fn find_module(folder: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// Returns a Python file, or those below a folder, except for hidden ones and virtual environments.
-pub(super) fn python_files(path: &Path) -> Vec<PathBuf> {
+fn python_files(path: &Path) -> Vec<PathBuf> {
     let is_python = |path: &Path| path.extension().is_some_and(|ending| ending == "py");
     let may_hold_code = |entry: &fs::DirEntry| {
         let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
