@@ -267,3 +267,57 @@ def own() -> int:
     let scheduled = project.muster(&format!("pipeline follow {name} -o json")).ok().json();
     assert_eq!(scheduled["outputs"]["parameters"]["Output"], 84);
 }
+
+#[test]
+#[ignore = "long: installs kfp"]
+fn the_cache_sees_edits_outside_the_copy_and_a_version_gets_the_modules_of_its_step() {
+    let project = Project::new();
+    let pipeline = "from kfp import dsl
+@dsl.component(base_image='python')
+def train(model: dsl.Output[dsl.Model], folder: str = 'sql') -> int:
+    import os, pickle, shop
+    from common.rates import RATE
+    pickle.dump(shop.price, open(model.path, 'wb'))
+    return RATE * len(os.listdir(folder))
+@dsl.component(base_image='python')
+def report(path: str, rate: int) -> str:
+    return f'{rate} {open(path).read()}'
+@dsl.pipeline
+def own(path: str) -> str:
+    return report(path=path, rate=train().outputs['Output']).output
+";
+    for (name, text) in [
+        ("pipeline.py", pipeline),
+        ("pyproject.toml", ""),
+        ("src/shop.py", "def price(): pass"),
+        ("sql/q.sql", ""),
+        ("../common/rates.py", "RATE = 1"),
+        ("../rows.csv", "a"),
+    ] {
+        project.write(name, text);
+    }
+    let beside = project.instance.data();
+    std::os::unix::fs::symlink(beside.join("common"), project.folder.join("common")).unwrap();
+    let run = |name: &str, expected: &str| {
+        let path = format!("path={}", beside.join("rows.csv").display());
+        let run =
+            project.muster(&format!("pipeline run pipeline.py --name {name} -p {path} -o json"));
+        let run = run.ok();
+        assert_eq!(run.json()["outputs"]["parameters"]["Output"], expected);
+        crate::pipeline_commands::states(&run).iter().filter(|state| *state == "CACHED").count()
+    };
+
+    assert_eq!(run("first", "1 a"), 0);
+    project.write("../rows.csv", "b");
+    assert_eq!(run("rows", "1 b"), 1);
+    project.write("README.md", "new");
+    project.write("pipeline.py", &pipeline.replace("{rate} ", "{rate}: "));
+    assert_eq!(run("last-step", "1: b"), 1);
+    project.write("../common/rates.py", "RATE = 20");
+    assert_eq!(run("link", "20: b"), 0);
+
+    project.write("src/shop.py", "");
+    project.muster("model add own run://last-step/train/model").ok();
+    project.muster("cp model://own@1 version").ok();
+    assert_eq!(project.read("version/shop.py"), "def price(): pass");
+}

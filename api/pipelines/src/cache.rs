@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::annotations::MOUNTS;
+use muster_model::annotations::{FOLDER, MOUNTS};
 use muster_model::{AddressMount, MOUNTED_DIGESTS, StorageUri};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::artifact::{Artifact, Inputs};
 use crate::spec::{Component, Container, Task};
+
+/// The annotation of a step that stands for its local files in the key. It replaces the digest of
+/// the step's folder, which also covers files that the step does not read.
+pub const FILES_KEY: &str = "files.muster.dev/key";
 
 /// Whether a step reads files that can change without a change of its key.
 pub(crate) fn mounts_remote_files(annotations: &Value) -> bool {
@@ -56,6 +60,12 @@ pub(crate) fn fingerprint(
             files.map(|(name, spec)| (&**name, &spec.artifact_type)).collect();
 
         let settings = &inputs.settings;
+        let mut annotations = settings.metadata.get("annotations").cloned();
+        if let Some(Value::Object(annotations)) = &mut annotations
+            && annotations.contains_key(FILES_KEY)
+        {
+            annotations.remove(FOLDER);
+        }
         let mut key = json!({
             "parameters": inputs.parameters,
             "artifacts": artifacts,
@@ -64,7 +74,7 @@ pub(crate) fn fingerprint(
             "platform": [
                 settings.container.get("env"),
                 settings.pod.get("volumes"),
-                settings.metadata.get("annotations"),
+                annotations.as_ref(),
             ],
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],

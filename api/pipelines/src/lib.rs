@@ -26,6 +26,7 @@ mod spec;
 mod values;
 
 pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
+pub use cache::FILES_KEY;
 pub use contract::{
     Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, listed_folder, local_path,
     step_folder, written_entries, written_sizes,

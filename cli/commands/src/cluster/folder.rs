@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, stderr_is_terminal};
+use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, routine, stderr_is_terminal};
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
 pub(crate) const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
@@ -117,7 +117,8 @@ pub(crate) async fn send_additions(
     additions: Additions,
     remarks: &[String],
 ) -> Result<String, Failure> {
-    scan_and_send(client, global, directory, directory, additions, remarks).await
+    let scan = scan_and_send(client, global, directory, directory, additions, remarks).await?;
+    Ok(scan.digest.to_string())
 }
 
 /// Uploads a folder that has only [these files](Additions::files). Messages call it `origin`.
@@ -129,17 +130,19 @@ pub(crate) async fn send_files(
 ) -> Result<String, Failure> {
     let empty = tempfile::tempdir()?;
     let additions = Additions { files, ..Additions::default() };
-    scan_and_send(client, global, empty.path(), origin, additions, &[]).await
+    let scan = scan_and_send(client, global, empty.path(), origin, additions, &[]).await?;
+    Ok(scan.digest.to_string())
 }
 
-async fn scan_and_send(
+/// Uploads `root`, which messages call `directory`, and returns the scan of what was sent.
+pub(crate) async fn scan_and_send(
     client: &Client,
     global: &Global,
     root: &Path,
     directory: &Path,
     additions: Additions,
     remarks: &[String],
-) -> Result<String, Failure> {
+) -> Result<Arc<Scan>, Failure> {
     let scan_cache = Digest::of(directory.as_os_str().as_encoded_bytes());
     let scan_cache = data_dir(global)?.join("folders").join(scan_cache.digits());
     let mut attempts = 0;
@@ -153,7 +156,7 @@ async fn scan_and_send(
             }
             Ok(Upload::Complete { sent_bytes }) => {
                 print_summary(directory, &scan, sent_bytes, &additions.withheld, remarks);
-                return Ok(scan.digest.to_string());
+                return Ok(scan);
             }
             Err(error) => match changed_file(&scan, &error.to_string()) {
                 Some(file) => {
@@ -301,7 +304,7 @@ fn print_summary(
     };
 
     let files = counted(scan.files, "file");
-    let mut text = format!("folder: a copy of {directory}, {files}, {transfer}");
+    let mut text = String::new();
     for remark in remarks {
         text.push_str(&format!("; {remark}"));
     }
@@ -317,7 +320,8 @@ fn print_summary(
         ));
     }
 
-    print_message(text);
+    let copy = format!("folder: a copy of {directory}");
+    routine::print_if_new(&format!("{copy}{text}"), &format!("{copy}, {files}, {transfer}{text}"));
     if !scan.credentials.is_empty() {
         print_message(format!(
             "warning: files that may hold secrets are sent, and stay in the caches of the cluster: \

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod artifacts;
+mod cache_key;
 mod code;
 mod compile;
 pub(crate) mod dry_run;
@@ -85,6 +86,13 @@ async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure>
             before.state.to_lowercase()
         );
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
+    }
+    let run = client.get(get_request(KIND, &global.namespace, &args.run)).await?;
+    if code::has_snapshot(&crate::json::decode::<Value>(&run.json)?["spec"]) {
+        crate::output::print_message(
+            "warning: a retry uses the project as it was at the start of the run; after an edit, \
+             use `muster pipeline run FILE` instead",
+        );
     }
     update_spec(&client, global, &args.run, |spec| {
         spec["retries"] = (spec["retries"].as_u64().unwrap_or(0) + 1).into();

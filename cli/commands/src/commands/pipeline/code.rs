@@ -1,16 +1,20 @@
 //! Gives the project's files to the steps that use them.
 //!
-//! Such a step gets the digest of a snapshot as an annotation, which is part of its cache key. All
-//! other steps stay as they were compiled, so an edit does not make them run again.
+//! Such a step gets the digest of a snapshot as an annotation. The files that a step can read, in
+//! the snapshot or in place, are part of its cache key. All other steps stay as they were compiled,
+//! so an edit does not make them run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
+use muster_folders::{Digest, List};
 use muster_model::annotations::FOLDER;
+use muster_pipelines::FILES_KEY;
 use serde_json::{Value, json};
 
 use super::args::PipelineFile;
+use super::cache_key::{self, Stamps};
 use crate::args::Global;
 use crate::cluster::folder;
 use crate::cluster::workspace::secrets;
@@ -24,52 +28,151 @@ const SOURCE_FOLDER_VARIABLE: &str = "MUSTER_PIPELINE_FOLDER";
 const EXECUTOR_MODULE: &str = "kfp.dsl.executor_main";
 /// The SDK imports these for every function.
 const SDK_IMPORTS: [&str; 2] = ["kfp", "typing"];
+/// With one of these files, `src` holds the project's packages. See `import_project.py`.
+const PACKAGING_FILES: [&str; 3] = ["pyproject.toml", "setup.cfg", "setup.py"];
+
+/// When the steps of a pipeline run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timing {
+    Now,
+    /// Nothing compares the files of this machine before a scheduled run.
+    Scheduled,
+}
+
+/// The uploaded copy of a project.
+struct Snapshot {
+    digest: Digest,
+    /// Stands for it in cache keys.
+    key: Digest,
+    /// The links that lead out of it. A step on this machine can follow them.
+    links_out: BTreeSet<PathBuf>,
+    executors: BTreeSet<String>,
+}
 
 /// The folder of a pipeline's source.
 struct Project {
     root: PathBuf,
     /// The folder of the pipeline's file, relative to the root.
     source_folder: PathBuf,
+    /// The pipeline's file, relative to the root.
+    file: PathBuf,
 }
 
-/// Adds a snapshot of the project to the steps of a run's `spec` that import or name its files.
+/// Adds a snapshot of the project to the steps of a run's `spec` that import or name its files, and
+/// makes the cache keys depend on the files that each step can read.
 pub(super) async fn attach(
     client: &Client,
     global: &Global,
     args: &PipelineFile,
+    timing: Timing,
     spec: &mut Value,
 ) -> Result<(), Failure> {
-    if !args.is_python() {
-        return Ok(());
+    let steps = mentions_by_executor(spec);
+    let mut snapshot = None;
+    if args.is_python() {
+        let project = Project::of(&args.file)?;
+        snapshot = give_project(client, global, &project, spec).await;
+        let has_copy =
+            |executor| snapshot.as_ref().is_some_and(|it| it.executors.contains(executor));
+        for (executor, step) in steps.iter().filter(|(executor, _)| !has_copy(*executor)) {
+            project.warn_of_plain_folder(executor, step);
+        }
+    } else if args.file.is_file() {
+        warn_of_missing_project(&args.file, spec)?;
     }
 
+    let mut stamps = Stamps::default();
+    for (executor, step) in &steps {
+        let mut in_place = cache_key::absolute_paths(step);
+        let mut key = String::new();
+        if let Some(snapshot) = snapshot.as_ref().filter(|it| it.executors.contains(executor)) {
+            in_place.extend(snapshot.links_out.iter().cloned());
+            key = snapshot.key.to_string();
+        }
+        match in_place.first() {
+            Some(path) if timing == Timing::Scheduled && !args.no_cache => print_message(format!(
+                "warning: {} can read {}, whose edits the cache hides from scheduled runs; mount a \
+                 data set instead, or add --no-cache",
+                step_name(executor),
+                path.display()
+            )),
+            _ => key += &stamps.of(&in_place),
+        }
+        if !key.is_empty() {
+            set_files_key(spec, executor, &Digest::of(key.as_bytes()).to_string());
+        }
+    }
+
+    let skipped = stamps.skipped();
+    if !skipped.is_empty() {
+        print_message(format!(
+            "warning: {} has too many files for the cache to compare; after an edit there, add \
+             --no-cache",
+            folder::first_names(&skipped)
+        ));
+    }
+    Ok(())
+}
+
+/// Names the steps of a compiled or uploaded pipeline that would get the project from its source.
+pub(super) fn warn_of_missing_project(file: &Path, spec: &Value) -> Result<(), Failure> {
+    let project = Project::of(file)?;
+    let has_python = |path: PathBuf| {
+        let path = project.root.join(path);
+        let mut entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
+        path.is_file() || entries.any(|entry| entry.path().extension() == Some("py".as_ref()))
+    };
+
+    let mut steps = mentions_by_executor(spec);
+    steps.retain(|_, step| {
+        step.modules.retain(|module| project.module_paths(module).any(has_python));
+        project.is_used_by(step, &|path| project.root.join(path).exists())
+    });
+    if !steps.is_empty() {
+        print_message(format!(
+            "warning: these steps import or name files in {}, and run without them: {}; only \
+             `muster pipeline run` and `schedule` of a Python file send the project",
+            project.root.display(),
+            step_names(&steps)
+        ));
+    }
+    Ok(())
+}
+
+/// Returns whether any step of a run's `spec` starts in a copy of the project.
+pub(super) fn has_snapshot(spec: &Value) -> bool {
+    let executors = &spec["platformSpec"]["platforms"]["kubernetes"]["deploymentSpec"]["executors"];
+    fields(executors)
+        .any(|(_, settings)| settings["podMetadata"]["annotations"][FOLDER].is_string())
+}
+
+async fn give_project(
+    client: &Client,
+    global: &Global,
+    project: &Project,
+    spec: &mut Value,
+) -> Option<Snapshot> {
     // Most pipelines name nothing that exists, and their folder need not be read.
-    let project = Project::of(&args.file)?;
     let mut steps = mentions_by_executor(spec);
     steps.retain(|_, step| project.is_used_by(step, &|path| project.root.join(path).exists()));
     if steps.is_empty() {
-        return Ok(());
+        return None;
     }
 
-    match send(client, global, &project, spec, &mut steps).await {
-        Ok(None) => {}
-        Ok(Some(digest)) => {
-            for executor in steps.keys() {
-                give_snapshot(spec, executor, &digest, &project.source_folder);
-            }
-            let names = step_names(&steps);
+    let snapshot =
+        send(client, global, project, spec, &mut steps).await.unwrap_or_else(|failure| {
+            // A name may match by chance, or the image may have the file.
             print_message(format!(
-                "steps that get the folder, and run again if it changes: {names}"
+                "warning: these steps name files in {}, and run without them: {}; {failure}",
+                project.root.display(),
+                step_names(&steps)
             ));
-        }
-        // A name may match by chance, or the image may have the file.
-        Err(failure) => print_message(format!(
-            "warning: these steps name files in {}, and run without them: {}; {failure}",
-            project.root.display(),
-            step_names(&steps)
-        )),
+            None
+        })?;
+    for executor in &snapshot.executors {
+        give_snapshot(spec, executor, &snapshot.digest.to_string(), &project.source_folder);
     }
-    Ok(())
+    Some(snapshot)
 }
 
 /// Keeps the steps that use files of the snapshot, and uploads it if there are any.
@@ -79,7 +182,7 @@ async fn send(
     project: &Project,
     spec: &Value,
     steps: &mut BTreeMap<String, Mentions>,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<Snapshot>, Failure> {
     let root = &project.root;
     let mut additions = folder::additions(root)?;
     let mut remarks = Vec::new();
@@ -95,7 +198,10 @@ async fn send(
     let files = folder::paths(root, &additions)?;
     let sent: BTreeSet<&Path> = files.iter().flat_map(|file| file.ancestors()).collect();
     let has_python = |package: &Path| {
-        files.iter().any(|it| it.starts_with(package) && it.extension() == Some("py".as_ref()))
+        // A folder is among the files if it is a link.
+        let is_code = |it: &PathBuf| it == package || it.extension() == Some("py".as_ref());
+        let may_be_module = package.extension().is_some() || root.join(package).is_dir();
+        may_be_module && files.iter().any(|it| it.starts_with(package) && is_code(it))
     };
     steps.retain(|executor, step| {
         step.modules.retain(|module| project.module_paths(module).any(|path| has_python(&path)));
@@ -112,7 +218,25 @@ async fn send(
     if steps.is_empty() {
         return Ok(None);
     }
-    folder::send_additions(client, global, root, additions, &remarks).await.map(Some)
+    let scan = folder::scan_and_send(client, global, root, root, additions, &remarks).await?;
+    let list = List::decode(&scan.list).map_err(|error| folder::not_sent(&error))?;
+    let unnamed = cache_key::unnamed_files(root, &list, &project.file, steps.values());
+    let key =
+        cache_key::digest_without(&list, &unnamed).map_err(|error| folder::not_sent(&error))?;
+
+    let mut message =
+        format!("steps that get the folder, and run again if it changes: {}", step_names(steps));
+    if !unnamed.is_empty() {
+        let names: Vec<String> = unnamed.iter().map(|path| path.display().to_string()).collect();
+        message += &format!("; the cache assumes that they do not read {}", names.join(", "));
+    }
+    print_message(message);
+    Ok(Some(Snapshot {
+        digest: scan.digest,
+        key,
+        links_out: scan.links_out.iter().map(|link| root.join(link)).collect(),
+        executors: steps.keys().cloned().collect(),
+    }))
 }
 
 impl Project {
@@ -121,18 +245,34 @@ impl Project {
         let file = std::fs::canonicalize(file)?;
         let beside = file.parent().unwrap_or(&file);
         let current = std::env::current_dir()?;
-        Ok(match beside.strip_prefix(&current) {
-            Ok(below) if !folder::contains_home(&current) => {
-                Self { source_folder: below.to_owned(), root: current }
-            }
-            _ => Self { root: beside.to_owned(), source_folder: PathBuf::new() },
-        })
+        let is_below = beside.starts_with(&current) && !folder::contains_home(&current);
+        let root = if is_below { current } else { beside.to_owned() };
+        let file = file.strip_prefix(&root).unwrap_or(&file).to_owned();
+        Ok(Self { source_folder: file.with_file_name("").components().collect(), root, file })
     }
 
     /// Returns the relative paths at which a top-level module may be.
     fn module_paths(&self, module: &str) -> impl Iterator<Item = PathBuf> {
+        let mut folders = vec![self.source_folder.clone(), PathBuf::new()];
+        if PACKAGING_FILES.iter().any(|name| self.root.join(name).is_file()) {
+            folders.push("src".into());
+        }
         let names = [format!("{module}.py"), module.to_owned()];
-        names.into_iter().flat_map(|name| [self.source_folder.join(&name), name.into()])
+        folders.into_iter().flat_map(move |folder| names.clone().map(|name| folder.join(name)))
+    }
+
+    /// Warns if a step that starts in an empty directory has a word that may mean a folder.
+    fn warn_of_plain_folder(&self, executor: &str, step: &Mentions) {
+        let is_folder = |word: &&String| {
+            !word.contains('/') && !word.starts_with('.') && self.root.join(word).is_dir()
+        };
+        if let Some(word) = step.words.iter().find(is_folder) {
+            print_message(format!(
+                "warning: {} starts in an empty directory; if \"{word}\" means the project's \
+                 folder, write \"./{word}\"",
+                step_name(executor)
+            ));
+        }
     }
 
     /// Whether a step imports or names one of the relative paths that the project `has`.
@@ -200,6 +340,11 @@ fn mentions_of(container: &Value) -> Option<Mentions> {
             let mut installed = Mentions::default();
             installed.add_text(&setup.join(" "));
             mentions.add_python(source);
+            for word in mentions.words.clone() {
+                if ['"', '\''].iter().any(|it| is_listed(source, &format!("{it}{word}{it}"), 0)) {
+                    add_folder(&word, &mut mentions);
+                }
+            }
             mentions.modules.retain(|module| {
                 let is_installed =
                     installed.has_name(module) || installed.has_name(&module.replace('_', "-"));
@@ -219,6 +364,28 @@ fn mentions_of(container: &Value) -> Option<Mentions> {
         add_value(&variable["value"], &mut mentions);
     }
     Some(mentions)
+}
+
+/// Whether the occurrence of `expression` with this index is the argument of a call that lists a
+/// folder. A function that begins with that cannot have made the folder itself.
+fn is_listed(source: &str, expression: &str, index: usize) -> bool {
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    let around = |(at, _)| (&source[..at], &source[at + expression.len()..]);
+    let mut uses = source.match_indices(expression).map(around).filter(|(before, after)| {
+        !before.ends_with(is_in_name) && !before.ends_with('.') && !after.starts_with(is_in_name)
+    });
+    uses.nth(index).is_some_and(|(before, after)| {
+        ["listdir(", "scandir(", "walk("].iter().any(|call| before.ends_with(call))
+            || before.ends_with("Path(")
+                && [").glob(", ").iterdir(", ").rglob("].iter().any(|call| after.starts_with(call))
+    })
+}
+
+/// Adds a word that is known to be a path.
+fn add_folder(word: &str, mentions: &mut Mentions) {
+    if !word.contains('/') {
+        mentions.words.insert(format!("./{word}"));
+    }
 }
 
 /// Returns the inputs of a task that are known before the run. `outer` are those of its DAG.
@@ -255,9 +422,18 @@ fn add_inputs<'v>(
         let component = component_of(pipeline, task);
         let inputs = input_values(component, task, outer);
         add_inputs(pipeline, component, &inputs, steps);
-        if let Some(step) = component["executorLabel"].as_str().and_then(|it| steps.get_mut(it)) {
-            for value in inputs.values() {
-                add_value(value, step);
+        let executor = component["executorLabel"].as_str().unwrap_or_default();
+        let Some(step) = steps.get_mut(executor) else { continue };
+        let command = &pipeline["deploymentSpec"]["executors"][executor]["container"]["command"];
+        let source =
+            command.as_array().and_then(|words| words.last()?.as_str()).unwrap_or_default();
+        for (name, value) in inputs {
+            add_value(value, step);
+            // The first occurrence is in the function's signature.
+            if let Value::String(word) = value
+                && is_listed(source, name, 1)
+            {
+                add_folder(word, step);
             }
         }
     }
@@ -270,6 +446,10 @@ fn component_of<'v>(pipeline: &'v Value, task: &Value) -> &'v Value {
 fn add_value(value: &Value, mentions: &mut Mentions) {
     if let Value::String(text) = value {
         mentions.add_text(text);
+        // A path may have spaces.
+        if text.starts_with('/') {
+            mentions.words.insert(text.clone());
+        }
     }
     let items = value.as_array().into_iter().flatten();
     for item in items.chain(fields(value).map(|(_, item)| item)) {
@@ -279,19 +459,27 @@ fn add_value(value: &Value, mentions: &mut Mentions) {
 
 /// Makes the steps of an executor start in a copy of the snapshot.
 fn give_snapshot(spec: &mut Value, executor: &str, digest: &str, source_folder: &Path) {
-    let platform = &mut spec["platformSpec"]["platforms"]["kubernetes"];
-    let settings = &mut platform["deploymentSpec"]["executors"][executor];
-    settings["podMetadata"]["annotations"][FOLDER] = digest.into();
-
-    let pipeline = &mut spec["pipelineSpec"];
+    annotate(spec, executor, FOLDER, digest);
     if source_folder.file_name().is_some() {
-        let container = &mut pipeline["deploymentSpec"]["executors"][executor]["container"];
+        let container =
+            &mut spec["pipelineSpec"]["deploymentSpec"]["executors"][executor]["container"];
         let mut variables = container["env"].as_array().cloned().unwrap_or_default();
         let value = source_folder.to_string_lossy();
         variables.push(json!({"name": SOURCE_FOLDER_VARIABLE, "value": value}));
         container["env"] = variables.into();
     }
+}
 
+fn annotate(spec: &mut Value, executor: &str, name: &str, value: &str) {
+    let platform = &mut spec["platformSpec"]["platforms"]["kubernetes"];
+    let settings = &mut platform["deploymentSpec"]["executors"][executor];
+    settings["podMetadata"]["annotations"][name] = value.into();
+}
+
+/// Makes the cache keys of an executor's steps depend on the digest of their files.
+fn set_files_key(spec: &mut Value, executor: &str, digest: &str) {
+    annotate(spec, executor, FILES_KEY, digest);
+    let pipeline = &mut spec["pipelineSpec"];
     let components = fields(&pipeline["components"]);
     let components = components.filter(|(_, component)| component["executorLabel"] == executor);
     let components: Vec<String> = components.map(|(name, _)| name.clone()).collect();
@@ -327,12 +515,23 @@ mod tests {
     fn a_step_uses_the_project_only_if_it_imports_or_names_a_file() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
-        for file in ["features.py", "datasets/own.py", "train/a.csv", "flows/steps.py"] {
+        for file in [
+            "features.py",
+            "datasets/own.py",
+            "train/a.csv",
+            "flows/steps.py",
+            "src/shop.py",
+            "setup.py",
+        ] {
             std::fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             std::fs::write(root.join(file), "").unwrap();
         }
 
-        let project = Project { root: root.to_owned(), source_folder: "flows".into() };
+        let project = Project {
+            root: root.to_owned(),
+            source_folder: "flows".into(),
+            file: "flows/all.py".into(),
+        };
         for (container, expected) in [
             (function("", "from features import scale"), true),
             (function("", "import steps"), true),
@@ -341,6 +540,9 @@ mod tests {
             (function("", "features = 1; print('train', '.', '..', '/')"), false),
             (function("", "open(join('train', 'a.csv'))"), true),
             (function("", "listdir('./train')"), true),
+            (function("", "Path('train').glob('*')"), true),
+            (function("", "mkdir('train'); listdir('train')"), false),
+            (function("", "import shop"), true),
             (json!({"command": ["sh", "-c", "python features.py"]}), true),
             (json!({"command": ["python", "-c", "import features"]}), true),
             (json!({"command": ["echo"], "args": ["features"]}), false),
@@ -365,7 +567,7 @@ mod tests {
         }});
         assert!(mentions_by_executor(&spec)["exec-a"].has_name("a.yaml"));
 
-        give_snapshot(&mut spec, "exec-a", "sha256:1", Path::new(""));
+        set_files_key(&mut spec, "exec-a", "sha256:1");
         let options = &spec["pipelineSpec"]["root"]["dag"]["tasks"]["a"]["cachingOptions"];
         assert_eq!(options["cacheKey"], "minesha256:1");
     }

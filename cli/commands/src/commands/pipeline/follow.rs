@@ -147,7 +147,8 @@ fn report_outcome(
         }
         _ => {
             print_message(format!(
-                "{run} failed: {}\nto retry the failed steps: muster pipeline retry {run}",
+                "{run} failed: {}\nto retry the failed steps with the same code: muster pipeline retry \
+                 {run}\nafter an edit, run the pipeline's file again",
                 last.error
             ));
             Ok(ExitCode::from(EXIT_JOB_FAILED))

@@ -26,7 +26,8 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
 
     let client = start::connect(global).await?;
     Box::pin(dry_run::warn_about_queue(&client, global, &args.pipeline)).await?;
-    Box::pin(code::attach(&client, global, &args.pipeline, &mut spec)).await?;
+    Box::pin(code::attach(&client, global, &args.pipeline, code::Timing::Scheduled, &mut spec))
+        .await?;
 
     spec["historyLimit"] = args.history.into();
     spec["maxConcurrency"] = args.max_concurrency.into();

@@ -11,6 +11,7 @@ use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};
 
 use super::args::{PipelineFile, RunPipeline};
+use super::code::Timing;
 use super::compile::compile;
 use super::{code, dry_run, follow, upload, volumes};
 use crate::args::{Format, Global};
@@ -36,7 +37,8 @@ pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode,
     let mut prepared = prepare(&manifest, &args.pipeline)?;
     let client = connect(global).await?;
     Box::pin(dry_run::warn_about_queue(&client, global, &args.pipeline)).await?;
-    Box::pin(code::attach(&client, global, &args.pipeline, &mut prepared.spec)).await?;
+    Box::pin(code::attach(&client, global, &args.pipeline, Timing::Now, &mut prepared.spec))
+        .await?;
     start(&client, global, args, &manifest, prepared).await
 }
 
@@ -91,7 +93,9 @@ pub(crate) async fn run_file(
         dry_run: false,
         output,
     };
-    start(client, global, &args, manifest, prepare(manifest, &args.pipeline)?).await
+    let mut prepared = prepare(manifest, &args.pipeline)?;
+    Box::pin(code::attach(client, global, &args.pipeline, Timing::Now, &mut prepared.spec)).await?;
+    start(client, global, &args, manifest, prepared).await
 }
 
 /// What runs and schedules of a pipeline have in common.

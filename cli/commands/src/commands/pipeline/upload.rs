@@ -12,7 +12,7 @@ use muster_pipelines::Pipeline;
 use serde_json::{Value, json};
 
 use super::args::{PipelineFile, UploadPipeline};
-use super::start;
+use super::{code, start};
 use crate::args::{Format, Global};
 use crate::cluster::objects;
 use crate::cluster::submit::ApplyOptions;
@@ -36,6 +36,10 @@ pub(super) async fn run(global: &Global, args: &UploadPipeline) -> Result<ExitCo
     check_name("--name", display_name)?;
     if let Some(version) = &args.version_name {
         check_name("--version-name", version)?;
+    }
+
+    if args.file.is_file() {
+        code::warn_of_missing_project(&args.file, &json!({"pipelineSpec": package.pipeline}))?;
     }
 
     let client = start::connect(global).await?;

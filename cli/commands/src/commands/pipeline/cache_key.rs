@@ -1,0 +1,190 @@
+//! What stands for the files of this machine in the cache key of a step.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_folders::{Digest, List};
+
+use crate::project::mentions::Mentions;
+
+/// How many entries below one path are compared.
+const MAX_ENTRIES: usize = 100_000;
+/// What a program names in these is no input, or differs on the nodes.
+const SYSTEM_FOLDERS: [&str; 9] =
+    ["/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr"];
+/// These are named as places to write to, and always change.
+const SCRATCH_FOLDERS: [&str; 3] = ["/", "/tmp", "/var/tmp"];
+/// The beginnings of the names of a project's documents.
+const DOCUMENTS: [&str; 4] = ["CHANGELOG", "CONTRIBUTING", "LICENSE", "README"];
+
+/// Returns the absolute paths of this machine that a step names. It may read them in place.
+pub(super) fn absolute_paths(step: &Mentions) -> BTreeSet<PathBuf> {
+    let is_input = |path: &PathBuf| {
+        path.is_absolute()
+            && !SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder))
+            && !SCRATCH_FOLDERS.iter().any(|folder| path == Path::new(folder))
+            && path.exists()
+    };
+    step.words.iter().map(PathBuf::from).filter(is_input).collect()
+}
+
+/// The sizes and times of the files below paths, which are read once for all steps.
+#[derive(Default)]
+pub(super) struct Stamps(BTreeMap<PathBuf, Option<Digest>>);
+
+impl Stamps {
+    /// Returns a text that changes with the files at or below these paths.
+    pub(super) fn of(&mut self, paths: &BTreeSet<PathBuf>) -> String {
+        let mut stamps = Vec::new();
+        for path in paths {
+            let found = self.0.entry(path.clone()).or_insert_with(|| stamp(path));
+            stamps.extend(found.map(|digest| digest.to_string()));
+        }
+        stamps.concat()
+    }
+
+    /// Returns the paths that have too many entries to be compared.
+    pub(super) fn skipped(&self) -> Vec<String> {
+        let skipped = self.0.iter().filter(|(_, stamp)| stamp.is_none());
+        skipped.map(|(path, _)| path.display().to_string()).collect()
+    }
+}
+
+/// Follows links, as a step does. What cannot be read counts by its name.
+fn stamp(top: &Path) -> Option<Digest> {
+    let mut lines = Vec::new();
+    let mut directories = HashSet::new();
+    let mut pending = vec![top.to_owned()];
+    while let Some(path) = pending.pop() {
+        let mut file = None;
+        match fs::metadata(&path) {
+            Ok(found) if !found.is_dir() => {
+                // Copies and archives keep the time of modification, but not that of the change.
+                file = Some((found.len(), found.ctime(), found.ctime_nsec()));
+            }
+            Ok(found) if directories.insert((found.dev(), found.ino())) => {
+                let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+                // Python writes there when a step imports.
+                let entries = entries.filter(|entry| entry.file_name() != "__pycache__");
+                let entries = entries.take(MAX_ENTRIES).map(|entry| entry.path());
+                pending.extend(entries.collect::<BTreeSet<_>>());
+            }
+            _ => {}
+        }
+        lines.push(format!("{path:?} {file:?}\n"));
+        if lines.len() + pending.len() > MAX_ENTRIES {
+            return None;
+        }
+    }
+    Some(Digest::of(lines.concat().as_bytes()))
+}
+
+/// Returns the pipeline's own file and the project's documents, unless a step or a file of the
+/// project names them. What the pipeline's file says about a step is in that step's key anyway.
+pub(super) fn unnamed_files<'s>(
+    root: &Path,
+    list: &List,
+    pipeline: &Path,
+    steps: impl Iterator<Item = &'s Mentions>,
+) -> BTreeSet<PathBuf> {
+    let paths = || list.entries().iter().map(|entry| entry.path.as_path());
+    let is_document = |path: &Path| {
+        let is_text = ["", "md", "rst", "txt"].map(Path::new).contains(&ending(path));
+        let name = path.to_string_lossy();
+        is_text && !name.contains('/') && DOCUMENTS.iter().any(|start| name.starts_with(start))
+    };
+    let candidates = paths().filter(|path| *path == pipeline || is_document(path));
+    let mut unnamed: BTreeSet<PathBuf> = candidates.map(Path::to_owned).collect();
+
+    for step in steps {
+        unnamed.retain(|path| !may_name(step, path));
+    }
+    for path in paths().filter(|path| *path != pipeline) {
+        let add = match ending(path).to_str() {
+            Some("py") => Mentions::add_python,
+            Some("sh" | "yaml" | "yml") => Mentions::add_text,
+            _ => continue,
+        };
+        let Ok(bytes) = fs::read(root.join(path)) else { return BTreeSet::new() };
+        let mut mentions = Mentions::default();
+        add(&mut mentions, &String::from_utf8_lossy(&bytes));
+        unnamed.retain(|path| !may_name(&mentions, path));
+    }
+    unnamed
+}
+
+fn ending(path: &Path) -> &Path {
+    Path::new(path.extension().unwrap_or_default())
+}
+
+/// Whether a text names a file, a pattern such as `*.md`, or a module that has the file.
+fn may_name(mentions: &Mentions, file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    if mentions.has_name(&name) || mentions.has_name(&format!(".{}", ending(file).display())) {
+        return true;
+    }
+    let is_module = |part: &str| {
+        let dotted = format!("{part}.");
+        mentions.modules.contains(part) || mentions.words.iter().any(|it| it.starts_with(&dotted))
+    };
+    ending(file) == Path::new("py")
+        && file.with_extension("").iter().any(|part| is_module(&part.to_string_lossy()))
+}
+
+/// Returns the digest of a list without some files.
+pub(super) fn digest_without(
+    list: &List,
+    files: &BTreeSet<PathBuf>,
+) -> Result<Digest, muster_folders::Error> {
+    let kept = list.entries().iter().filter(|entry| !files.contains(&entry.path));
+    Ok(Digest::of(&List::new(kept.cloned().collect())?.encode()))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_folders::Scan;
+
+    use super::*;
+    use crate::cluster::folder::FOLDER_LIMITS;
+
+    #[test]
+    fn a_file_is_left_out_of_the_key_only_if_nothing_names_it() {
+        for (helper, expected) in [
+            ("from sklearn.pipeline import Pipeline", &["README.md", "pipeline.py"][..]),
+            ("from pipeline import RATE", &["README.md"]),
+            ("load('pipeline.RATE')", &["README.md"]),
+            ("glob('*.md')", &["pipeline.py"]),
+            ("run('cat README.md pipeline.py')", &[]),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let root = folder.path().join("project");
+            fs::create_dir(&root).unwrap();
+            for name in ["README.md", "notes.md", "pipeline.py", "helper.py"] {
+                fs::write(root.join(name), helper).unwrap();
+            }
+
+            let scan = Scan::read(&root, &folder.path().join("cache"), FOLDER_LIMITS).unwrap();
+            let list = List::decode(&scan.list).unwrap();
+            let unnamed = unnamed_files(&root, &list, Path::new("pipeline.py"), [].into_iter());
+            assert_eq!(unnamed, expected.iter().map(PathBuf::from).collect(), "{helper}");
+        }
+    }
+
+    #[test]
+    fn a_stamp_follows_links_and_ignores_bytecode() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        fs::create_dir(path("top")).unwrap();
+        fs::write(path("rates.py"), "1").unwrap();
+        std::os::unix::fs::symlink(path("rates.py"), path("top/link")).unwrap();
+        std::os::unix::fs::symlink(".", path("top/cycle")).unwrap();
+
+        let before = stamp(&path("top")).unwrap();
+        fs::create_dir(path("top/__pycache__")).unwrap();
+        assert_eq!(stamp(&path("top")), Some(before));
+        fs::write(path("rates.py"), "22").unwrap();
+        assert_ne!(stamp(&path("top")).unwrap(), before);
+    }
+}
