@@ -31,10 +31,8 @@ fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
     assert!(muster("resume fit@1").stderr.contains("is an earlier run"));
 
     let copy = project.folder.join("copy").display().to_string();
-    for command in [format!("cp fit@1:model {copy}"), "model add net job://fit@1/model".into()] {
-        let refused = muster(&command);
-        assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
-    }
+    muster(&format!("cp fit@1:model {copy}")).ok();
+    assert_eq!(std::fs::read_to_string(copy).unwrap(), "3\n");
 
     let disk = muster("disk").ok();
     assert!(disk.stderr.contains("earlier runs take"), "{disk:#?}");
@@ -174,4 +172,23 @@ fn previews_and_bulk_deletions_account_for_earlier_runs() {
     assert_eq!(muster("delete --phase Failed --earlier-runs").stdout, "");
     assert_eq!(muster("delete --all --earlier-runs").stdout, "pytorchjob/net@1 deleted\n");
     assert!(names("get runs", "run").is_empty());
+}
+
+#[test]
+fn only_its_own_option_makes_prune_delete_the_saved_files() {
+    let project = Project::new("fit.sh", "echo weights > model");
+    for _ in 0..2 {
+        project.run(&["--workspace", "private", "--image", "busybox", "--", "sh", "fit.sh"]).ok();
+    }
+    let prune = |option: &[&str]| {
+        project.instance.muster(&[&["disk", "prune", "-o", "json"], option].concat()).ok().json()
+    };
+
+    prune(&["--outputs"]);
+    let preview = prune(&["--saved-files", "--dry-run"]);
+    let model = std::path::Path::new(preview[0]["path"].as_str().unwrap()).join("model");
+    assert_eq!(prune(&["--saved-files", "--keep", "1"]), json!([]));
+    assert_eq!(std::fs::read_to_string(&model).unwrap(), "weights\n");
+    assert_eq!(prune(&["--saved-files"])[0]["outcome"], "deleted");
+    assert!(!model.exists());
 }

@@ -5,6 +5,7 @@ mod caches;
 mod change;
 mod prune;
 mod report;
+mod saved_files;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -62,6 +62,9 @@ pub(crate) struct Prune {
     /// Also delete runs that have outputs on their nodes, together with these files.
     #[arg(long)]
     pub(crate) outputs: bool,
+    /// Also delete the copies of replaced runs' files on this machine, which may be the last ones.
+    #[arg(long)]
+    pub(crate) saved_files: bool,
     /// Delete runs in all namespaces.
     #[arg(long, short = 'A')]
     pub(crate) all_namespaces: bool,

@@ -24,7 +24,7 @@ const MAX_IN_FLIGHT: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
-enum Outcome {
+pub(super) enum Outcome {
     Deleted,
     WouldBeDeleted,
     HasOutputs,
@@ -86,6 +86,7 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
         let first = &names[0];
         print_message(format!("kept {count} {reason}, such as {first}; {remedy} deletes those"));
     }
+    items.extend(super::saved_files::prune(global, args, is_text)?);
     if !is_text {
         print_value(&items.into(), format)?;
     }
