@@ -1,9 +1,11 @@
 //! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start,
 //! its memory and `muster get` with 100,000 finished jobs. It also measures how long the web page
-//! takes to sort 10,000 earlier runs. An argument of `trials`, `jobs` or `sorting` runs only that
-//! part.
+//! takes to sort 10,000 earlier runs, and `muster get runs` to list them. An argument of `trials`,
+//! `jobs`, `sorting` or `runs` runs only that part.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -191,10 +193,32 @@ fn sorting(jobs: usize) {
     // An odd number of clicks sorts in ascending order, and the oldest job has the lowest seed.
     assert_eq!(tab.run("document.querySelector('td.name a').innerText"), "job-0@1");
 
-    for command in [&["get"][..], &["get", "runs"], &["disk", "prune", "--outputs"]] {
+    for command in [&["get"][..], &["disk", "prune", "--outputs"]] {
         let took = timed(&mut cluster.muster(command)).0;
         println!("  muster {}: {:.2} s", command.join(" "), took.as_secs_f64());
     }
+}
+
+/// Lists earlier runs. All but the newest 1,000 are archived.
+fn listed_runs(runs: usize) {
+    let cluster = Cluster::start(0, "");
+    run_jobs(&cluster, runs, true);
+    let mut first_rows = Samples::default();
+    let mut all_rows = Samples::default();
+    for _ in 0..rounds(5) {
+        let start = Instant::now();
+        let mut command = cluster.muster(&["get", "runs"]);
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("muster starts");
+        let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+        lines.nth(1).expect("a row follows the header").expect("text");
+        first_rows.add(start.elapsed());
+        assert_eq!(lines.count(), runs - 1);
+        all_rows.add(start.elapsed());
+        assert!(child.wait().expect("muster ends").success());
+    }
+    println!("muster get runs with {runs} runs");
+    println!("  the first rows: {first_rows}");
+    println!("  all rows: {all_rows}");
 }
 
 fn main() {
@@ -205,6 +229,9 @@ fn main() {
     }
     if is_selected("jobs") {
         finished_jobs(if is_measurement() { 100_000 } else { 50 });
+    }
+    if is_selected("runs") {
+        listed_runs(if is_measurement() { 10_000 } else { 120 });
     }
     if is_selected("sorting") {
         sorting(if is_measurement() { 10_000 } else { 60 });

@@ -87,7 +87,7 @@ def run(
 def runs(name: str | None = None, *, namespace: str | None = None) -> list[Run]:
     """Returns the runs that `muster get runs` lists, newest first, as rows for pandas.
 
-    `pandas.json_normalize(muster.runs())` gives each parameter and each metric a column.
+    `pandas.json_normalize(muster.runs())` gives each parameter, setting and metric a column.
 
     Args:
         name: A job name, such as `train`. The default is all.
@@ -104,6 +104,8 @@ def runs(name: str | None = None, *, namespace: str | None = None) -> list[Run]:
             directory=item["directory"],
             detail=item["detail"],
             parameters=item["parameters"],
+            settings=item.get("settings", {}),
+            uncertain_settings=item.get("uncertainSettings", []),
             metrics={key: float(value) for key, value in (item["metrics"] or {}).items()},
         )
         for item in json.loads(call(namespace, "get", "-ojson", "--", "runs", *names))["items"]
@@ -223,8 +225,10 @@ class Run(TypedDict):
     """A run, with the keys `name`, `phase`, `created`, `seconds`, `command`, `directory`, `detail`.
 
     `seconds` is `None` if it never started, and `detail` is the reason for a failure. `parameters`
-    has the options of its command, and `metrics` the last values of its curves. A run that the
-    cluster no longer has lacks its metrics, and the number in its name.
+    has the options of its command, and `metrics` the last values of its curves. `settings` has the
+    values of its JSON, YAML and TOML files that differ between runs, by `PATH:KEY`, and
+    `uncertain_settings` names those of which it may have read another version. A run that the
+    cluster no longer has lacks its settings, and the number in its name.
     """
 
     name: str
@@ -235,4 +239,6 @@ class Run(TypedDict):
     directory: str
     detail: str
     parameters: dict[str, str]
+    settings: dict[str, object]
+    uncertain_settings: list[str]
     metrics: dict[str, float]

@@ -2,8 +2,11 @@
 
 mod earlier_runs;
 mod idle;
+mod in_place;
 pub(crate) mod private_tmp;
+mod project_paths;
 mod records;
+mod run_list;
 mod threads;
 
 use std::path::PathBuf;

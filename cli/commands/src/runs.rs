@@ -1,21 +1,21 @@
 //! The list of runs: current jobs, the earlier runs that the cluster keeps, and those of which only
 //! the history in the data directory is left.
 
+mod before_0_6;
 pub(crate) mod history;
-pub(crate) mod record;
 pub(crate) mod table;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
 use muster_client::{Client, api};
-use muster_model::annotations::JobOptions;
+use muster_launch::shell::shell_line;
+use muster_model::run_summary::RunSummary;
 use muster_model::{ErrorCode, RunNumber};
-use serde_json::Value;
 
 use self::history::{RunHistory, StoredRun};
-use self::record::Record;
 use crate::args::Global;
 use crate::exit::Failure;
 use crate::json::decode;
@@ -28,31 +28,29 @@ const MAX_SEARCHED: u32 = 100;
 
 /// One submission of a program or a manifest.
 pub(crate) struct Run {
-    pub(crate) record: Record,
+    pub(crate) record: RunSummary,
     /// `None` once the cluster has deleted it.
-    pub(crate) job: Option<RunJob>,
+    pub(crate) job: Option<api::Ref>,
     /// This machine's copy of its output.
     pub(crate) log: Option<PathBuf>,
-}
-
-/// What the cluster has of a run.
-pub(crate) struct RunJob {
-    pub(crate) reference: api::Ref,
-    pub(crate) summary: api::JobSummary,
-    /// The name that `muster run -- PROGRAM` has given it, without a suffix such as `-2`.
-    pub(crate) program: Option<String>,
 }
 
 impl Run {
     /// Returns the name that stays with it, such as `train@2`, if the cluster keeps it.
     pub(crate) fn id(&self) -> Option<String> {
-        let number = self.job.as_ref()?.summary.run_number?;
-        Some(format!("{}@{number}", self.record.name))
+        self.job.as_ref().and(self.record.id())
     }
 
     /// Returns its job, unless a later run has taken its name.
-    pub(crate) fn current_job(&self) -> Option<&RunJob> {
-        self.job.as_ref().filter(|job| !is_earlier_run(&job.reference))
+    pub(crate) fn current_job(&self) -> Option<&api::Ref> {
+        self.job.as_ref().filter(|job| !is_earlier_run(job))
+    }
+
+    /// Returns how long the run took, or has taken so far.
+    fn duration(&self) -> Option<Duration> {
+        let now = || UNIX_EPOCH.elapsed().unwrap_or_default();
+        let end = self.record.ended_ms.map_or_else(now, Duration::from_millis);
+        Some(end.saturating_sub(Duration::from_millis(self.record.started_ms?)))
     }
 
     fn has_output(&self) -> bool {
@@ -91,38 +89,86 @@ pub(crate) async fn list(
     global: &Global,
     filter: Filter<'_>,
 ) -> Result<Vec<Run>, Failure> {
+    let mut runs = fetch(client, global, filter, false).await?.runs;
+    runs.retain(|run| filter.name.is_none_or(|name| run.record.name == name));
+    Ok(runs)
+}
+
+struct Listing {
+    runs: Vec<Run>,
+    /// Whether `max_ended` has left out runs.
+    is_partial: bool,
+}
+
+/// Like [`list`], and the name `train` may also select runs of `train-2`.
+async fn fetch(
+    client: &Client,
+    global: &Global,
+    filter: Filter<'_>,
+    with_settings: bool,
+) -> Result<Listing, Failure> {
+    let namespace = &global.namespace;
     let stored = match filter.name {
-        Some(name) => RunHistory::of(global, &global.namespace, name)?.runs()?,
-        None => RunHistory::all(global, &global.namespace)?,
+        Some(name) => RunHistory::of(global, namespace, name)?.runs()?,
+        None => RunHistory::all(global, namespace)?,
     };
-    let key = |record: &Record| (Reverse(record.created_ms), record.name.clone());
+    let key = |run: &RunSummary| (run.created_ms, run.name.clone());
     let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (key(&it.run), it)).collect();
 
-    let job = filter.name.unwrap_or_default().to_owned();
-    let request = api::ListRequest { job, max_ended: filter.max_ended, ..request(global) };
-    let mut runs = Vec::new();
-    for object in client.list(request).await?.items.into_iter().rev() {
-        let manifest: Value = decode(&object.json)?;
-        // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
-        if manifest["metadata"]["ownerReferences"][0].is_object() {
-            continue;
-        }
-        let Some(record) = Record::read(&object, &manifest) else { continue };
+    let request = api::ListRunsRequest {
+        namespace: namespace.clone(),
+        name: filter.name.unwrap_or_default().to_owned(),
+        max_ended: filter.max_ended,
+        with_settings,
+    };
+    let (kept, omitted) = match client.list_runs(request).await {
+        Err(error) if error.is_unimplemented() => before_0_6::list(client, global, filter).await?,
+        parts => join(&parts?)?,
+    };
+    // A run that has ended before these may still be kept, so it must not appear as deleted.
+    if omitted > 0 {
+        let first_end = kept.iter().filter_map(|run| run.ended_ms).min();
+        stored.retain(|_, it| it.run.ended_ms >= first_end);
+    }
 
-        let job = RunJob {
-            reference: object.r#ref.unwrap_or_default(),
-            summary: object.summary.unwrap_or_default(),
-            program: JobOptions::of(&manifest).run.map(str::to_owned),
+    let mut runs = Vec::new();
+    for record in kept {
+        let name = if record.is_replaced { record.id() } else { None };
+        let job = api::Ref {
+            kind: record.kind.clone(),
+            namespace: namespace.clone(),
+            name: name.unwrap_or_else(|| record.name.clone()),
+            uid: record.uid.clone(),
         };
         let log = stored.remove(&key(&record)).and_then(|stored| stored.log);
         runs.push(Run { record, job: Some(job), log });
     }
-
     for StoredRun { run, log } in stored.into_values() {
         runs.push(Run { record: run, job: None, log });
     }
     runs.sort_by_key(|run| Reverse(run.record.created_ms));
-    Ok(runs)
+    Ok(Listing { runs, is_partial: omitted > 0 })
+}
+
+/// Returns the runs in the parts of a list, and how many it has left out.
+fn join(parts: &[api::ListRunsReply]) -> Result<(Vec<RunSummary>, u64), Failure> {
+    let mut runs = Vec::new();
+    for part in parts {
+        runs.extend(decode::<Vec<RunSummary>>(&part.json)?);
+    }
+    Ok((runs, parts.last().map_or(0, |part| part.omitted)))
+}
+
+/// Returns the run of a job, unless it has been deleted.
+async fn of_job(client: &Client, job: &api::Object) -> Result<Option<RunSummary>, Failure> {
+    let api::Ref { namespace, mut name, uid, .. } = job.r#ref.clone().unwrap_or_default();
+    if let Some(number) = job.summary.as_ref().and_then(|summary| summary.run_number) {
+        name = format!("{}@{number}", RunNumber::split(&name).0);
+    }
+    match client.list_runs(api::ListRunsRequest { namespace, name, ..Default::default() }).await {
+        Err(error) if error.is_unimplemented() => before_0_6::read(job),
+        parts => Ok(join(&parts?)?.0.into_iter().find(|run| run.uid == uid)),
+    }
 }
 
 /// Finds the run that `muster logs` shows without a name, and tells the user which one it is.
@@ -135,9 +181,9 @@ pub(crate) async fn last(client: &Client, global: &Global) -> Result<Run, Failur
     };
 
     let name = &run.record.name;
-    let command = run.record.command_line();
+    let command = shell_line(&run.record.command);
     print_message(match run.current_job() {
-        Some(RunJob { program: Some(_), .. }) => format!("the last run is {name}: {command}"),
+        Some(_) if run.record.program.is_some() => format!("the last run is {name}: {command}"),
         Some(_) => format!("the last run is {name}"),
         None => {
             let name = run.id().unwrap_or_else(|| name.clone());

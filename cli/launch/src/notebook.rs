@@ -63,7 +63,7 @@ impl NotebookSpec {
         let scheduling = Scheduling::read(flags, cluster.known, cluster.nodes, &mut problems);
         let resources = Resources::read(request.resources, selection.gpu_vendor, &mut problems);
         let given = variables::read(&flags.env, &flags.env_file, &mut problems);
-        let attachments = Attachments::read(flags, &mut problems);
+        let attachments = Attachments::read(flags, None, &mut problems);
         let default_image = if resources.has_gpus() { GPU_IMAGE } else { DEFAULT_IMAGE };
         let found = find_environment(flags, directory, default_image, &mut problems);
         if !problems.is_empty() {
@@ -72,7 +72,7 @@ impl NotebookSpec {
 
         let rules =
             Rules { export: flags.export, directory, is_local: false, is_own_environment: false };
-        let env = all_variables(given, &attachments, None, rules, notify);
+        let env = all_variables(given, &attachments, None, rules, notify, notify);
         let resolved = prepare_environment(found, flags, directory, false, notify)?;
         notify(&format!("environment: {}", resolved.description));
         if resolved.is_host() {

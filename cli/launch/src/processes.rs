@@ -15,14 +15,15 @@ pub(crate) fn announce(
     command: &[String],
     directory: &Path,
     notify: &dyn Fn(&str),
+    print_set_up: &dyn Fn(&str),
 ) {
     if flags.ray {
-        notify(&format!("processes: 1 driver; Ray nodes: {}", size.nodes));
+        print_set_up(&format!("processes: 1 driver; Ray nodes: {}", size.nodes));
         return;
     }
     // A terminal always has one.
     if !flags.pty {
-        notify(&describe(flags, size, calls_launcher(command, directory)));
+        print_set_up(&describe(flags, size, calls_launcher(command, directory)));
     }
 
     // The coordinator warns about the command itself, but cannot read its scripts.

@@ -3,12 +3,15 @@
 mod software;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use muster_model::AddressMount;
 use muster_model::annotations::{
-    AFTER, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES, RESUME,
+    AFTER, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES, PROTECT_ORIGINAL,
+    RESUME, SUBMIT_DIR,
 };
-use muster_model::run_record::{RunRecord, THREADS_VARIABLE, is_own_secret};
+use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
+use muster_model::run_summary::REPEATS;
 use serde_json::{Value, json};
 
 use self::software::Installation;
@@ -48,7 +51,8 @@ pub fn build(
 ) -> Result<Repetition, Error> {
     let mut problems = Vec::new();
     let mut unrecorded = record.unrecorded.clone();
-    let attachments = Attachments::read(flags, &mut problems);
+    let directory = JobOptions::of(&record.manifest).submit_dir;
+    let attachments = Attachments::read(flags, directory.map(Path::new), &mut problems);
     let mut added = json!({"spec": {"containers": [{}]}});
     attachments.add_to(&mut added);
 
@@ -64,14 +68,22 @@ pub fn build(
         Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
     let mut changes = Changes { record, variables, threads, installation, added, problems };
     let mut manifest = without_history(&record.manifest);
+    manifest["metadata"]["annotations"][REPEATS] = record.name.as_str().into();
     if manifest["kind"] == "TrainJob" {
         changes.apply_to_train_job(&mut manifest["spec"]);
     } else {
         // A Pod is its own template.
         for_each_template(&mut manifest, &mut |template| changes.apply(template));
     }
-    if let Some(directory) = JobOptions::of(&record.manifest).submit_dir {
+    if let Some(directory) = directory {
         relocate(&mut manifest["spec"], directory, false);
+    }
+    if let Some(root) = record.root()
+        && starts_below_root(record)
+    {
+        manifest["metadata"]["annotations"][SUBMIT_DIR] = root.to_string_lossy().into();
+        let directory = Path::new(&record.left_out.directory);
+        for_each_template(&mut manifest, &mut |template| start_in(directory, template));
     }
 
     changes.problems.dedup();
@@ -80,6 +92,26 @@ pub fn build(
     }
     let environment = changes.installation.description;
     Ok(Repetition { manifest, attachments, environment, unrecorded })
+}
+
+/// Whether the repetition gets the code of the whole repository, and starts in a directory of it.
+/// Otherwise it gets only the code of the run's directory.
+pub fn starts_below_root(record: &RunRecord) -> bool {
+    // An image resolves a relative directory from its own root, and a TrainJob has no templates.
+    !record.left_out.directory.is_empty()
+        && record.manifest["kind"] != "TrainJob"
+        && record.software.as_ref().is_some_and(|it| it.source != SoftwareSource::Image)
+}
+
+fn start_in(directory: &Path, template: &mut Value) {
+    for field in ["initContainers", "containers"] {
+        edit_list(&mut template["spec"], field, |containers| {
+            for container in containers {
+                let start = directory.join(container["workingDir"].as_str().unwrap_or_default());
+                container["workingDir"] = start.components().as_path().to_string_lossy().into();
+            }
+        });
+    }
 }
 
 fn without_history(old: &Value) -> Value {
@@ -170,6 +202,7 @@ impl Changes<'_> {
     fn apply(&mut self, template: &mut Value) {
         remove(template, "/metadata/annotations", &[METRICS_COLLECTOR]);
         self.installation.apply(template);
+        self.protect_original(template);
         self.pin_mounts(template);
 
         let pod = &mut template["spec"];
@@ -210,6 +243,7 @@ impl Changes<'_> {
         let mut template = json!({});
         self.set_mounts(&mut template, mounts);
         self.installation.apply(&mut template);
+        self.protect_original(&mut template);
         if template.get("metadata").is_some() {
             let job = json!({"name": "node", "template": {"spec": {"template": template}}});
             let runtime = json!({"template": {"spec": {"replicatedJobs": [job]}}});
@@ -218,6 +252,12 @@ impl Changes<'_> {
                 patches.retain(|patch| patch["manager"] != manager);
                 patches.push(json!({"manager": manager, "trainingRuntimeSpec": runtime}));
             });
+        }
+    }
+
+    fn protect_original(&self, template: &mut Value) {
+        if matches!(self.record.code, Code::Stored(_)) {
+            template["metadata"]["annotations"][PROTECT_ORIGINAL] = "true".into();
         }
     }
 
@@ -231,6 +271,11 @@ impl Changes<'_> {
                     None => list.push(variable),
                 }
             }
+            if let Some(folders) = &self.installation.import_path {
+                let old = list.iter().rfind(|it| it["name"] == "PYTHONPATH");
+                let first = if old.is_some() { "$(PYTHONPATH):" } else { "" };
+                list.push(json!({"name": "PYTHONPATH", "value": format!("{first}{folders}")}));
+            }
             if let Some(threads) = self.threads
                 && list.iter().all(|it| it["name"] != THREADS_VARIABLE)
             {
@@ -242,8 +287,9 @@ impl Changes<'_> {
     /// Whether `--volume` mounts something at this path.
     fn replaces(&self, target: &str) -> bool {
         let mut volumes = items(&self.added["spec"]["containers"][0]["volumeMounts"]);
-        volumes.any(|mount| mount["mountPath"] == target)
-            || mounts_of(&self.added).iter().any(|mount| mount.target == target)
+        let target = Path::new(target);
+        volumes.any(|mount| mount["mountPath"].as_str().map(Path::new) == Some(target))
+            || mounts_of(&self.added).iter().any(|mount| Path::new(mount.target) == target)
     }
 
     fn pin_mounts(&mut self, template: &mut Value) {
@@ -264,6 +310,13 @@ impl Changes<'_> {
     }
 
     fn address_at(&mut self, target: &str) -> String {
+        if self.record.versions.get(target).is_some_and(|version| version.is_number_reused) {
+            self.problems.push(format!(
+                "the version that {} had at {target} was removed, and its number now names other \
+                 files; choose files with --volume",
+                self.record.name
+            ));
+        }
         self.record.mounts.get(target).cloned().flatten().unwrap_or_else(|| {
             self.problems.push(format!(
                 "the job whose outputs {} had at {target} was deleted; mount others with --volume",

@@ -43,6 +43,7 @@ pub fn build(
     request: Request<'_>,
     cluster: Cluster<'_>,
     notify: &dyn Fn(&str),
+    describe: &dyn Fn(&str),
 ) -> Result<TrainingSpec, Error> {
     let Request { flags, workdir, deletes_itself } = request;
     let Cluster { nodes: cluster_nodes, known, is_shared } = cluster;
@@ -83,7 +84,7 @@ pub fn build(
         problems.push("--nodes: a Ray cluster has a fixed size; give one number".to_owned());
     }
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
-    let attachments = Attachments::read(flags, &mut problems);
+    let attachments = Attachments::read(flags, Some(&directory), &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
         let error = NameError::Label(name.clone());
         problems.push(format!("--name: {error}; try --name {}", valid_name(name)));
@@ -101,13 +102,13 @@ pub fn build(
     hints::about_default_gpus(known, default_gpus, size.gpus, notify);
     hints::about_missing_gpus(known, size.gpus, notify);
     warn_about_slices(are_slices, &size, notify);
-    processes::announce(flags, &size, &program.command, &directory, notify);
+    processes::announce(flags, &size, &program.command, &directory, notify, describe);
     hints::about_rank_variables(flags, &given, notify);
     hints::about_secrets("job", &program.command, notify);
 
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };
-    let env = all_variables(given, &attachments, chosen, rules, notify);
+    let env = all_variables(given, &attachments, chosen, rules, notify, describe);
     let warning = processes::node_count_warning(size.nodes, &program.command, &directory, &env);
     if let Some(text) = warning {
         notify(&text);
@@ -115,7 +116,7 @@ pub fn build(
 
     let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
-    notify(&format!("environment: {}", resolved.description));
+    describe(&format!("environment: {}", resolved.description));
     if !is_shared {
         adapt_interpreter(&mut program, flags, &directory, is_rebuilt, notify);
     }
@@ -291,6 +292,7 @@ pub(crate) fn all_variables(
     chosen: Option<ChosenGpus>,
     rules: Rules<'_>,
     notify: &dyn Fn(&str),
+    describe: &dyn Fn(&str),
 ) -> Vec<(String, String)> {
     for (name, _) in
         given.iter().filter(|(name, value)| shell_variables::may_be_secret(name, value))
@@ -305,7 +307,7 @@ pub(crate) fn all_variables(
     };
     let choice_variable = chosen.as_ref().map(|chosen| chosen.variable);
     let is_used = |name: &str| is_given(name) || choice_variable == Some(name);
-    let mut env = rules.select(is_used, notify);
+    let mut env = rules.select(is_used, describe);
     if let Some(chosen) = chosen
         && !is_given(PREFERRED_GPUS_VARIABLE)
     {

@@ -325,7 +325,7 @@ fn print_missing(restored: &Restored, data: &Path) {
     print_names(
         "runs whose recorded code is missing",
         &restored.runs_without_code,
-        "it returns when the same code is run again",
+        "it returns if a node still has it, or when the same code is run again",
     );
     print_names(
         "data sets, whose files are in no backup",

@@ -168,8 +168,8 @@ pub async fn restore(
     })
 }
 
-/// Brings back the model versions that the backup holds. Returns the errors of those that cannot be
-/// read, which must not keep the cluster down.
+/// Brings back the model versions and the code that the backup holds. Returns the errors of
+/// versions that cannot be read, which must not keep the cluster down.
 async fn load_versions(
     versions: &Versions,
     state: &State,
@@ -177,7 +177,8 @@ async fn load_versions(
 ) -> Result<Vec<String>, Error> {
     let mut errors = Vec::new();
     let digests: HashSet<_> = folders::of_models(state).collect();
-    if digests.is_empty() {
+    let code = folders::kept_code::of_runs(state);
+    if digests.is_empty() && code.is_empty() {
         return Ok(errors);
     }
 
@@ -192,6 +193,10 @@ async fn load_versions(
                 errors.extend(names.iter().map(|name| format!("{name} ({error})")));
             }
         }
+    }
+    // The summary names the runs whose code is still missing.
+    if let Err(versions::Error::Store(error)) = versions.load_code(&store, code).await {
+        return Err(Error::Store(error.to_string()));
     }
     muster_disk::sync_file_system(&path).map_err(|source| Error::File { path, source })?;
     errors.sort();

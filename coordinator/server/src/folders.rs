@@ -2,7 +2,8 @@
 //! any leader.
 
 mod eviction;
-mod recorded;
+pub(crate) mod kept_code;
+pub(crate) mod observed_code;
 mod take_back;
 
 use std::collections::HashSet;
@@ -151,7 +152,7 @@ pub(crate) async fn replicate(
     let mut present = HashSet::new();
     let mut failed = HashSet::new();
     let mut versions = HashSet::new();
-    let mut tried_code = HashSet::new();
+    let mut code = kept_code::CodeCopier::default();
     let mut last_applied = None;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -168,7 +169,7 @@ pub(crate) async fn replicate(
         }
 
         let applied = driver.read_applied(State::applied);
-        if last_applied.replace(applied) == Some(applied) && failed.is_empty() {
+        if last_applied.replace(applied) == Some(applied) && failed.is_empty() && code.is_idle() {
             continue;
         }
 
@@ -205,10 +206,6 @@ pub(crate) async fn replicate(
             }
         }
 
-        let code = driver.read_applied(recorded::recent);
-        for folder in code.difference(&tried_code) {
-            recorded::copy(&store, &arrivals, *folder, &sources).await;
-        }
-        tried_code = code;
+        code.copy(driver.applied(), &store, &arrivals, &sources).await;
     }
 }

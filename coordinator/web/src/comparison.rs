@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext};
-use muster_folders::Store;
+use muster_folders::{Digest, Store};
 use muster_kinds::pipelines::RUNS;
 use muster_model::run_record::{Code, LeftOut};
 use muster_model::{JobId, Uid};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub use self::code::{CodeChanges, FileChange, readable_code};
+use super::runs::settings::{self, Source};
 use super::subject::{Result, Subject, not_found};
 use super::view::truncate_text;
 
@@ -78,7 +79,13 @@ struct Facts {
     unknown: Vec<Section>,
     /// `None` for a pipeline without code of a project.
     code: Option<Code>,
+    /// Whether the run may have executed other code than the recorded one.
+    is_code_uncertain: bool,
     left_out: LeftOut,
+    /// The directory that a job was submitted from.
+    directory: Option<String>,
+    /// `None` for a pipeline.
+    settings: Option<Source>,
     notes: Vec<String>,
 }
 
@@ -92,7 +99,10 @@ impl Facts {
             values: Vec::new(),
             unknown: Vec::new(),
             code: None,
+            is_code_uncertain: false,
             left_out: LeftOut::default(),
+            directory: None,
+            settings: None,
             notes: Vec::new(),
         }
     }
@@ -132,6 +142,50 @@ pub fn compare(
         }
         let read = if is_pipeline { pipeline::facts } else { job::facts };
         all.push(read(state, caller, &subject)?);
+    }
+    compare_facts(all, store)
+}
+
+/// Compares the code and the settings of a job with a folder that the caller has uploaded. Blocks.
+///
+/// # Errors
+/// If the job does not exist, or the caller may not see it.
+pub fn compare_with_folder(
+    state: &State,
+    caller: &Caller,
+    run: &RunName,
+    folder: Digest,
+    store: &Store,
+) -> Result<Comparison> {
+    let subject = Subject::new(&run.kind, &run.namespace, &run.name)?;
+    subject.require(caller, "get")?;
+    if subject.key().resource == RUNS {
+        return Err(ApiStatus::bad_request("compare a pipeline run with another one"));
+    }
+    let mut run =
+        Facts { values: Vec::new(), notes: Vec::new(), ..job::facts(state, caller, &subject)? };
+    // The folder also has what the run has written.
+    let outputs = state.observation(subject.job(state)?.id).and_then(|it| it.outputs);
+    for output in outputs.iter().flatten().filter(|it| it.files.is_none() && it.writer.is_own()) {
+        let path = std::path::Path::new(&run.left_out.directory).join(&output.path);
+        run.left_out.paths.push(path.display().to_string());
+    }
+
+    let mut own = Facts::new(&subject);
+    "folder".clone_into(&mut own.run.name);
+    own.code = Some(Code::Stored(folder.to_string()));
+    let project = (subject.namespace, None);
+    own.settings = Some(Source { project, code: Some(folder), uncertain: BTreeSet::new() });
+    compare_facts(vec![run, own], Some(store))
+}
+
+fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
+    let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
+    let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
+    for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {
+        for (name, value) in settings.texts() {
+            run.add(Section::Parameters, name, value);
+        }
     }
 
     let mut notes: Vec<String> = all.iter().flat_map(|run| run.notes.clone()).collect();
@@ -218,7 +272,7 @@ pub(crate) fn hidden(value: &str) -> String {
     format!("(hidden:{:08x})", KEY.hash_one(value) >> 32)
 }
 
-fn internal(error: impl ToString) -> ApiStatus {
+pub(crate) fn internal(error: impl ToString) -> ApiStatus {
     ApiStatus::new(StatusReason::InternalError, error.to_string())
 }
 

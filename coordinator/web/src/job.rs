@@ -8,10 +8,11 @@ use muster_state::{Job, Owned};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::comparison::internal;
 use super::subject::{Result, Subject, is_allowed};
 use super::utilization::{MAX_CHARTED_RANKS, Meter};
 use super::view::{PAGE_ROWS, View, truncate_text};
-use super::{jobs, tensorboards, training};
+use super::{jobs, runs, tensorboards, training};
 
 /// Ranks beyond this number are shown only if they have failed.
 const MAX_SHOWN_RANKS: u32 = 4096;
@@ -53,6 +54,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         })
     });
 
+    let record = runs::describe(view.state, view.caller, job, view.folders).map_err(internal)?;
     let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
     Ok(json!({
         "job": jobs::row(view, job.id),
@@ -64,6 +66,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::meanwhile(view)),
         "owner": view.owner(Owned::Job(job.id)).map(|owner| owner.reference()),
         "programs": programs(job),
+        "run": record.run.id(),
+        "record": record.fields(),
         "tensorboard": tensorboards::of_job(view, subject),
         "training": training::summary(view.state, job),
         "curves": training::curves(view, job),

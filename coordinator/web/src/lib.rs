@@ -30,6 +30,7 @@ mod remote;
 mod results;
 mod routes;
 mod run;
+pub mod runs;
 mod service;
 mod sign_in;
 mod site;

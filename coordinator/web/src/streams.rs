@@ -48,6 +48,7 @@ pub struct WebStreams {
     traffic: Traffic,
     pub(super) utilization: Utilization,
     records: RecordCache,
+    folders: muster_folders::Store,
     open: Mutex<Vec<Weak<Subscription>>>,
     /// Held while a view is rendered, and then for twice as long again.
     rendering: Arc<tokio::sync::Mutex<()>>,
@@ -84,6 +85,7 @@ impl WebStreams {
         waits: Arc<PendingReasons>,
         details: Arc<PreparationProgress>,
         traffic: Traffic,
+        folders: muster_folders::Store,
     ) -> Self {
         Self {
             waits,
@@ -91,6 +93,7 @@ impl WebStreams {
             traffic,
             utilization: Utilization::default(),
             records: RecordCache::default(),
+            folders,
             open: Mutex::default(),
             rendering: Arc::default(),
             first_rendering: Arc::default(),
@@ -193,6 +196,7 @@ async fn keep_rendered(
                 utilization,
                 traffic,
                 records: &pages.records,
+                folders: &pages.folders,
                 caller: &caller,
                 query: &query,
             }

@@ -22,7 +22,7 @@ use super::view::truncate_text;
 
 /// The annotations that are not copied when an object is submitted again.
 pub(super) const RUN_SPECIFIC_ANNOTATIONS: &[&str] =
-    &["kubectl.kubernetes.io/last-applied-configuration", RUN];
+    &["kubectl.kubernetes.io/last-applied-configuration", RUN, muster_model::run_summary::REPEATS];
 
 /// An error in a manifest, or a warning about it.
 #[derive(Serialize)]
@@ -303,5 +303,15 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     });
     let text =
         serde_saphyr::to_string(&new).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
-    Ok(json!({"text": text}))
+    let options = muster_model::annotations::JobOptions::of(&new);
+    let note = match (options.submit_dir, options.sent_folder()) {
+        (Some(directory), None) if subject.resource.is_job() => format!(
+            "# This runs the files that {} has now.\n# `muster run --from {}` runs the recorded \
+             code instead.\n",
+            directory.escape_debug(),
+            subject.name
+        ),
+        _ => String::new(),
+    };
+    Ok(json!({"text": note + &text}))
 }

@@ -31,6 +31,7 @@ pub(super) struct View<'v> {
     pub(super) utilization: &'v Utilization,
     pub(super) traffic: &'v Traffic,
     pub(super) records: &'v RecordCache,
+    pub(super) folders: &'v muster_folders::Store,
     pub(super) caller: &'v Caller,
     pub(super) query: &'v Query,
 }

@@ -75,9 +75,6 @@ function figures({ job, failures, progress, owner }) {
   const measured = Array.isArray(metrics) ? metrics.slice(0, 6) : [];
   return [
     facts({
-      Kind: job.kind,
-      Namespace: job.namespace,
-      User: job.user,
       Queue: job.queue,
       Priority: job.priority || null,
       Owner: owner && link(owner),
@@ -95,6 +92,9 @@ function figures({ job, failures, progress, owner }) {
         : job.phase === 'Queued' && age(job.since),
       'Time limit left': job.deadline && timeLeft(job.deadline),
       Progress: percent >= 0 && `${percent} %${left ? `, ${duration(left * 1000)} left` : ''}`,
+      Kind: job.kind,
+      Namespace: job.namespace,
+      User: job.user,
     }),
     facts(Object.fromEntries(measured.map((one) => [one?.name, figure(one?.value)]))),
   ];
@@ -105,6 +105,16 @@ const program = ({ image, environment, command: line }) =>
     { Command: command(line), Environment: environment, Image: !environment && image },
     'pairs',
   );
+
+/** The command, the settings, the result, the code and the data of the run. */
+function recordSection({ run, record, programs }) {
+  const lines = (texts) => texts.map((text) => html`${text}<br />`);
+  const fields = Object.fromEntries(record.map(([label, texts]) => [label, lines(texts)]));
+  return section(run ? `Run ${run}` : 'Configuration', true, () => [
+    programs.map(program),
+    facts(fields, 'pairs'),
+  ]);
+}
 
 function utilizationSection({ utilization, job }) {
   const { lines, ranks } = utilization ?? {};
@@ -246,15 +256,15 @@ export function job(view) {
     job.remark ? warningList([job.remark]) : null,
     html`<div class="summary">${figures(view)}${trainingFigures(view)}</div>`,
     ahead && jobSection('Running jobs', ahead.running, 'running'),
-    // The log of a failed rank matters more than the curves.
+    // The log of a failed rank matters more than the record and the curves.
+    isTroubled ? null : recordSection(view),
     isTroubled ? null : curveSection(view),
     logSection(view, log),
     section('Replicas', ranks.length && !isOnlyLogShown, () => rankGrid(view, log.rank)),
-    isTroubled ? curveSection(view) : null,
+    isTroubled ? [recordSection(view), curveSection(view)] : null,
     checkpointSection(view),
     outputSection(view),
     utilizationSection(view),
-    section('Configuration', true, () => view.programs.map(program)),
     section('Failures', hasOtherFailures, () => generations(view)),
     section('Events', otherEvents.length, () => eventList(otherEvents)),
   ];

@@ -70,6 +70,35 @@ fn rotate_and_restore(machine: &mut Machine, backups: &Path, source: &str) {
 }
 
 #[test]
+fn a_run_is_repeated_after_a_restore_and_its_code_leaves_the_backups_with_it() {
+    let mut machine = Machine::new();
+    let backups = machine.path("../backups");
+    start_with_backups(&mut machine, &format!("--backup-dir {}", backups.display()));
+    for name in ["kept", "deleted"] {
+        machine.write("fit.sh", &format!("echo the {name} code"));
+        machine.run(&format!("run --name {name} --no-install -- sh fit.sh")).ok();
+    }
+
+    // Each run has a list and one file.
+    let mut days = 30;
+    let mut wait_for_parts = |count| {
+        until("the backups have the code of the kept runs", || {
+            days += 1;
+            machine.run(&format!("retention {days}d")).ok();
+            entries(&backups).find(|path| path.is_dir())?;
+            (entries(versions_in(&backups).first()?).count() == count).then_some(())
+        });
+    };
+    wait_for_parts(4);
+    machine.run("delete deleted").ok();
+    wait_for_parts(2);
+
+    let summary = machine.lose_and_restore(&format!("{} -o json", backups.display())).json();
+    assert_eq!(summary["missing"]["codeOfRuns"], json!([]));
+    assert!(machine.run("run --from kept@1").ok().stdout.contains("the kept code"));
+}
+
+#[test]
 #[ignore = "verify: starts daemons"]
 fn encrypted_backups_hold_each_version_once_and_a_damaged_one_is_restored_as_missing() {
     let mut machine = Machine::new();

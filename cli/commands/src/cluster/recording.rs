@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_client::{Client, api};
-use muster_folders::{Digest, Scan, source_root};
+use muster_folders::{Digest, List, Scan, repository_of, source_root};
 use muster_kinds::parse_documents;
 use muster_launch::git;
 use muster_launch::manifest::TrainingSpec;
@@ -29,15 +29,19 @@ const SWITCH: &str = "MUSTER_RECORD";
 const MAX_PATHS: usize = 2000;
 /// Stands for what a sent folder lacks, if that has not been listed.
 const UNKNOWN_PATHS: &str = "ignored files";
+/// Stands for what the code lacks if it is only one directory of a repository.
+pub(crate) const REST_OF_REPOSITORY: &str = "repository outside this directory";
 
 /// The code of the jobs of one submission.
 #[derive(Debug, Default)]
 pub(crate) struct Recording(Vec<Project>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Project {
     directory: PathBuf,
     is_sent: bool,
+    /// Where the digests of scanned files are kept.
+    caches: PathBuf,
     /// The jobs that run in it. An empty name stands for one that is chosen later.
     jobs: Vec<String>,
     request: api::RecordCodeRequest,
@@ -57,12 +61,16 @@ impl Recording {
         request.commit = git::commit_in(&training.env).unwrap_or_default();
         let recording = recording.read(client, global, options).await;
 
-        let in_place = recording.0.iter().filter(|project| !project.is_sent);
-        for path in in_place.flat_map(|project| &project.request.left_out) {
-            if is_script(path) && training.command.contains(path) {
-                print_message(format!(
-                    "warning: {path} is not recorded: it is ignored, too large, or may hold a secret"
-                ));
+        for project in recording.0.iter().filter(|project| !project.is_sent) {
+            let api::RecordCodeRequest { directory, left_out, .. } = &project.request;
+            for path in training.command.iter().filter(|word| is_script(word)) {
+                let script = Path::new(directory).join(path);
+                if left_out.iter().any(|it| script == Path::new(it)) {
+                    print_message(format!(
+                        "warning: {path} is not recorded: it is ignored, too large, or may hold a \
+                         secret"
+                    ));
+                }
             }
         }
         recording
@@ -123,7 +131,13 @@ impl Recording {
             let request =
                 api::RecordCodeRequest { namespace: namespace.into(), ..Default::default() };
             let directory = directory.to_owned();
-            self.0.push(Project { directory, is_sent, jobs: Vec::new(), request });
+            self.0.push(Project {
+                directory,
+                is_sent,
+                caches: PathBuf::new(),
+                jobs: Vec::new(),
+                request,
+            });
             self.0.len() - 1
         });
         self.0[index].jobs.push(job.to_owned());
@@ -140,7 +154,7 @@ impl Recording {
 
         let mut projects = Vec::new();
         for mut project in self.0 {
-            if !is_enabled || source_root(&project.directory).is_none() {
+            let Some(root) = is_enabled.then(|| source_root(&project.directory)).flatten() else {
                 if project.is_sent {
                     // The coordinator has the folder, and must know which of its paths are shared.
                     project.request.commit.clear();
@@ -150,8 +164,12 @@ impl Recording {
                     print_message("code: not recorded in a home directory or a public one");
                 }
                 continue;
-            }
-            match Box::pin(project.read(client, global)).await {
+            };
+            let reading = async {
+                project.caches = data_dir(global)?.join("folders");
+                project.read(client, root).await
+            };
+            match Box::pin(reading).await {
                 Ok(()) => projects.push(project),
                 Err(failure) => warn(&failure),
             }
@@ -164,53 +182,96 @@ impl Recording {
         for job in jobs.iter().filter(|job| is_job(&job.kind)) {
             let with = |name: &str| self.0.iter().find(|it| it.jobs.iter().any(|it| it == name));
             let Some(project) = with(&job.name).or(with("")) else { continue };
-            let request = api::RecordCodeRequest {
-                namespace: job.namespace.clone(),
-                job_uid: job.uid.clone(),
-                ..project.request.clone()
-            };
-            match client.record_code(request).await {
-                Err(error) if !error.is_unimplemented() && !error.is_not_found() => {
-                    warn(&error.into());
-                }
-                _ => {}
+            if let Err(failure) = Box::pin(project.attach(client, job)).await {
+                warn(&failure);
             }
         }
     }
 }
 
 impl Project {
-    async fn read(&mut self, client: &Client, global: &Global) -> Result<(), Failure> {
-        let root = self.directory.clone();
-        let known = Some(self.request.commit.clone()).filter(|commit| !commit.is_empty());
-        let commit = spawn_blocking(move || known.or_else(|| git::commit(&root)));
+    async fn attach(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
+        let mut project = self.clone();
+        project.request.namespace.clone_from(&job.namespace);
+        project.request.job_uid.clone_from(&job.uid);
+        let reply = match client.record_code(project.request.clone()).await {
+            Err(error) if error.is_unimplemented() || error.is_not_found() => return Ok(()),
+            reply => reply?,
+        };
+        // A coordinator before 0.6 takes the root of the code for the job's directory.
+        if !reply.has_directory && !project.request.directory.is_empty() {
+            project.read(client, self.directory.clone()).await?;
+            client.record_code(project.request).await?;
+        }
+        Ok(())
+    }
 
-        let root = self.directory.clone();
+    /// Reads the code below `root`, unless the job has its own copy of the directory.
+    async fn read(&mut self, client: &Client, root: PathBuf) -> Result<(), Failure> {
+        let root = if self.is_sent { self.directory.clone() } else { root };
+        let directory = self.directory.clone();
+        let known = Some(self.request.commit.clone()).filter(|commit| !commit.is_empty());
+        let commit = spawn_blocking(move || known.or_else(|| git::commit(&directory)));
+
+        let scanned = root.clone();
         let mut left_out = if self.is_sent {
             // The job has its code in any case.
-            let paths = in_background(move || Scan::doubtful_paths(&root)).await;
+            let paths = in_background(move || Scan::doubtful_paths(&scanned)).await;
             paths.unwrap_or_else(|_| vec![UNKNOWN_PATHS.into()])
         } else {
             let name = Digest::of(root.as_os_str().as_encoded_bytes()).digits();
-            let cache = data_dir(global)?.join("folders").join(format!("{name}.code"));
-            let scan = Arc::new(in_background(move || Scan::read_sources(&root, &cache)).await?);
+            let cache = self.caches.join(format!("{name}.code"));
+            let scan = Arc::new(in_background(move || Scan::read_sources(&scanned, &cache)).await?);
             let namespace = &self.request.namespace;
-            self.request.code =
-                folder::send_record(client, namespace, &scan, &self.directory).await?;
+            self.request.code = folder::send_record(client, namespace, &scan, &root).await?;
             warn_of_secrets(&scan.redacted);
+            let mut paths = scan.left_out.clone();
+            if paths.len() > MAX_PATHS {
+                let list = List::decode(&scan.list).map_err(|error| folder::not_sent(&error))?;
+                paths = list.lacking(&paths);
+            }
             // Comparisons and repetitions name these among what the record lacks.
             let secrets = scan.redacted.iter().map(|path| format!("secrets in {path}"));
-            secrets.chain(scan.left_out.iter().cloned()).collect()
+            secrets.chain(paths).collect()
         };
+        if repository_of(&self.directory).is_some_and(|repository| repository != root) {
+            left_out.insert(0, REST_OF_REPOSITORY.into());
+        }
 
         self.request.more_left_out = left_out.len().saturating_sub(MAX_PATHS) as u64;
         left_out.truncate(MAX_PATHS);
-        // The node records the packages of an environment.
-        left_out.retain(|path| !self.directory.join(path).join("pyvenv.cfg").exists());
+        // The node records the packages of an environment, and a placeholder has no content.
+        left_out.retain(|path| {
+            !root.join(path).join("pyvenv.cfg").exists() && !path.ends_with(".gitkeep")
+        });
+        let directory = self.directory.strip_prefix(&root).unwrap_or(Path::new(""));
+        self.request.directory = directory.to_string_lossy().into_owned();
         self.request.left_out = left_out;
         self.request.commit = commit.await.map_err(std::io::Error::other)?.unwrap_or_default();
         Ok(())
     }
+}
+
+/// Uploads what would be recorded of a directory for a run in place, to compare it with `run`.
+pub(crate) async fn send_sources(
+    client: &Client,
+    global: &Global,
+    directory: &Path,
+    run: api::RunName,
+) -> Result<api::RecordCodeRequest, Failure> {
+    let Some(root) = source_root(directory) else {
+        return Err(Failure::usage("a home directory or a public one is not read as a project"));
+    };
+    // The run may have recorded less than its repository.
+    let record: RunRecord = crate::json::decode(&client.run_record(run).await?.json)?;
+    let root = if record.root() == Some(directory) { directory.to_owned() } else { root };
+
+    let mut recording = Recording::default();
+    recording.add(&global.namespace, "", directory, false);
+    let mut project = recording.0.remove(0);
+    project.caches = data_dir(global)?.join("folders");
+    Box::pin(project.read(client, root)).await?;
+    Ok(project.request)
 }
 
 fn warn_of_secrets(files: &[String]) {
@@ -237,13 +298,20 @@ pub(crate) fn is_script(word: &str) -> bool {
     path.is_relative() && path.extension().is_some_and(|it| it == "py" || it == "sh")
 }
 
+/// Whether the user has turned recording off.
+pub(crate) fn is_turned_off(options: &WorkspaceOptions) -> bool {
+    options.no_record || matches!(switch(), Ok(Some(false)))
+}
+
+fn switch() -> Result<Option<bool>, String> {
+    parse_switch(SWITCH, std::env::var(SWITCH).ok().as_deref()).map_err(|error| error.to_string())
+}
+
 fn is_enabled(options: &WorkspaceOptions) -> bool {
-    let switch = parse_switch(SWITCH, std::env::var(SWITCH).ok().as_deref());
-    let switch = switch.unwrap_or_else(|error| {
+    if let Err(error) = switch() {
         print_message(format!("warning: {error}"));
-        None
-    });
-    !options.no_record && switch != Some(false)
+    }
+    !is_turned_off(options)
 }
 
 fn warn(failure: &Failure) {

@@ -26,7 +26,20 @@ pub(crate) async fn submit(
     namespace: &str,
     options: ApplyOptions,
 ) -> Result<api::ApplyReply, Failure> {
+    submit_replacing(client, manifest, namespace, options, "").await
+}
+
+/// Like [`submit`]. A new job takes the name of the one with the uid `replaced`, if the coordinator
+/// can keep that as an earlier run.
+pub(crate) async fn submit_replacing(
+    client: &Client,
+    manifest: &Manifest,
+    namespace: &str,
+    options: ApplyOptions,
+    replaced: &str,
+) -> Result<api::ApplyReply, Failure> {
     let request = api::ApplyRequest {
+        replaces_run: replaced.to_owned(),
         manifest: manifest.bytes.clone(),
         namespace: namespace.to_owned(),
         create_only: options.create_only,

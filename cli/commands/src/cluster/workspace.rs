@@ -60,7 +60,8 @@ pub(crate) struct WorkspaceOptions {
     /// Let a private workspace read and write this path of the working directory in place.
     #[arg(long, value_name = "PATH")]
     pub(crate) share: Vec<PathBuf>,
-    /// Do not record the code of a job that runs in place, as with MUSTER_RECORD=0.
+    /// Do not record the code of a job that runs in place, or keep copies of its outputs, as with
+    /// MUSTER_RECORD=0.
     #[arg(long)]
     pub(crate) no_record: bool,
 }
@@ -150,7 +151,7 @@ impl<'a> Placement<'a> {
     /// Tells the user that the work runs in the directory itself.
     pub(crate) fn announce_in_place(&self) {
         let directory = self.directory.display();
-        print_message(format!("folder: {directory}, in place"));
+        crate::output::routine::print(&format!("folder: {directory}, in place"));
         if !self.is_shared {
             print_message(format!(
                 "warning: not all nodes see {directory}; on the others, the job starts in an \

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod archives;
+mod code;
 mod pack;
 mod progress;
 mod remote;
@@ -20,7 +21,7 @@ use clap::Args;
 use muster_client::{Client, JobPhases as _, api};
 use muster_folders::outputs::{StagingDirectory, with_path};
 use muster_kinds::Resource;
-use muster_model::{ReplicaPath, StorageUri, has_scheme};
+use muster_model::{ReplicaPath, RunNumber, StorageUri, has_scheme};
 use serde_json::json;
 
 use self::addresses::Source;
@@ -46,9 +47,10 @@ use crate::target::{Target, get_request};
 pub(crate) struct Copy {
     /// A local file or directory, NAME:PATH for one in a notebook or a job, or JOB/RANK:PATH. PATH
     /// is relative to the notebook's home or the job's working directory, or is the checkpoint
-    /// directory of a PBT trial. It may also be job://JOB for all outputs of a job, NAME@VERSION
-    /// for a model, a data set or an earlier run, or an address with checkpoint://, run://, pvc://,
-    /// s3://, gs://, hf:// or https://.
+    /// directory of a PBT trial. It may also be job://JOB for all outputs of a job,
+    /// code://NAME@NUMBER for the recorded code of a run, NAME@VERSION for a model, a data set or
+    /// an earlier run, or an address with checkpoint://, run://, pvc://, s3://, gs://, hf:// or
+    /// https://.
     #[arg(value_name = "FROM")]
     pub(crate) from: OsString,
     /// An existing directory, or the name of the copy. It is NAME:PATH if FROM is on this machine.
@@ -187,6 +189,11 @@ async fn copy_one(
     let remote_destination = target.to_str().and_then(Location::parse);
     let mut destination = target.display().to_string();
     let mut from = argument.to_string_lossy();
+    if let Some((run, path)) = code::parse(&from) {
+        let to = local_destination(Path::new(path), run, target)?;
+        let copied = until_interrupted(code::download(global, run, path, &to)).await?;
+        return Ok((copied, to.display().to_string()));
+    }
     if remote_destination.is_none() {
         from = with_scheme(global, &from).await?.into();
     }
@@ -287,7 +294,15 @@ async fn download(
 
     // The nodes themselves read a job's files, also when the job has ended.
     let (job, replica) = job_of(target);
-    until_interrupted(written::download_path(&client, &job, &replica, path, to)).await
+    until_interrupted(async {
+        match Box::pin(written::download_path(&client, &job, &replica, path, to)).await {
+            Err(failure) if RunNumber::split(&source.job).1.is_some() => {
+                code::download_instead(&client, global, &job, path, to, failure).await
+            }
+            copied => copied,
+        }
+    })
+    .await
 }
 
 /// Copies all that a job has written into the directory `to`.

@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use muster_client::{Client, JobPhases as _, api};
 use muster_kinds::experiments::ExperimentStatus;
 use muster_kinds::{CommonStatus, ResourceStatus};
+use muster_launch::shell::shell_line;
 use muster_model::run_record::{Code, RunRecord};
+use muster_web::runs::Description;
 use serde_json::{Value, json};
 
 use super::experiment::queued::QueuedTrials;
@@ -63,7 +65,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         );
     }
 
-    let code = recorded_code(&client, &found).await?;
+    let (run, code) = recorded_run(&client, &found).await?;
 
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
@@ -84,11 +86,14 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         if let Some(code @ (Code::Stored(_) | Code::Expired)) = &code {
             description["code"] = json!({"missing": *code == Code::Expired});
         }
+        if let Some(run) = &run {
+            description["run"] = json!(run);
+        }
         print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    print_header(&object, code.as_ref());
+    print_header(&object, run.as_ref(), code.as_ref());
     match &found.summary {
         Some(summary) => {
             let reference = found.r#ref.clone().unwrap_or_default();
@@ -153,28 +158,59 @@ async fn print_experiment(client: &Client, global: &Global, object: &Value) -> R
     Ok(())
 }
 
-fn print_header(object: &Value, code: Option<&Code>) {
+fn print_header(object: &Value, run: Option<&Description>, code: Option<&Code>) {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     print_field("Name:", &text(&object["metadata"]["name"]));
+    if let Some(description) = run {
+        print_run(description);
+    }
     if let Some(namespace) = object["metadata"]["namespace"].as_str() {
         print_field("Namespace:", namespace);
     }
 
     print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
     print_field("UID:", &text(&object["metadata"]["uid"]));
-    if code == Some(&Code::Expired) {
+    if run.is_none() && code == Some(&Code::Expired) {
         print_field("Code:", "missing; its record has expired, or was lost in a restore");
     }
 }
 
-/// Returns the code of a job, if the coordinator tells this user about it.
-async fn recorded_code(client: &Client, object: &api::Object) -> Result<Option<Code>, Failure> {
-    let (Some(_), Some(job)) = (&object.summary, object.r#ref.clone()) else { return Ok(None) };
+fn print_run(description: &Description) {
+    let run = &description.run;
+    let mut fields = vec![("Run", run.id().into_iter().collect())];
+    fields.extend((!run.command.is_empty()).then(|| ("Command", vec![shell_line(&run.command)])));
+    for (label, lines) in fields.into_iter().chain(description.fields()) {
+        for (index, text) in lines.iter().enumerate() {
+            print_field(
+                &if index == 0 { format!("{label}:") } else { String::new() },
+                &printable(text),
+            );
+        }
+    }
+    line("");
+}
+
+/// Returns the record of a job and its code. A coordinator of 0.5 tells only editors about the
+/// code.
+async fn recorded_run(
+    client: &Client,
+    object: &api::Object,
+) -> Result<(Option<Description>, Option<Code>), Failure> {
+    let (Some(_), Some(job)) = (&object.summary, object.r#ref.clone()) else {
+        return Ok((None, None));
+    };
     let run = api::RunName { kind: job.kind, namespace: job.namespace, name: job.name };
-    // A viewer is refused, and a coordinator of 0.4 has no records.
-    let Ok(reply) = client.run_record(run).await else { return Ok(None) };
-    let record: RunRecord = decode(&reply.json)?;
-    Ok(Some(record.code))
+    match client.describe_run(run.clone()).await {
+        Err(error) if error.is_unimplemented() => {
+            let Ok(reply) = client.run_record(run).await else { return Ok((None, None)) };
+            Ok((None, Some(decode::<RunRecord>(&reply.json)?.code)))
+        }
+        reply => {
+            let description: Description = decode(&reply?.json)?;
+            let code = description.code.clone();
+            Ok((Some(description), Some(code)))
+        }
+    }
 }
 
 fn print_events(events: &[api::Object]) -> Result<(), Failure> {

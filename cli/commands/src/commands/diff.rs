@@ -1,5 +1,6 @@
 //! `muster diff`
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -9,11 +10,11 @@ use muster_web::comparison::{Comparison, FileChange, Row};
 use serde_json::json;
 
 use crate::args::{Format, Global, Output};
-use crate::cluster::objects;
+use crate::cluster::{objects, recording};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{TextTable, line, print_message, print_table, print_value, printable};
+use crate::output::{TextTable, counted, line, print_message, print_table, print_value, printable};
 use crate::resolve::{Family, Intent, resolve};
 use crate::target::{Target, get_request};
 
@@ -26,23 +27,23 @@ pub(crate) struct Diff {
     /// A job, an earlier run such as train@1, or a pipeline run.
     #[arg(value_name = "RUN")]
     first: String,
-    /// The run to compare it with.
+    /// The run to compare it with. By default, its code is compared with the working folder.
     #[arg(value_name = "OTHER")]
-    second: String,
+    second: Option<String>,
     #[command(flatten)]
     output: Output,
 }
 
 pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
-    let mut runs = Vec::new();
-    for text in [&args.first, &args.second] {
-        runs.push(find(&client, global, text).await?);
-    }
-    let reply = client
-        .compare_runs(api::CompareRunsRequest { runs, with_code: true, ..Default::default() })
-        .await;
-    let comparison: Comparison = decode(&reply.map_err(explain_old_coordinator)?.json)?;
+    let first = find(&client, global, &args.first).await?;
+    let comparison = match &args.second {
+        Some(second) => {
+            let runs = vec![first, find(&client, global, second).await?];
+            compare(&client, runs, String::new()).await?
+        }
+        None => compare_with_folder(&client, global, first).await?,
+    };
 
     let files = comparison.code.iter().flat_map(|changes| &changes.files);
     match args.output.output {
@@ -60,8 +61,12 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
             for file in files {
                 print_file(file);
             }
-            if comparison.code.iter().any(|changes| changes.files.is_empty()) {
-                line("\nThe recorded code is the same.");
+            match comparison.code.iter().find(|changes| changes.files.is_empty()) {
+                Some(changes) if changes.uncertain => {
+                    line("\nNo difference in the code is recorded, but it may have differed.");
+                }
+                Some(_) => line("\nThe recorded code is the same."),
+                None => {}
             }
         }
     }
@@ -69,6 +74,43 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
         print_message(printable(note));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn compare(
+    client: &Client,
+    runs: Vec<api::RunName>,
+    folder: String,
+) -> Result<Comparison, Failure> {
+    let reply =
+        client.compare_runs(api::CompareRunsRequest { runs, with_code: true, folder }).await;
+    decode(&reply.map_err(explain_old_coordinator)?.json)
+}
+
+async fn compare_with_folder(
+    client: &Client,
+    global: &Global,
+    run: api::RunName,
+) -> Result<Comparison, Failure> {
+    let sources =
+        recording::send_sources(client, global, &std::env::current_dir()?, run.clone()).await?;
+    let mut comparison = compare(client, vec![run], sources.code).await?;
+    if comparison.runs.len() == 1 {
+        let message = "a comparison with the working folder needs a coordinator of version 0.6";
+        return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
+    }
+
+    // A folder that was sent has files that a record leaves out. They would look removed.
+    for changes in &mut comparison.code {
+        let count = changes.files.len();
+        changes.files.retain(|file| {
+            !sources.left_out.iter().any(|it| Path::new(&file.path).starts_with(it))
+        });
+        if changes.files.len() < count {
+            let files = counted(count - changes.files.len(), "file");
+            comparison.notes.push(format!("not compared: {files} that a record would leave out"));
+        }
+    }
+    Ok(comparison)
 }
 
 async fn find(client: &Client, global: &Global, text: &str) -> Result<api::RunName, Failure> {

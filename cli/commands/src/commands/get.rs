@@ -37,7 +37,7 @@ pub(crate) struct Get {
     /// TYPE[,TYPE...] [NAME...], TYPE/NAME... or one NAME; by default, jobs of all kinds and the
     /// most recent runs of programs. Types have the same names as in kubectl, such as pytorchjobs,
     /// pods, cm or roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs,
-    /// such as train@2, with their metrics.
+    /// such as train@2, with their settings and metrics.
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) what: Vec<String>,
     /// List objects in all namespaces.
@@ -49,9 +49,14 @@ pub(crate) struct Get {
     /// Only objects that belong to this job.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) job: String,
-    /// Show all finished jobs. By default, a table has only the last 20 of them.
+    /// Show all finished jobs. By default, a table has only the last 20 of them. With `runs NAME`,
+    /// also show the runs of other folders.
     #[arg(long, short, conflicts_with = "watch")]
     pub(crate) all: bool,
+    /// Sort runs by a metric, a setting, an option or `duration`. With `-` before the name, the
+    /// highest value comes first.
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub(crate) sort: Option<String>,
     /// After listing, watch for changes.
     #[arg(long, short)]
     pub(crate) watch: bool,
@@ -70,15 +75,19 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     if args.what.len() <= 2 && args.what.first().is_some_and(|word| word == runs::RESOURCE_TYPE) {
         if args.watch || args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty() {
             return Err(Failure::usage(
-                "runs cannot be filtered or watched; only -n and -o apply to them",
+                "runs cannot be filtered or watched; only -n, -o, --all and --sort apply to them",
             ));
         }
         let name = args.what.get(1).map(String::as_str);
         if name.is_some_and(|name| JobName::new(name).is_err()) {
             return Err(Failure::usage("`muster get runs` takes the name of a job, such as train"));
         }
-        runs::table::print(&connect(global)?, global, name, format).await?;
+        let query = runs::table::Query { name, sort: args.sort.as_deref(), all: args.all, format };
+        runs::table::print(&connect(global)?, global, query).await?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if args.sort.is_some() {
+        return Err(Failure::usage("--sort applies only to `muster get runs`"));
     }
 
     let mut selections = Selection::parse_all(&args.what)?;

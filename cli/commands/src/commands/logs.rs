@@ -37,7 +37,7 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
             let Some(job) = run.current_job() else {
                 return print_earlier_run(&client, args, "the last run", run).await;
             };
-            Target { kind: job.reference.kind.clone(), name: job.reference.name.clone() }
+            Target { kind: job.kind.clone(), name: job.name.clone() }
         }
     };
     // An experiment counts only if nothing else has the name.
@@ -141,7 +141,7 @@ async fn print_earlier_run(
 ) -> Result<ExitCode, Failure> {
     match (run.job, run.log) {
         (Some(job), log) if log.is_none() || selects_lines(args) => {
-            print_job(client, args, job.reference, args.replicas.clone(), 0).await
+            print_job(client, args, job, args.replicas.clone(), 0).await
         }
         (_, Some(file)) => print_saved_log(args, label, &file),
         (_, None) => Err(Failure::refused(ErrorCode::NOT_FOUND, format!("{label} has no output"))),

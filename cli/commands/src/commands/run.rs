@@ -8,6 +8,7 @@ mod earlier_run;
 mod existing;
 pub(crate) mod experiment;
 pub(super) mod known_names;
+mod mentions;
 mod node_files;
 mod notes;
 mod outdated;
@@ -53,14 +54,12 @@ use crate::files::{self, Manifest};
 use crate::interrupts::Interrupts;
 use crate::jobs::follow::{Ended, Follower};
 use crate::jobs::training::{self, Aborted};
-use crate::output::{StatusBar, line, print_message, print_value, printable, stderr_is_terminal};
+use crate::output::{
+    StatusBar, line, print_message, print_value, printable, routine, stderr_is_terminal,
+};
 use crate::project::fetched;
 use crate::runs::history::RunHistory;
-use crate::target::Target;
-
-/// What the user is told about a job that runs in place, and may not start at once.
-const WAITING_NOTE: &str = "edits that you make before the job starts will affect it; \
-    `--workspace private` runs a copy from the time of the submission";
+use crate::target::{Target, get_request};
 
 /// What the jobs of a submission are made from.
 #[derive(Clone, Copy)]
@@ -100,13 +99,16 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
 
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
+    if search.is_none() && !args.verbose {
+        script::hide_routine(global, args)?;
+    }
     let (training, in_place) = Box::pin(script::prepare(&client, global, args)).await?;
     let parallel_trials = search.as_ref().map_or(1, SearchSpec::parallel_trials);
     if args.resume.is_none()
         && !args.program.pty
         && let Some(message) = threads::describe(&training, parallel_trials)
     {
-        print_message(message);
+        routine::print(&message);
     }
     if let Some(search) = search {
         return Box::pin(search::run(&search, &client, global, args, &training, in_place)).await;
@@ -143,9 +145,8 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         Ok(jobs)
     };
 
-    let note = in_place.map(|_| WAITING_NOTE);
     let origin = Origin::Files(Source::Program);
-    Box::pin(submit_and_follow(&reconnect, &client, args, origin, note, submit)).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
 }
 
 /// Carries out `--dry-run` for manifests.
@@ -233,9 +234,8 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         Ok(jobs)
     };
 
-    let note = in_place.map(|_| WAITING_NOTE);
     let origin = Origin::Files(Source::Manifests);
-    Box::pin(submit_and_follow(&reconnect, &client, args, origin, note, submit)).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
 }
 
 async fn submit_and_follow(
@@ -243,7 +243,6 @@ async fn submit_and_follow(
     client: &Client,
     args: &Run,
     origin: Origin<'_>,
-    waiting_note: Option<&'static str>,
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
@@ -269,26 +268,22 @@ async fn submit_and_follow(
         () = first_interrupt => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
 
+    // The only consequence of a failure is that the next run prints more.
+    let _ = routine::finish();
     if let Some(job) = jobs.first()
         && (stderr_is_terminal() || !(args.detach || args.quiet))
     {
-        show_link(&reconnect.global, job);
+        show_link(client, &reconnect.global, job).await;
     }
 
     if args.detach {
-        // The user goes on working, and does not see whether the jobs wait.
-        if let Some(note) = waiting_note
-            && !jobs.is_empty()
-        {
-            print_message(note);
-        }
         for job in &jobs {
             line(format!("{}/{}", job.kind.to_lowercase(), job.name));
         }
         return Ok(ExitCode::SUCCESS);
     }
 
-    let ended = follow(reconnect, &jobs, args, waiting_note, interrupts.clone()).await?;
+    let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
     if matches!(origin, Origin::Files(Source::Program)) {
         for (job, ended) in jobs.iter().zip(&ended) {
             let is_interrupted = matches!(ended, Ended::Interrupted);
@@ -345,11 +340,14 @@ async fn submit_and_follow(
     Ok(ExitCode::from(worst))
 }
 
-fn show_link(global: &Global, job: &api::Ref) {
+async fn show_link(client: &Client, global: &Global, job: &api::Ref) {
+    let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await;
+    let number = object.ok().and_then(|object| object.summary?.run_number);
+    let run = number.map(|number| format!("this is {}@{number}; ", job.name)).unwrap_or_default();
     let command = format!("muster web {}{}", node_files::namespace_option(job), job.name);
     print_message(match super::web::permanent_link(global, job) {
-        Some(link) => format!("view the job at {link} or with `{command}`"),
-        None => format!("view the job with `{command}`"),
+        Some(link) => format!("{run}view the job at {link} or with `{command}`"),
+        None => format!("{run}view the job with `{command}`"),
     });
 }
 
@@ -469,7 +467,6 @@ async fn follow(
     reconnect: &Reconnect,
     jobs: &[api::Ref],
     args: &Run,
-    waiting_note: Option<&'static str>,
     interrupts: Interrupts,
 ) -> Result<Vec<Ended>, Failure> {
     let status_bar = Arc::new(Mutex::new(StatusBar::new()));
@@ -477,7 +474,7 @@ async fn follow(
     for (position, job) in jobs.iter().enumerate() {
         let follower =
             Follower::new(job.clone(), args.quiet, Arc::clone(&status_bar), interrupts.clone());
-        let mut follower = follower.with_deletion(args.rm).with_waiting_note(waiting_note);
+        let mut follower = follower.with_deletion(args.rm);
         if jobs.len() > 1 {
             follower = follower.with_prefix();
         }

@@ -10,8 +10,8 @@ use crate::args::Global;
 use crate::exit::Failure;
 
 /// The options of `muster run` that do not apply to a search.
-const HIDDEN_OPTIONS: [&str; 8] =
-    ["files", "from", "no_record", "array", "pty", "ray", "resume", "exit_code"];
+const HIDDEN_OPTIONS: [&str; 9] =
+    ["files", "from", "no_record", "array", "pty", "ray", "resume", "exit_code", "verbose"];
 
 /// `muster search`
 #[derive(Debug, Args)]
@@ -31,6 +31,8 @@ pub(crate) struct SearchCommand {
 fn adapt(argument: Arg) -> Arg {
     let is_hidden = HIDDEN_OPTIONS.contains(&argument.get_id().as_str());
     let argument = if is_hidden { argument.hide(true) } else { argument };
+    // The short help of `muster run` leaves the options of a search to this command.
+    let argument = argument.hide_short_help(false);
     match argument.get_id().as_str() {
         "files" => argument.long("filename").short('f'),
         "parameters" => argument.long(None).help_heading(None).help(

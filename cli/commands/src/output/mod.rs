@@ -9,6 +9,7 @@ mod number;
 mod objects;
 mod pod_list;
 mod progress;
+pub(crate) mod routine;
 pub(crate) mod secrets;
 mod streams;
 mod tables;

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::run_summary::RunSummary;
+use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{ErrorCode, RunNumber};
 
-use super::record::Record;
 use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
@@ -36,7 +37,7 @@ pub(crate) struct RunHistory {
 
 /// A run and its saved output.
 pub(crate) struct StoredRun {
-    pub(crate) run: Record,
+    pub(crate) run: RunSummary,
     /// The file with the output, if it was saved when the job was replaced.
     pub(crate) log: Option<PathBuf>,
 }
@@ -66,14 +67,15 @@ impl RunHistory {
     /// Returns the runs of this name, the oldest first.
     pub(crate) fn runs(&self) -> io::Result<Vec<StoredRun>> {
         let mut runs = Vec::new();
-        for (file, run) in self.records()? {
+        for (file, mut run) in self.records()? {
+            run.command = without_secrets(&run.command, asterisks);
             let log = Some(file.with_extension("log")).filter(|log| log.exists());
             runs.push(StoredRun { run, log });
         }
         Ok(runs)
     }
 
-    fn records(&self) -> io::Result<Vec<(PathBuf, Record)>> {
+    fn records(&self) -> io::Result<Vec<(PathBuf, RunSummary)>> {
         let mut records = Vec::new();
         for file in files(&self.folder, "json")? {
             match muster_disk::parse_optional(&file, |bytes| serde_json::from_slice(bytes)) {
@@ -147,7 +149,7 @@ impl RunHistory {
     pub(crate) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         let request = get_request(&job.kind, &job.namespace, &job.name);
         match client.get(request).await {
-            Ok(object) => self.write_record(&object, &now()),
+            Ok(object) => self.write_record(client, &object, &now()).await.map(drop),
             Err(error) if error.is_not_found() => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -156,9 +158,9 @@ impl RunHistory {
     /// Saves the output of a job that is about to be replaced, and its record.
     pub(crate) async fn save(&self, client: &Client, job: &api::Object) -> Result<(), Failure> {
         let now = now();
-        self.write_record(job, &now)?;
+        let run = self.write_record(client, job, &now).await?;
         // A job that never started has no output.
-        let has_run = Record::of(job)?.is_some_and(|run| run.started_ms.is_some());
+        let has_run = run.is_some_and(|run| run.started_ms.is_some());
         let (Some(reference), Some(summary), true) = (&job.r#ref, &job.summary, has_run) else {
             return Ok(());
         };
@@ -183,8 +185,15 @@ impl RunHistory {
         })
     }
 
-    fn write_record(&self, job: &api::Object, now: &str) -> Result<(), Failure> {
-        let Some(run) = Record::of(job)? else { return Ok(()) };
+    /// Stores and returns the run of a job, unless that was created from a manifest.
+    async fn write_record(
+        &self,
+        client: &Client,
+        job: &api::Object,
+        now: &str,
+    ) -> Result<Option<RunSummary>, Failure> {
+        let run = super::of_job(client, job).await?;
+        let Some(run) = run.filter(|run| run.program.is_some()) else { return Ok(None) };
         fs::create_dir_all(&self.folder)?;
         let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
         create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
@@ -194,7 +203,7 @@ impl RunHistory {
                 fs::remove_file(old)?;
             }
         }
-        Ok(())
+        Ok(Some(run))
     }
 }
 

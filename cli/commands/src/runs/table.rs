@@ -1,44 +1,89 @@
 //! Prints runs for `muster get`.
 
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_launch::shell::shell_line;
+use muster_model::run_summary::RunSummary;
 use muster_web::parameters_of_command;
+use muster_web::runs::setting_text;
 use serde_json::{Value, json};
 
-use super::{Filter, Run, is_earlier_run, list};
+use super::{Filter, Listing, Run, fetch};
 use crate::args::{Format, Global};
 use crate::exit::Failure;
 use crate::output::{
-    Spinner, TableOptions, TextTable, age, elapsed, line, print_list, print_message, print_rows,
-    print_value, rounded,
+    Spinner, TableOptions, TextTable, age, counted, elapsed, line, print_list, print_message,
+    print_table, print_value, printable, rounded,
 };
 
 /// How many runs `muster get` lists below the jobs.
 const MAX_RECENT_RUNS: usize = 10;
+/// A table shows this many finished runs before it asks for the older ones.
+const FIRST_ROWS: u32 = 100;
 /// The maximum width of a command in a table.
 const MAX_COMMAND_WIDTH: usize = 60;
+const MAX_SETTING_WIDTH: usize = 24;
 /// How many metrics a row has, unless the table is wide.
 const MAX_METRICS: usize = 3;
+/// The same for settings.
+const MAX_SETTINGS: usize = 4;
+
+/// The options of `muster get runs`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Query<'a> {
+    pub(crate) name: Option<&'a str>,
+    pub(crate) sort: Option<&'a str>,
+    /// Whether the name selects the runs of all projects.
+    pub(crate) all: bool,
+    pub(crate) format: Format,
+}
 
 /// `muster get runs [NAME]`
 pub(crate) async fn print(
     client: &Client,
     global: &Global,
-    name: Option<&str>,
-    format: Format,
+    query: Query<'_>,
 ) -> Result<(), Failure> {
-    let listing = list(client, global, Filter::default());
-    let mut runs = Spinner::show_during("listing", listing).await?;
-    runs.retain(|run| name.map_or_else(|| is_shown(run), |name| is_named(run, name)));
+    let Query { name, sort, format, .. } = query;
+    let is_table = matches!(format, Format::Table | Format::Wide);
+    let max_ended = (is_table && name.is_none() && sort.is_none()).then_some(FIRST_ROWS);
+    let with_settings = format != Format::Name || sort.is_some();
+    let listing = fetch(client, global, Filter { name, max_ended }, with_settings);
+    let Listing { mut runs, is_partial } = Spinner::show_during("listing", listing).await?;
+    if let Some(name) = name {
+        // The runs of `train` include those that became `train-2` because it was still running.
+        runs.retain(|run| run.record.name == name || run.record.program.as_deref() == Some(name));
+        if !query.all {
+            retain_one_project(&mut runs, name)?;
+        }
+    }
+    if let Some(column) = sort {
+        sort_by(&mut runs, column)?;
+    }
+
     match format {
         Format::Table | Format::Wide if runs.is_empty() => {
             print_message("nothing found; `muster pipeline list` lists pipeline runs");
         }
-        Format::Table | Format::Wide => print_rows(&table(&runs, format)),
+        Format::Table | Format::Wide => {
+            let mut table = Table::new(&runs, format, sort);
+            table.print(&runs);
+            if is_partial {
+                let key = |run: &Run| (run.record.created_ms, run.record.name.clone());
+                let shown: BTreeSet<_> = runs.iter().map(key).collect();
+                let with_settings = !table.settings.is_empty();
+                let mut older = fetch(client, global, Filter::default(), with_settings).await?.runs;
+                older.retain(|run| !shown.contains(&key(run)));
+                table.print(&older);
+            }
+        }
         Format::Name => runs.iter().for_each(|run| line(format!("run/{}", run.record.name))),
         Format::Json | Format::Yaml => {
-            let items = runs.iter().map(to_json).collect::<Result<Vec<_>, _>>()?;
+            let items: Vec<Value> = runs.iter().map(to_json).collect();
             print_value(&json!({"kind": "List", "items": items}), format)?;
         }
     }
@@ -53,8 +98,12 @@ pub(crate) async fn print_jobs_and_runs(
     max_ended: Option<u32>,
     options: TableOptions,
 ) -> Result<(), Failure> {
-    let mut runs = list(client, global, Filter { name: None, max_ended }).await?;
-    runs.retain(is_shown);
+    let mut runs = fetch(client, global, Filter { name: None, max_ended }, true).await?.runs;
+    // A manifest that has run only once is among the jobs above.
+    runs.retain(|run| {
+        let RunSummary { program, is_replaced, number, .. } = &run.record;
+        run.job.is_none() || program.is_some() || *is_replaced || number.is_some_and(|it| it.0 > 1)
+    });
     runs.truncate(MAX_RECENT_RUNS);
     if runs.is_empty() {
         return print_list(jobs, options);
@@ -63,68 +112,189 @@ pub(crate) async fn print_jobs_and_runs(
         print_list(jobs, options)?;
         line("");
     }
-    print_rows(&table(&runs, options.format));
+    Table::new(&runs, options.format, None).print(&runs);
     Ok(())
 }
 
-/// The runs of `train` include those that became `train-2` because it was still running.
-fn is_named(run: &Run, name: &str) -> bool {
-    let program = run.job.as_ref().and_then(|job| job.program.as_deref());
-    run.record.name == name || program == Some(name)
-}
-
-/// A manifest that has run only once appears only among the jobs.
-fn is_shown(run: &Run) -> bool {
-    run.job.as_ref().is_none_or(|job| {
-        job.program.is_some() || is_earlier_run(&job.reference) || job.summary.run_number > Some(1)
-    })
-}
-
-fn metrics(run: &Run) -> &[api::LastValue] {
-    run.job.as_ref().map_or(&[], |job| &job.summary.last_values)
-}
-
-fn table(runs: &[Run], format: Format) -> TextTable {
-    let is_wide = format == Format::Wide;
-    let has_metrics = runs.iter().any(|run| !metrics(run).is_empty());
-    let mut header = vec!["RUN", "RESULT", "DURATION", "AGE", "COMMAND"];
-    if is_wide {
-        header.extend(["DIRECTORY", "DETAIL"]);
-    }
-    header.extend(has_metrics.then_some("METRICS"));
-
-    let mut rows = Vec::new();
-    for run in runs {
-        let record = &run.record;
-        let mut command = record.command_line();
-        if !is_wide && command.chars().count() > MAX_COMMAND_WIDTH {
-            command = command.chars().take(MAX_COMMAND_WIDTH - 3).chain("...".chars()).collect();
+/// Keeps the runs that were submitted from this directory or one above it. If there are none, it
+/// keeps those of the directories in which a job had exactly this name.
+fn retain_one_project(runs: &mut Vec<Run>, name: &str) -> Result<(), Failure> {
+    let here = std::env::current_dir()?;
+    let directories = runs.iter().map(|run| run.record.directory.as_str());
+    let own = directories.filter(|it| Path::new(it).is_absolute() && here.starts_with(it));
+    let directories: BTreeSet<String> = match own.max() {
+        Some(own) => [own.to_owned()].into(),
+        None => {
+            let named = runs.iter().filter(|run| run.record.name == name);
+            named.map(|run| run.record.directory.clone()).collect()
         }
-        let name = run.id().unwrap_or_else(|| record.name.clone());
-        let duration = record.duration().map_or("-".to_owned(), format_duration);
-        let mut row = vec![name, record.phase.clone(), duration, age(record.created_ms), command];
+    };
+    let count = runs.len();
+    runs.retain(|run| directories.is_empty() || directories.contains(&run.record.directory));
+    if runs.len() < count {
+        print_message(format!(
+            "--all adds {} of other folders",
+            counted(count - runs.len(), "run")
+        ));
+    }
+    Ok(())
+}
 
-        if is_wide {
+/// Sorts by numbers where both values are some, and by text otherwise. Runs without a value, or
+/// with `nan`, come last in either direction.
+fn sort_by(runs: &mut Vec<Run>, column: &str) -> Result<(), Failure> {
+    let (name, is_descending) = column.strip_prefix('-').map_or((column, false), |it| (it, true));
+    let mut keyed: Vec<_> = runs.drain(..).map(|run| (sort_key(&run, name), run)).collect();
+    if !keyed.is_empty() && keyed.iter().all(|(key, _)| key.is_none()) {
+        return Err(Failure::usage(format!(
+            "--sort: no run has a metric, a setting or an option {name}; `-o wide` shows them"
+        )));
+    }
+    keyed.sort_by(|(left, _), (right, _)| match (left, right) {
+        (Some(left), Some(right)) => {
+            let order = left.0.total_cmp(&right.0).then_with(|| left.1.cmp(&right.1));
+            if is_descending { order.reverse() } else { order }
+        }
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+        (None, None) => Ordering::Equal,
+    });
+    runs.extend(keyed.into_iter().map(|(_, run)| run));
+    Ok(())
+}
+
+fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
+    let record = &run.record;
+    let mut settings = record.settings.iter();
+    let text = if let Some(metric) = record.metrics.get(name) {
+        metric.0.to_string()
+    } else if let Some((_, value)) = settings.find(|(it, _)| *it == name || key_of(it) == name) {
+        setting_text(value, false)
+    } else if let Some(value) = options(record).remove(name) {
+        value
+    } else if name == "duration" {
+        run.duration()?.as_millis().to_string()
+    } else {
+        return None;
+    };
+    let number = text.parse().unwrap_or(f64::INFINITY);
+    (!number.is_nan()).then_some((number, text))
+}
+
+fn options(run: &RunSummary) -> BTreeMap<&str, String> {
+    let words: Vec<&str> = run.command.iter().map(String::as_str).collect();
+    parameters_of_command(&words).into_iter().collect()
+}
+
+/// Returns the name of a setting without its file.
+fn key_of(setting: &str) -> &str {
+    setting.split_once(':').map_or(setting, |(_, key)| key)
+}
+
+/// The columns that the first runs have decided.
+struct Table<'a> {
+    is_wide: bool,
+    has_metrics: bool,
+    settings: Vec<String>,
+    /// The name that the runs are sorted by. It is always shown.
+    sorted: &'a str,
+    widths: Vec<u16>,
+}
+
+impl<'a> Table<'a> {
+    /// Prefers the settings with the most distinct values.
+    fn new(runs: &[Run], format: Format, sort: Option<&'a str>) -> Self {
+        let is_wide = format == Format::Wide;
+        let sorted = sort.unwrap_or_default().trim_start_matches('-');
+        let mut values: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for (name, value) in runs.iter().flat_map(|run| &run.record.settings) {
+            values.entry(name).or_default().insert(value.to_string());
+        }
+        let mut settings: Vec<&str> = values.keys().copied().collect();
+        settings
+            .sort_by_key(|it| Reverse((*it == sorted || key_of(it) == sorted, values[it].len())));
+        settings.truncate(if is_wide { usize::MAX } else { MAX_SETTINGS });
+        Self {
+            is_wide,
+            has_metrics: runs.iter().any(|run| !run.record.metrics.is_empty()),
+            settings: settings.into_iter().map(str::to_owned).collect(),
+            sorted,
+            widths: Vec::new(),
+        }
+    }
+
+    fn print(&mut self, runs: &[Run]) {
+        // The header is a row, because the names of settings keep their case.
+        let mut rows = Vec::new();
+        if self.widths.is_empty() {
+            self.widths.push(0);
+            rows.push(self.header());
+        }
+        rows.extend(runs.iter().map(|run| self.row(run)));
+        print_table(&TextTable { header: Vec::new(), rows }, &mut self.widths);
+    }
+
+    fn header(&self) -> Vec<String> {
+        let mut header = vec!["RUN", "RESULT", "DURATION", "AGE", "COMMAND"];
+        if self.is_wide {
+            header.extend(["DIRECTORY", "DETAIL"]);
+        }
+        for name in &self.settings {
+            let is_unique =
+                self.settings.iter().filter(|it| key_of(it) == key_of(name)).count() == 1;
+            header.push(if is_unique && !self.is_wide { key_of(name) } else { name });
+        }
+        header.extend(self.has_metrics.then_some("METRICS"));
+        header.into_iter().map(printable).collect()
+    }
+
+    fn row(&self, run: &Run) -> Vec<String> {
+        let record = &run.record;
+        let name = match run.job {
+            Some(_) => record.id().unwrap_or_else(|| record.name.clone()),
+            None => format!("{} (deleted)", record.name),
+        };
+        let duration = run.duration().map_or("-".to_owned(), format_duration);
+        let command = self.shortened(shell_line(&record.command), MAX_COMMAND_WIDTH);
+        let mut row =
+            vec![name, record.phase.to_string(), duration, age(record.created_ms), command];
+        if self.is_wide {
             let detail = record.detail.lines().next().unwrap_or_default();
             row.extend([record.directory.clone(), detail.to_owned()]);
         }
-        if has_metrics {
-            row.push(format_metrics(metrics(run), if is_wide { usize::MAX } else { MAX_METRICS }));
-        }
-        rows.push(row);
-    }
-    TextTable { header, rows }
-}
 
-fn format_metrics(values: &[api::LastValue], limit: usize) -> String {
-    let mut words = Vec::new();
-    for api::LastValue { name, value } in values.iter().take(limit) {
-        words.push(format!("{}={}", name.escape_debug(), rounded(*value)));
+        for name in &self.settings {
+            let text =
+                record.settings.get(name).map(|value| printable(&setting_text(value, false)));
+            let text = self.shortened(text.unwrap_or("-".into()), MAX_SETTING_WIDTH);
+            row.push(setting_text(&text.into(), record.uncertain_settings.contains(name)));
+        }
+        if self.has_metrics {
+            row.push(self.metrics(record));
+        }
+        row
     }
-    if values.len() > limit {
-        words.push("...".to_owned());
+
+    fn shortened(&self, text: String, width: usize) -> String {
+        if self.is_wide || text.chars().count() <= width {
+            return text;
+        }
+        text.chars().take(width - 3).chain("...".chars()).collect()
     }
-    words.join(" ")
+
+    fn metrics(&self, run: &RunSummary) -> String {
+        let mut metrics: Vec<_> = run.metrics.iter().collect();
+        metrics.sort_by_key(|(name, _)| *name != self.sorted);
+        let limit = if self.is_wide { usize::MAX } else { MAX_METRICS };
+        let mut words = Vec::new();
+        for (name, value) in metrics.iter().take(limit) {
+            words.push(format!("{}={}", name.escape_debug(), rounded(value.0)));
+        }
+        if metrics.len() > limit {
+            words.push("...".to_owned());
+        }
+        words.join(" ")
+    }
 }
 
 /// Formats a duration, with tenths of a second if it is short.
@@ -136,24 +306,59 @@ fn format_duration(span: Duration) -> String {
     }
 }
 
-fn to_json(run: &Run) -> Result<Value, Failure> {
-    let record = &run.record;
-    let mut item = serde_json::to_value(record).map_err(std::io::Error::other)?;
-    let duration = record.duration().and_then(|span| u64::try_from(span.as_millis()).ok());
-    item["command"] = record.shown_command().into();
-    item["durationMs"] = duration.into();
+fn to_json(run: &Run) -> Value {
+    let mut item = json!(run.record);
+    item["durationMs"] = run.duration().and_then(|it| u64::try_from(it.as_millis()).ok()).into();
     item["output"] = run.log.as_ref().map(|file| file.to_string_lossy()).into();
     item["run"] = run.id().into();
-
-    let words: Vec<&str> = record.command.iter().map(String::as_str).collect();
-    item["parameters"] = parameters_of_command(&words).into_iter().collect();
-
-    // The metrics of a run that the cluster has deleted are unknown.
-    item["metrics"] = if run.job.is_some() { json!({}) } else { Value::Null };
-    for api::LastValue { name, value } in metrics(run) {
-        // JSON has no numbers for `nan` and `inf`.
-        item["metrics"][name] =
-            if value.is_finite() { json!(value) } else { json!(value.to_string().to_lowercase()) };
+    item["isDeleted"] = run.job.is_none().into();
+    item["parameters"] = json!(options(&run.record));
+    // A history of 0.5 does not know them.
+    if run.job.is_none() && run.record.metrics.is_empty() {
+        item["metrics"] = Value::Null;
     }
-    Ok(item)
+    item
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::run_summary::LastValue;
+
+    use super::*;
+
+    fn run(name: &str, rate: f64, loss: Option<f64>) -> Run {
+        let record = RunSummary {
+            name: name.into(),
+            directory: format!("/nowhere/{}", name.len()),
+            settings: [("params.json:lr".into(), json!(rate))].into(),
+            metrics: loss.map(|loss| ("loss".into(), LastValue(loss))).into_iter().collect(),
+            ..RunSummary::default()
+        };
+        Run { record, job: None, log: None }
+    }
+
+    fn names(runs: &[Run]) -> Vec<&str> {
+        runs.iter().map(|run| run.record.name.as_str()).collect()
+    }
+
+    #[test]
+    fn runs_are_sorted_as_numbers_and_those_without_a_value_come_last() {
+        let mut runs = vec![
+            run("a", 0.1, Some(f64::NAN)),
+            run("b", 1e-5, Some(9.0)),
+            run("c", 2.0, Some(10.0)),
+        ];
+        for (column, expected) in [("lr", ["b", "a", "c"]), ("-loss", ["c", "b", "a"])] {
+            sort_by(&mut runs, column).unwrap();
+            assert_eq!(names(&runs), expected);
+        }
+        assert!(sort_by(&mut runs, "typo").is_err());
+    }
+
+    #[test]
+    fn a_name_selects_the_runs_of_one_project() {
+        let mut runs = vec![run("fit-2", 0.1, None), run("fit", 0.1, None)];
+        retain_one_project(&mut runs, "fit").unwrap();
+        assert_eq!(names(&runs), ["fit"]);
+    }
 }

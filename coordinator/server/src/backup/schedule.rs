@@ -20,6 +20,7 @@ use tracing::{error, info, warn};
 use super::encryption::{BackupKey, BackupKeyError};
 use super::storage::{BackupName, BackupSource, Storage};
 use super::versions::Versions;
+use crate::folders::kept_code::KeptCode;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a backup waits for keys that the member may be about to get from the others.
@@ -87,7 +88,7 @@ impl BackupSchedule {
     }
 
     /// Writes a backup of the state.
-    async fn write(&self, series: &Series, driver: &Driver) -> io::Result<Written> {
+    async fn write(&self, series: &Series, driver: &Driver, store: &Store) -> io::Result<Written> {
         let key = self.key().map_err(io::Error::other)?;
         let is_readable = |state: &Arc<State>| state.unreadable_secrets().next().is_none();
         let _ = tokio::time::timeout(KEY_TIMEOUT, driver.states().wait_for(is_readable)).await;
@@ -104,7 +105,9 @@ impl BackupSchedule {
             key: key.clone(),
         };
 
-        let state = tokio::task::spawn_blocking(move || state.decrypted()).await?;
+        let store = store.clone();
+        let reading = move || (KeptCode::find(&state, &store).parts, state.decrypted());
+        let (code_parts, state) = tokio::task::spawn_blocking(reading).await?;
         let source = BackupSource { state, term: driver.role().term, key };
         series.storage.write(name.clone(), source).await?;
 
@@ -113,7 +116,7 @@ impl BackupSchedule {
             warn!(%name, unreadable, "some Secrets in this backup need a key that is missing; the \
                 backups from before its loss are kept");
         }
-        Ok(Written { name, unreadable_secrets: unreadable, versions, digests })
+        Ok(Written { name, unreadable_secrets: unreadable, versions, digests, code_parts })
     }
 
     /// Writes backups until the driver stops.
@@ -146,7 +149,7 @@ impl BackupSchedule {
             driver.leader_known().await?;
 
             let folder = self.folder.display();
-            let written = match self.write(&series, &driver).await {
+            let written = match self.write(&series, &driver, &store).await {
                 Ok(written) => written,
                 Err(error) => {
                     error!(%folder, %error, "cannot write a backup; check --backup-dir and its \
@@ -157,7 +160,8 @@ impl BackupSchedule {
             };
             metrics.record(SystemTime::now());
             let began = Instant::now();
-            let retained = written.versions.retain(&written.name, &written.digests).await;
+            let retained =
+                written.versions.retain(&written.name, &written.digests, &written.code_parts).await;
 
             // The backups from before a key was lost may have the only copies of its Secrets.
             let oldest = if written.unreadable_secrets > 0 { self.keep.get() } else { 0 };
@@ -189,10 +193,11 @@ struct Written {
     versions: Versions,
     /// Those of its model versions.
     digests: HashSet<Digest>,
+    code_parts: HashSet<Digest>,
 }
 
 impl Written {
-    /// Copies the files of its model versions, and returns how many of them it still lacks.
+    /// Copies its model versions and its code, and returns how many versions it still lacks.
     async fn save_versions(&self, store: &Store, limit: Duration) -> usize {
         let mut missing = self.digests.len();
         let copying = async {
@@ -204,6 +209,9 @@ impl Written {
                     Ok(false) => {}
                     Err(error) => error!(%digest, %error, "cannot back up a model version"),
                 }
+            }
+            if let Err(error) = self.versions.save_code(store, self.code_parts.clone()).await {
+                error!(%error, "cannot back up the code of runs");
             }
         };
         if tokio::time::timeout(limit, copying).await.is_err() {

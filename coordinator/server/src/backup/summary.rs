@@ -1,6 +1,6 @@
 //! What a restored state holds, and what it lacks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use muster_controllers::ended_at;
@@ -10,7 +10,7 @@ use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::models::DATA_SETS;
 use muster_kinds::pipelines::RUNS;
 use muster_model::{Timestamp, TokenId};
-use muster_state::{DataKey, DataPhase, DataRecord, State, Token, TokenPurpose};
+use muster_state::{DataKey, DataPhase, DataRecord, Owned, State, Token, TokenPurpose};
 
 use super::format::Header;
 use crate::caches::FOLDERS_DIRECTORY;
@@ -126,9 +126,13 @@ impl Restored {
 /// Returns the newest first.
 fn runs_without_code(state: &State, store: Option<&Store>) -> Vec<String> {
     let mut runs = Vec::new();
-    for (job, record) in state.tables().provenances.iter().rev() {
-        if let Some(code) = record.code.as_ref().and_then(|digest| digest.parse().ok())
-            && store.is_none_or(|store| !store.part_path(code).exists())
+    let mut is_complete = HashMap::new();
+    for (job, _) in state.tables().provenances.iter().rev() {
+        let has =
+            |code| store.is_some_and(|store| store.missing(code).is_ok_and(|it| it.is_empty()));
+        if state.owners_of(&Owned::Job(*job)).is_empty()
+            && let Some(code) = folders::kept_code::of_run(state, *job)
+            && !*is_complete.entry(code).or_insert_with(|| has(code))
         {
             runs.extend(state.job_key(*job).map(ToString::to_string));
         }

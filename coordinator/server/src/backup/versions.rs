@@ -1,8 +1,9 @@
-//! The files of model versions beside scheduled backups.
+//! The files of model versions and the code of runs beside scheduled backups.
 //!
 //! ```text
 //!   CLUSTER-models/VERSION/PART      the parts of a version, as in the folder store
-//!   CLUSTER-models/BACKUP.versions   the VERSIONs that a backup needs, one on each line
+//!   CLUSTER-models/CODE/PART         the parts of the code of all runs, which share most of them
+//!   CLUSTER-models/BACKUP.versions   what a backup needs: VERSIONs, CODE and its PARTs, one a line
 //! ```
 //!
 //! `VERSION` and `PART` are digests. With a key they are derived from it, so that a new key gives
@@ -17,6 +18,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_folders::{Digest, FolderWriter, Store};
 use thiserror::Error as ThisError;
 use tokio::task::{JoinError, spawn_blocking};
+use tracing::warn;
 
 use super::encryption::{BackupKey, decrypt, encrypt_chunks};
 use super::storage::{BackupName, Storage, models_folder};
@@ -47,6 +49,15 @@ impl Error {
     }
 }
 
+/// Stands for a version that has the parts of all code.
+fn code_folder() -> Digest {
+    Digest::of(b"the code of runs")
+}
+
+fn is_digest(name: &str) -> bool {
+    format!("sha256:{name}").parse::<Digest>().is_ok()
+}
+
 /// The versions of one cluster in a backup directory.
 #[derive(Debug, Clone)]
 pub(super) struct Versions {
@@ -72,12 +83,15 @@ impl Versions {
         format!("{}/{}", self.folder(version), self.name(part))
     }
 
-    /// Keeps these versions for as long as a backup exists.
+    /// Keeps these versions and parts of code for as long as a backup exists.
     pub(super) async fn retain(
         &self,
         backup: &BackupName,
-        all: &HashSet<Digest>,
+        versions: &HashSet<Digest>,
+        code_parts: &HashSet<Digest>,
     ) -> io::Result<()> {
+        let mut all = versions | code_parts;
+        all.extend((!code_parts.is_empty()).then(code_folder));
         if all.is_empty() {
             return Ok(());
         }
@@ -95,6 +109,8 @@ impl Versions {
             return Ok(());
         }
 
+        let code = self.folder(code_folder());
+        let mut unused_code = BTreeSet::from_iter(self.storage.names_in(&code).await?);
         for backup in self.storage.list().await? {
             let list = format!("{backup}{LIST_EXTENSION}");
             let lines = match self.storage.read(&Path::new(&root).join(&list)).await {
@@ -104,13 +120,18 @@ impl Versions {
             unused.remove(&list);
             for version in String::from_utf8_lossy(&lines).lines() {
                 unused.remove(version);
+                unused_code.remove(version);
             }
         }
 
+        // Any other name is that of a file that is being written.
+        for part in unused_code.iter().filter(|name| is_digest(name)) {
+            self.storage.delete(&format!("{code}/{part}")).await?;
+        }
         for name in unused {
             if name.ends_with(LIST_EXTENSION) {
                 self.storage.delete(&format!("{root}/{name}")).await?;
-            } else if format!("sha256:{name}").parse::<Digest>().is_ok() {
+            } else if is_digest(&name) {
                 self.storage.delete_folder(&format!("{root}/{name}")).await?;
             }
         }
@@ -121,11 +142,35 @@ impl Versions {
     pub(super) async fn save(&self, store: &Store, version: Digest) -> Result<bool, Error> {
         let own = store.clone();
         let list = spawn_blocking(move || own.list(version)).await??.ok_or(Error::NotInStore)?;
+        let parts = list.parts().map(|(part, _)| part).chain([version]).collect();
+        self.save_parts(store, version, parts).await
+    }
+
+    /// Like [`Self::save`], for those parts of the code of runs that the store has.
+    pub(super) async fn save_code(
+        &self,
+        store: &Store,
+        parts: HashSet<Digest>,
+    ) -> Result<bool, Error> {
+        let own = store.clone();
+        let stored =
+            move || parts.into_iter().filter(|part| own.part_path(*part).exists()).collect();
+        self.save_parts(store, code_folder(), spawn_blocking(stored).await?).await
+    }
+
+    async fn names_in(&self, version: Digest) -> Result<BTreeSet<String>, Error> {
         let folder = self.folder(version);
-        let present = self.storage.names_in(&folder).await.map_err(Error::at(&folder))?;
-        let present = BTreeSet::from_iter(present);
-        let mut parts: Vec<Digest> = list.parts().map(|(part, _)| part).collect();
-        parts.push(version);
+        Ok(BTreeSet::from_iter(self.storage.names_in(&folder).await.map_err(Error::at(&folder))?))
+    }
+
+    async fn save_parts(
+        &self,
+        store: &Store,
+        version: Digest,
+        mut parts: Vec<Digest>,
+    ) -> Result<bool, Error> {
+        let folder = self.folder(version);
+        let present = self.names_in(version).await?;
         parts.retain(|part| !present.contains(&self.name(*part)));
 
         let lacked_any = !parts.is_empty();
@@ -161,15 +206,32 @@ impl Versions {
 
     /// Copies a version into a member's store.
     pub(super) async fn load(&self, store: &Store, version: Digest) -> Result<(), Error> {
+        self.load_from(version, store, version).await
+    }
+
+    /// Copies those of the folders that the backup has as code. One that cannot be read is skipped.
+    pub(super) async fn load_code(&self, store: &Store, folders: Vec<Digest>) -> Result<(), Error> {
+        let present = self.names_in(code_folder()).await?;
+        for folder in folders.into_iter().filter(|folder| present.contains(&self.name(*folder))) {
+            match self.load_from(code_folder(), store, folder).await {
+                Err(error @ Error::Store(_)) => return Err(error),
+                Err(error) => warn!(%folder, %error, "cannot restore the code of a run"),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn load_from(&self, version: Digest, store: &Store, folder: Digest) -> Result<(), Error> {
         let writer = Arc::new(FolderWriter::new(store)?);
-        match self.load_part(&writer, version, version).await {
+        match self.load_part(&writer, version, folder).await {
             Err(Error::Storage { source, .. }) if source.kind() == ErrorKind::NotFound => {
                 return Err(Error::NotInBackup);
             }
             list => list?,
         }
 
-        let parts = stream::iter(store.missing(version)?);
+        let parts = stream::iter(store.missing(folder)?);
         let reads = parts.map(|part| self.load_part(&writer, version, part));
         reads.buffered(CONCURRENT_PARTS).try_collect().await
     }

@@ -507,6 +507,7 @@ impl Coordinator {
             Arc::clone(&pending_reasons),
             Arc::clone(&preparation),
             traffic.clone(),
+            folders.clone(),
         ));
 
         let native = ApiContext {
@@ -534,6 +535,7 @@ impl Coordinator {
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),
+            folders: folders.clone(),
             store_keys: Arc::new(muster_sessions::StoreKeys::new(secret)),
         };
 

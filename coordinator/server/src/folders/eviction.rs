@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_disk::Cache as _;
 use muster_driver::{Driver, DriverError};
@@ -11,6 +12,7 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::task::spawn_blocking;
 
 use super::in_use;
+use super::kept_code::KeptCode;
 use crate::caches::folders_limit;
 use crate::models;
 
@@ -33,11 +35,13 @@ pub(crate) struct Evictor {
     store: Store,
     /// Held exclusively from reading what is in use until the rest is deleted.
     turn: Arc<RwLock<()>>,
+    /// The size of the code of kept runs at the last eviction.
+    code_bytes: Arc<AtomicU64>,
 }
 
 impl Evictor {
     pub(crate) fn new(driver: Driver, store: Store) -> Self {
-        Self { driver, store, turn: Arc::default() }
+        Self { driver, store, turn: Arc::default(), code_bytes: Arc::default() }
     }
 
     /// Waits for a running eviction, and prevents others. A folder that comes into use meanwhile is
@@ -51,21 +55,26 @@ impl Evictor {
         let Ok(turn) = Arc::clone(&self.turn).try_write_owned() else { return Ok(()) };
         let state = self.driver.snapshot().await?;
         let store = self.store.clone();
+        let code_bytes = Arc::clone(&self.code_bytes);
         let shrinking = spawn_blocking(move || {
             let _turn = turn;
-            // Versions have a limit of their own. If they counted here, they would leave no room
-            // for a folder between its upload and the submission of its job.
+            // Versions and the code of kept runs have limits of their own. If they counted here,
+            // they would leave no room for a folder between its upload and its job's submission.
             let limit = folders_limit(store.root()).unwrap_or(u64::MAX);
             let headroom = limit / 100 * HEADROOM_PERCENT;
             let limit = limit.saturating_add(models::stored_bytes(&state));
             let mut in_use = in_use(&state);
             in_use.extend(arriving);
-            let cache = FolderCache { store, in_use, when_busy: WhenBusy::Skip };
-            if cache.usage() <= limit {
+            let mut cache = FolderCache { store, in_use, when_busy: WhenBusy::Skip };
+            if cache.usage() <= limit.saturating_add(code_bytes.load(Ordering::Relaxed)) {
                 cache.remove_leftovers();
                 return Ok(());
             }
-            muster_disk::shrink(&cache, limit - headroom)
+
+            let code = KeptCode::find(&state, &cache.store);
+            code_bytes.store(code.bytes, Ordering::Relaxed);
+            cache.in_use.extend(code.folders);
+            muster_disk::shrink(&cache, (limit - headroom).saturating_add(code.bytes))
         });
         Ok(shrinking.await.map_err(io::Error::other)??)
     }

@@ -1,7 +1,7 @@
 //! Takes the models and folders that a restored state needs back from the nodes.
 //!
-//! Of these, backups hold at most the versions of models. Every node that has run a job or a
-//! replica has its folder in a cache, and serves it to the cluster's machines.
+//! Of these, backups hold at most the versions of models and the code of runs. Every node that has
+//! run a job or a replica has its folder in a cache, and serves it to the cluster's machines.
 
 use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
@@ -20,12 +20,16 @@ use muster_state::State;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::{FolderUsers, missing};
+use super::{FolderUsers, kept_code, missing};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// How long a node has to say whether it has a folder.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS: usize = 64;
+/// Nodes that return after this many rounds, about ten minutes, are not asked for the code of runs.
+const CODE_ROUNDS: usize = 15;
+/// The nodes are asked for the code of this many runs, the newest first.
+const MAX_CODE_FOLDERS: usize = 1000;
 
 /// Fetches the folders that this member lacks whenever it begins to lead a cluster that was
 /// restored or has models. The other members fetch them from it.
@@ -40,6 +44,7 @@ pub(crate) async fn take_back(
         driver.leads().await?;
         let deposed = tokio::select! {
             deposed = driver.deposed() => deposed,
+            Err(error) = fetch_code(&driver, &agents, &dialer, &store, &arrivals) => error,
             Err(error) = fetch_missing(&driver, &agents, &dialer, &store, &arrivals) => error,
         };
         if matches!(deposed, DriverError::Stopping) {
@@ -94,6 +99,47 @@ async fn fetch_missing(
         let mut states = driver.states();
         let have_changed = states.wait_for(|state| peer_addresses(state) != nodes);
         drop(timeout(backoff.next_delay(), have_changed).await);
+    }
+    Ok(())
+}
+
+/// Asks each node once for the code of the runs from before a restore, which may have expired.
+async fn fetch_code(
+    driver: &Driver,
+    agents: &Arc<AgentCalls>,
+    dialer: &PeerDialer,
+    store: &Store,
+    arrivals: &Arrivals,
+) -> Result<(), DriverError> {
+    let state = driver.applied();
+    if state.epoch() == 0 {
+        return Ok(());
+    }
+    let own = store.clone();
+    let finding = tokio::task::spawn_blocking(move || {
+        let mut code =
+            if kept_code::has_room(&own) { kept_code::of_runs(&state) } else { Vec::new() };
+        code.truncate(MAX_CODE_FOLDERS);
+        code.retain(|folder| !own.missing(*folder).is_ok_and(|parts| parts.is_empty()));
+        code
+    });
+    let mut wanted = finding.await.map_err(|_| DriverError::Stopping)?;
+
+    let mut asked = BTreeSet::new();
+    let mut backoff = RETRY_BACKOFF;
+    for _ in 0..CODE_ROUNDS {
+        if wanted.is_empty() {
+            break;
+        }
+        let mut addresses = reported_addresses(agents).await;
+        addresses.extend(driver.read_applied(peer_addresses));
+        addresses.retain(|address| asked.insert(address.clone()));
+        for folder in std::mem::take(&mut wanted) {
+            if !fetch_from_nodes(store, arrivals, folder, sources(dialer, &addresses)).await {
+                wanted.push(folder);
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     Ok(())
 }

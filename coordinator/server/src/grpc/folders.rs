@@ -82,16 +82,22 @@ impl Folders for FoldersApi {
 
     async fn list_runs(
         &self,
-        _request: Request<wire::ListRunsRequest>,
+        request: Request<wire::ListRunsRequest>,
     ) -> Result<Response<Self::ListRunsStream>, Status> {
-        Err(Status::unimplemented("ListRuns"))
+        let caller = caller(&request)?;
+        let parts =
+            run_records::list(&self.context, self.store.clone(), caller, request.into_inner());
+        Ok(Response::new(Box::pin(tokio_stream::iter(parts.await?.into_iter().map(Ok)))))
     }
 
     async fn describe_run(
         &self,
-        _request: Request<wire::RunName>,
+        request: Request<wire::RunName>,
     ) -> Result<Response<wire::DescribeRunReply>, Status> {
-        Err(Status::unimplemented("DescribeRun"))
+        let caller = caller(&request)?;
+        let reply =
+            run_records::describe(&self.context, self.store.clone(), caller, request.into_inner());
+        reply.await.map(Response::new)
     }
 
     async fn find_file(

@@ -1,6 +1,7 @@
 //! The `Models` gRPC service: changes the versions and aliases of models and data sets.
 
 mod data_sets;
+mod kept_runs;
 mod read;
 
 use std::sync::Arc;
@@ -316,6 +317,7 @@ impl Call<'_> {
         &self,
         change: &wire::RemoveModelVersions,
     ) -> Result<wire::ChangeModelReply, Status> {
+        let before = self.state().await?;
         let numbers = self.commit(|state| {
             let mut model = self.read(state)?;
             let uses = self.uses(state)?;
@@ -325,7 +327,16 @@ impl Call<'_> {
             }
             Ok((Edited::Keep(model), numbers))
         });
-        Ok(wire::ChangeModelReply { numbers: numbers.await?, ..Default::default() })
+        let numbers = numbers.await?;
+
+        let mut warnings = Vec::new();
+        if let Ok(mut removed) = self.read(&before) {
+            removed.spec.versions.retain(|version| numbers.contains(&version.number));
+            let finding =
+                tokio::task::spawn_blocking(move || kept_runs::warnings(&before, &removed));
+            warnings = finding.await.map_err(|error| Status::internal(error.to_string()))?;
+        }
+        Ok(wire::ChangeModelReply { numbers, warnings, ..Default::default() })
     }
 
     /// Commits an edit of the current state, and returns its numbers. There are none if an earlier

@@ -1,4 +1,4 @@
-//! The calls that write, read and compare the records of runs.
+//! The calls that write, list, read and compare the records of runs.
 
 use std::path::{Component, Path};
 
@@ -11,16 +11,21 @@ use muster_model::{AccessRole, ErrorCode, Uid};
 use muster_proto::v1 as wire;
 use muster_state::{Body, RecordCode};
 use muster_web::comparison::{self, RunName, readable_code};
+use muster_web::runs;
 use tonic::{Code, Status};
 
 use super::api::ApiContext;
 use super::apply::namespace;
+use super::objects::ObjectType;
+use super::selection;
 
 const MAX_LEFT_OUT_PATHS: usize = 50;
 const MAX_COMMIT_BYTES: usize = 80;
 const MAX_COMPARED_RUNS: usize = 1000;
 /// With their code, whose lists are all in memory at once.
 const MAX_RUNS_WITH_CODE: usize = 5;
+/// Keeps a part of the list within the size of a message, also if the commands are long.
+const RUNS_PER_PART: usize = 50;
 
 pub(super) async fn record_code(
     context: &ApiContext,
@@ -49,17 +54,21 @@ pub(super) async fn record_code(
         };
         let list = store.list(code.parse().map_err(|_| missing())?).map_err(internal)?;
         let list = list.ok_or_else(missing)?;
+        let is_listed = list.get(Path::new(&request.directory)) == Some(&EntryKind::Directory);
+        if !request.directory.is_empty() && !is_listed {
+            return Err(Status::invalid_argument("the code does not have the job's directory"));
+        }
         Ok(RecordCode {
             job: job.uid.clone(),
             code,
             commit: Some(request.commit).filter(|commit| !commit.is_empty()),
-            left_out: left_out(&list, request.left_out, request.more_left_out),
+            left_out: left_out(&list, &request.left_out, request.more_left_out, request.directory),
             links_out: links_out(&list),
         })
     });
     let body = Body::RecordCode(Box::new(command.await??));
     context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
-    Ok(wire::RecordCodeReply {})
+    Ok(wire::RecordCodeReply { has_directory: true })
 }
 
 fn links_out(list: &List) -> Vec<String> {
@@ -76,12 +85,12 @@ fn links_out(list: &List) -> Vec<String> {
 }
 
 /// Returns those of the `paths` that a folder lacks, and its links to other places.
-fn left_out(list: &List, mut paths: Vec<String>, more: u64) -> LeftOut {
-    paths.retain(|path| list.get(Path::new(path)).is_none());
+fn left_out(list: &List, paths: &[String], more: u64, directory: String) -> LeftOut {
+    let mut paths = list.lacking(paths);
     paths.extend(links_out(list));
     let more = more.saturating_add(paths.len().saturating_sub(MAX_LEFT_OUT_PATHS) as u64);
     paths.truncate(MAX_LEFT_OUT_PATHS);
-    LeftOut { paths, more }
+    LeftOut { paths, more, directory }
 }
 
 pub(super) async fn get(
@@ -100,10 +109,51 @@ pub(super) async fn get(
             require_own_account(&caller, job)?;
         }
         let list = store.open_code(&mut record.code).map_err(internal)?;
+        let directory = Path::new(&record.left_out.directory);
+        let root_list = directory.file_name().and(list.as_ref());
         Ok(wire::RunRecordReply {
             json: serde_json::to_vec(&record).map_err(internal)?,
-            list: list.map(|list| list.encode()).unwrap_or_default(),
+            root_list: root_list.map(List::encode).unwrap_or_default(),
+            list: list.map(|list| list.below(directory).encode()).unwrap_or_default(),
         })
+    });
+    reply.await?
+}
+
+pub(super) async fn list(
+    context: &ApiContext,
+    store: Store,
+    caller: Caller,
+    request: wire::ListRunsRequest,
+) -> Result<Vec<wire::ListRunsReply>, Status> {
+    let namespace = namespace(&request.namespace)?;
+    ObjectType::AnyJob.authorize(&caller, "list", "", Some(&namespace))?;
+    let parts = context.render(move |state| {
+        let mut jobs = selection::runs(state, &namespace, &request.name, request.max_ended);
+        jobs.ids.reverse();
+        let store = request.with_settings.then_some(&store);
+        let runs = runs::list(state, &caller, &jobs.ids, store)?;
+        // Even an empty list says how many runs it lacks.
+        let parts = runs.chunks(RUNS_PER_PART).chain(runs.is_empty().then_some(&[][..]));
+        let reply = |json| wire::ListRunsReply { json, omitted: jobs.omitted };
+        parts.map(|part| serde_json::to_vec(part).map(reply)).collect::<Result<_, _>>()
+    });
+    parts.await?.map_err(internal)
+}
+
+pub(super) async fn describe(
+    context: &ApiContext,
+    store: Store,
+    caller: Caller,
+    run: wire::RunName,
+) -> Result<wire::DescribeRunReply, Status> {
+    let namespace = namespace(&run.namespace)?;
+    ObjectType::named(&run.kind)?.authorize(&caller, "get", &run.name, Some(&namespace))?;
+    let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
+    let reply = context.render(move |state| {
+        let job = state.job(id).ok_or_else(deleted)?;
+        let description = runs::describe(state, &caller, job, &store).map_err(internal)?;
+        Ok(wire::DescribeRunReply { json: serde_json::to_vec(&description).map_err(internal)? })
     });
     reply.await?
 }
@@ -125,9 +175,19 @@ pub(super) async fn compare(
         caller.require(AccessRole::Viewer, Some(&namespace), "compare runs")?;
         runs.push(RunName { kind, namespace: namespace.to_string(), name });
     }
-    let store = request.with_code.then_some(store);
-    let compared =
-        context.render(move |state| comparison::compare(state, &caller, &runs, store.as_ref()));
+    let folder = match &runs[..] {
+        _ if request.folder.is_empty() => None,
+        // Knowing a digest must not be enough to read a folder.
+        [run] if context.writer.uploads().has(&request.folder, &run.namespace) => {
+            caller.require(AccessRole::Editor, Some(&namespace(&run.namespace)?), "read code")?;
+            Some(request.folder.parse().map_err(|_| Status::invalid_argument("invalid digest"))?)
+        }
+        _ => return Err(Status::invalid_argument("give one run, and a folder that was uploaded")),
+    };
+    let compared = context.render(move |state| match folder {
+        Some(folder) => comparison::compare_with_folder(state, &caller, &runs[0], folder, &store),
+        None => comparison::compare(state, &caller, &runs, request.with_code.then_some(&store)),
+    });
     let json = serde_json::to_vec(&compared.await?.map_err(refusal)?).map_err(internal)?;
     Ok(wire::CompareRunsReply { json })
 }

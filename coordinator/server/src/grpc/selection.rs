@@ -7,7 +7,7 @@ use muster_apiserver::{job_ref, jobs_behind_name, object_key};
 use muster_controllers::ended_at;
 use muster_driver::Clock;
 use muster_kinds::Resource;
-use muster_model::{JobId, JobKey, JobPhase, RunNumber, Timestamp};
+use muster_model::{JobId, JobKey, JobPhase, Namespace, RunNumber, Timestamp};
 use muster_proto::v1 as wire;
 use muster_state::{Job, Object, Owned, State};
 use serde_json::Value;
@@ -19,6 +19,8 @@ pub(super) struct Selection<'r> {
     labels: LabelSelector,
     /// The latest time at which a selected object may have ended.
     ended_by: Option<Timestamp>,
+    /// Whether the name `train` also selects `train-2`.
+    allows_suffix: bool,
 }
 
 /// The jobs that a request selects, in the order of their creation.
@@ -32,7 +34,7 @@ pub(super) struct SelectedJobs {
 impl<'r> Selection<'r> {
     pub(super) fn new(request: &'r wire::ListRequest, labels: LabelSelector) -> Self {
         let ended_by = request.ended_ms_ago.map(|age| Timestamp(Clock.now().0.saturating_sub(age)));
-        Self { request, labels, ended_by }
+        Self { request, labels, ended_by, allows_suffix: false }
     }
 
     /// Whether a job is in the requested namespace and has the requested name. An earlier run has
@@ -43,7 +45,9 @@ impl<'r> Selection<'r> {
         let is_wanted = if job.is_empty() {
             *as_runs || !key.is_earlier_run()
         } else {
-            name == job || *as_runs && RunNumber::split(name).0 == job
+            let suffix = RunNumber::split(name).0.strip_prefix(job.as_str());
+            let number = suffix.and_then(|suffix| suffix.strip_prefix('-')?.parse::<u32>().ok());
+            name == job || *as_runs && suffix == Some("") || self.allows_suffix && number.is_some()
         };
         is_wanted && (namespace.is_empty() || key.namespace.as_str() == namespace)
     }
@@ -143,6 +147,30 @@ impl<'r> Selection<'r> {
             && self.matches_progress(phase_of(&object), ended)
             && !(*skip_owned && object["metadata"]["ownerReferences"][0].is_object())
     }
+}
+
+/// Selects the jobs of a `ListRuns` request.
+pub(super) fn runs(
+    state: &State,
+    namespace: &Namespace,
+    name: &str,
+    max_ended: Option<u32>,
+) -> SelectedJobs {
+    if RunNumber::split(name).1.is_some() {
+        let mut jobs = jobs_behind_name(state, Some(namespace.as_str()), name);
+        jobs.retain(|id| state.job(*id).is_some_and(|job| job.is_named(name)));
+        return SelectedJobs { ids: jobs.into_iter().collect(), omitted: 0 };
+    }
+    let request = wire::ListRequest {
+        namespace: namespace.to_string(),
+        job: name.to_owned(),
+        max_ended,
+        skip_owned: true,
+        as_runs: true,
+        ..wire::ListRequest::default()
+    };
+    let selection = Selection::new(&request, LabelSelector::default());
+    Selection { allows_suffix: true, ..selection }.jobs(state, None)
 }
 
 /// Returns an object's phase: that of a pod or a run, or else its last condition, as in Katib.

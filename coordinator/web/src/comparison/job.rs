@@ -12,6 +12,7 @@ use muster_state::State;
 
 use super::{Facts, Section, hidden, internal, readable_code};
 use crate::results::parameters_of_command;
+use crate::runs::settings::Source;
 use crate::subject::{Result, Subject};
 
 const MAX_PATHS_SHOWN: usize = 8;
@@ -22,6 +23,8 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     let mut facts = Facts::new(subject);
     facts.run.name.clone_from(&record.name);
     facts.code = Some(readable_code(state, caller, job));
+    facts.is_code_uncertain = run_record::doubt_about_code(state, job).is_some();
+    facts.settings = Some(Source::of(state, caller, job));
 
     facts.add(Section::Environment, "kind", subject.kind());
     for role in &job.gang.main_gang().roles {
@@ -124,12 +127,19 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
         }
     }
 
+    // The number of a version is given again after `--forget`.
+    for (target, version) in &record.versions {
+        facts.add(Section::Data, format!("{target} digest"), format!("{:.19}", version.digest));
+    }
+
     // The names of files and of secrets are no more public than the code.
     if facts.code == Some(muster_model::run_record::Code::Forbidden) {
         return;
     }
     facts.notes.extend(record.unrecorded.iter().map(|input| format!("not recorded: {input}")));
     facts.left_out.clone_from(&record.left_out);
+    let options = muster_model::annotations::JobOptions::of(&record.manifest);
+    facts.directory = options.submit_dir.map(str::to_owned);
     if let Some(paths) = record.left_out.describe(MAX_PATHS_SHOWN) {
         facts.notes.push(format!("not recorded: {paths}"));
     }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::cache::RecordReader;
 use super::record::Record;
 use super::table::{Entry, Order, Table};
+use crate::runs::settings::{self, Settings, Source};
 use crate::subject::{Subject, is_allowed};
 use crate::training::{MAX_OVERLAID, job_curves};
 use crate::view::View;
@@ -45,8 +46,13 @@ pub(crate) fn jobs(view: View<'_>) -> Value {
     let mut entries: Vec<Entry> = Vec::new();
     // The index of an owner's entry by its uid, and by the uids of its trials.
     let mut places: HashMap<Uid, Option<usize>> = HashMap::new();
+    let settings = recent_settings(view);
     for id in listed_jobs(view) {
-        let Some(record) = reader.job(id) else { continue };
+        let Some(mut record) = reader.job(id) else { continue };
+        // These depend on the other runs and on the user, so they are not cached with the record.
+        if let Some(settings) = settings.get(&id).filter(|it| !it.values.is_empty()) {
+            Arc::make_mut(&mut record).values.add_parameters(settings.texts());
+        }
         let mut place = None;
         if let Some(uid) = &record.owner {
             if !places.contains_key(uid) {
@@ -79,6 +85,13 @@ pub(crate) fn jobs(view: View<'_>) -> Value {
     let mut table = table.render(|record| row(view, record));
     table["unread"] = reader.unread().into();
     table
+}
+
+fn recent_settings(view: View<'_>) -> HashMap<JobId, Settings> {
+    let jobs = settings::recent_jobs(view.state);
+    let (ids, sources): (Vec<JobId>, Vec<Source>) =
+        jobs.map(|(id, job)| (*id, Source::of(view.state, view.caller, job))).unzip();
+    ids.into_iter().zip(settings::by_project(view.folders, &sources)).collect()
 }
 
 fn owner_of(view: View<'_>, id: JobId) -> Option<(ObjectKey, &Object)> {

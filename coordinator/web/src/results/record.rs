@@ -78,6 +78,11 @@ impl Values {
         Self::new(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())), metrics)
     }
 
+    pub(super) fn add_parameters<'n>(&mut self, added: impl Iterator<Item = (&'n str, String)>) {
+        self.parameters.extend(added.map(|(name, value)| (truncate_text(name), value)));
+        self.parameters.sort();
+    }
+
     pub(super) fn parameters(&self) -> &[(String, String)] {
         &self.parameters
     }

@@ -25,6 +25,9 @@ pub(crate) struct Run {
     /// Do not print the ranks' output.
     #[arg(long, short)]
     pub(crate) quiet: bool,
+    /// Describe the folder, the environment and the processes also if they are as in the last run.
+    #[arg(long)]
+    pub(crate) verbose: bool,
     /// Delete the jobs when they finish.
     #[arg(long)]
     pub(crate) rm: bool,

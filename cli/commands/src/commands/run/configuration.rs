@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_folders::Digest;
 use muster_launch::shell::shell_line;
+use muster_model::run_summary::unescape;
 use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::threads::RESUME_THREADS_VARIABLE;
 use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE, MOUNTS_VARIABLE};
@@ -11,7 +12,6 @@ use serde_json::Value;
 
 use crate::commands::checkpoints::saved::DescribedRun;
 use crate::output::print_message;
-use crate::runs::record::unescape;
 
 /// Lists the checkpoints of another job from which a job's trainings start, as a JSON array.
 pub(super) const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";

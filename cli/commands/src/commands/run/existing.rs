@@ -71,24 +71,33 @@ pub(super) async fn delete_ended(
     }
 }
 
+/// Frees the name of a job, unless another one than `job` has taken it.
 pub(super) async fn replace(
     client: &Client,
     job: &api::Ref,
     phase: &str,
 ) -> Result<Existing, Failure> {
-    replace_before(client, job, phase, Start::Beginning).await
+    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
+    if job.uid.is_empty() || object.r#ref.as_ref().is_some_and(|now| now.uid == job.uid) {
+        announce_replacement(client, &object, phase, Start::Beginning).await;
+        free_name(client, &object).await?;
+    }
+    Ok(Existing::Gone)
 }
 
-/// Frees the name of a job for a run that has this start. The job stays as an earlier run if the
-/// cluster can keep it, and is deleted otherwise.
-pub(super) async fn replace_before(
+fn run_number(job: &api::Object) -> Option<u32> {
+    job.summary.as_ref()?.run_number
+}
+
+/// Tells the user what becomes of a job that gives its name to a run with this start.
+pub(super) async fn announce_replacement(
     client: &Client,
-    job: &api::Ref,
+    object: &api::Object,
     phase: &str,
     start: Start<'_>,
-) -> Result<Existing, Failure> {
-    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
-    let number = object.summary.and_then(|summary| summary.run_number);
+) {
+    let Some(job) = &object.r#ref else { return };
+    let number = run_number(object);
     let name = &job.name;
     let kept = number.map(|number| format!(", which is kept as {name}@{number}"));
     let kept = kept.unwrap_or_default();
@@ -110,21 +119,20 @@ pub(super) async fn replace_before(
             checkpoint.step
         ));
     }
+}
 
-    let request = api::DeleteRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: name.clone(),
-        uid: object.r#ref.unwrap_or_default().uid,
-        keep_run: number.is_some(),
-        ..api::DeleteRequest::default()
-    };
+/// The job stays as an earlier run if the cluster can keep it, and is deleted otherwise.
+pub(super) async fn free_name(client: &Client, object: &api::Object) -> Result<(), Failure> {
+    let Some(job) = &object.r#ref else { return Ok(()) };
+    let keep_run = run_number(object).is_some();
+    let api::Ref { kind, namespace, name, uid } = job.clone();
+    let request = api::DeleteRequest { kind, namespace, name, uid, keep_run, ..Default::default() };
     match client.delete(request).await {
         // Someone else has deleted or replaced it.
         Err(error) if error.is_not_found() => {}
         Err(error) => return Err(error.into()),
-        Ok(_) if number.is_some() => {}
+        Ok(_) if keep_run => {}
         Ok(_) => deletion::wait_until_gone(client, job).await?,
     }
-    Ok(Existing::Gone)
+    Ok(())
 }

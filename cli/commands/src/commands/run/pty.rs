@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use muster_client::Client;
 use muster_launch::manifest::TrainingSpec;
+use muster_model::run_summary::PLACEHOLDER_COMMAND;
 
 use super::{attachments, rerun};
 use crate::args::Global;
@@ -14,7 +15,6 @@ use crate::commands::exec::{self, Exec};
 use crate::commands::wait;
 use crate::exit::{EXIT_INTERRUPTED, Failure};
 use crate::interrupts::Interrupts;
-use crate::runs::record::PLACEHOLDER_COMMAND;
 use crate::target::Target;
 
 /// Runs the program, deletes the job, and returns the program's exit code.

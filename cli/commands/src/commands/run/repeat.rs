@@ -6,10 +6,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use muster_client::{Client, api};
+use muster_folders::outputs::START_LINK;
 use muster_folders::{EntryKind, List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
-use muster_model::run_record::{Code, Python, RunRecord, SoftwareSource};
+use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, RunNumber};
 use muster_shim::installed::{SearchPath, python_at};
 use serde_json::Value;
@@ -19,7 +20,7 @@ use super::earlier_run::initial_checkpoints;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
 use crate::args::{Format, Global};
-use crate::cluster::recording::{Recording, is_script};
+use crate::cluster::recording::{REST_OF_REPOSITORY, Recording, is_script};
 use crate::cluster::submit::{refused, show_warnings};
 use crate::cluster::workspace::manifests::{annotate, names_any};
 use crate::cluster::{folder, nodes};
@@ -33,7 +34,7 @@ use crate::resolve;
 use crate::target::Target;
 
 /// The options that apply to a repetition.
-const OPTIONS: &str = "from detach quiet rm exit-code fetch output workspace share name env \
+const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output workspace share name env \
     env-file secret volume packages no-install dry-run";
 const NAME_SUFFIX: &str = "-repeat";
 
@@ -44,14 +45,20 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     let Target { kind, name } = resolve::job(&client, global, Target::parse(run)).await?;
     let run = api::RunName { kind, namespace: global.namespace.clone(), name };
     let reply = client.run_record(run).await.map_err(explain_old_coordinator)?;
-    let record: RunRecord = decode(&reply.json)?;
+    let mut record: RunRecord = decode(&reply.json)?;
     check_record(&record)?;
+    let mut list = reply.list;
+    if repetition::starts_below_root(&record) {
+        list = reply.root_list;
+    } else {
+        narrow(&mut record.left_out);
+    }
 
     // If Muster has just started, wait for its node to join.
     nodes::of(&client).await?;
     let has_own_environment = has_own_environment(&client, global, &record).await?;
     let mut repetition = repetition::build(&record, &args.program, has_own_environment)?;
-    let code = Box::pin(workspace(&client, global, args, &record, &reply.list)).await?;
+    let code = Box::pin(workspace(&client, global, args, &record, &list)).await?;
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
     announce(&record, &repetition);
@@ -79,7 +86,7 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
         Ok(jobs)
     };
     let origin = Origin::Record(&record);
-    Box::pin(submit_and_follow(&reconnect, &client, args, origin, None, submit)).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
 }
 
 fn check_options(args: &Run) -> Result<(), Failure> {
@@ -127,6 +134,16 @@ fn check_record(record: &RunRecord) -> Result<(), Failure> {
     Err(Failure::refused(ErrorCode::NOT_FOUND, message))
 }
 
+/// Describes the code of only the run's directory.
+fn narrow(left_out: &mut LeftOut) {
+    let directory = std::mem::take(&mut left_out.directory);
+    if !directory.is_empty() {
+        let inside = |path: &String| Some(path.strip_prefix(&directory)?.strip_prefix('/')?.into());
+        left_out.paths = left_out.paths.iter().filter_map(inside).collect();
+        left_out.paths.push(REST_OF_REPOSITORY.into());
+    }
+}
+
 fn python_of(record: &RunRecord) -> Option<&Python> {
     record.software.as_ref()?.python.as_ref()
 }
@@ -139,7 +156,14 @@ async fn has_own_environment(
 ) -> Result<bool, Failure> {
     let Some(own) = repetition::own_environment(record) else { return Ok(false) };
     let user_base = std::env::home_dir().map(|home| home.join(".local"));
-    let now = python_at(&own.join("bin/python"), &SearchPath { user_base, ..Default::default() });
+    let mut now =
+        python_at(&own.join("bin/python"), &SearchPath { user_base, ..Default::default() });
+    // Before 0.6, editable installs were not recorded as such.
+    if let Some(now) = &mut now
+        && python_of(record).is_some_and(|python| python.editable.is_empty())
+    {
+        now.editable.clear();
+    }
     Ok(now.as_ref() == python_of(record)
         && folder::is_shared(client, &global.namespace, &own).await?)
 }
@@ -154,7 +178,7 @@ async fn workspace(
 ) -> Result<String, Failure> {
     let share = &args.workspace.share;
     let mut directory = PathBuf::from(&record.name);
-    let mut paths = Vec::new();
+    let mut links = Vec::new();
     if !share.is_empty() {
         directory = std::env::current_dir()?;
         if !folder::is_shared(client, &global.namespace, &directory).await? {
@@ -163,24 +187,33 @@ async fn workspace(
                 directory.display()
             )));
         }
-        paths = share.iter().map(|path| inside(&directory, path)).collect::<Result<_, _>>()?;
+        let link = |path: &PathBuf| link(record, &directory, path);
+        links = share.iter().map(link).collect::<Result<_, _>>()?;
     }
 
-    check_initial_checkpoints(record, &paths)?;
+    check_initial_checkpoints(record, &links)?;
+    if !record.left_out.directory.is_empty() {
+        links.push((START_LINK.into(), record.left_out.directory.clone().into()));
+    }
 
     // The coordinator has all files, so at most the list is sent.
     let list = List::decode(list).and_then(|list| without_shared_paths(&list, record));
-    let scan = list.and_then(|list| Scan::with_links(&list, &directory, &paths));
+    let scan = list.and_then(|list| Scan::with_links(&list, &links));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
 }
 
 /// Refuses a run that has started from a checkpoint in its directory, unless that is `shared`.
-fn check_initial_checkpoints(record: &RunRecord, shared: &[PathBuf]) -> Result<(), Failure> {
+fn check_initial_checkpoints(
+    record: &RunRecord,
+    shared: &[(PathBuf, PathBuf)],
+) -> Result<(), Failure> {
     let Some(directory) = JobOptions::of(&record.manifest).submit_dir else { return Ok(()) };
     for checkpoint in initial_checkpoints(&record.manifest).unwrap_or_default() {
         if let Ok(path) = checkpoint.strip_prefix(directory)
-            && !shared.iter().any(|shared| path.starts_with(shared))
+            && !shared.iter().any(|(shared, _)| {
+                Path::new(&record.left_out.directory).join(path).starts_with(shared)
+            })
         {
             return Err(Failure::usage(format!(
                 "{} started from a checkpoint, which is not recorded; in a folder that has it, add \
@@ -196,7 +229,7 @@ fn check_initial_checkpoints(record: &RunRecord, shared: &[PathBuf]) -> Result<(
 /// Removes the links into the run's own directory, through which a repetition would overwrite the
 /// results of later runs. Virtual environments stay, because a script may activate one.
 fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_folders::Error> {
-    let directory = JobOptions::of(&record.manifest).submit_dir;
+    let directory = record.root();
     let mut entries = list.entries().to_vec();
     entries.retain(|entry| match (&entry.kind, directory) {
         (EntryKind::Link(target), Some(directory)) => {
@@ -208,16 +241,42 @@ fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_
     List::new(entries)
 }
 
-fn inside(directory: &Path, path: &Path) -> Result<PathBuf, Failure> {
-    let whole = directory.join(path);
-    let relative = whole.strip_prefix(directory).ok().filter(|it| {
-        let is_below = it.components().all(|part| matches!(part, Component::Normal(_)));
-        is_below && it.file_name().is_some() && whole.exists()
-    });
-    relative.map(|it| it.components().collect()).ok_or_else(|| {
-        let directory = directory.display();
+/// Returns where a `path` of the `current` directory is in the code, and its absolute path.
+fn link(record: &RunRecord, current: &Path, path: &Path) -> Result<(PathBuf, PathBuf), Failure> {
+    // Outside the run's repository, the current directory stands for that of the run.
+    let mut place = Path::new(&record.left_out.directory);
+    if let Some(inside) = record.root().and_then(|root| current.strip_prefix(root).ok())
+        && place.file_name().is_some()
+    {
+        place = inside;
+    }
+
+    let target = without_parent_steps(&current.join(path));
+    let root = current.ancestors().nth(place.iter().count());
+    let steps_up = root.and_then(|root| current.strip_prefix(root).ok());
+    let relative = match target.strip_prefix(current) {
+        Ok(inside) => inside.file_name().map(|_| place.join(inside)),
+        Err(_) if steps_up == Some(place) && !current.starts_with(&target) => {
+            root.and_then(|root| target.strip_prefix(root).ok()).map(Path::to_owned)
+        }
+        Err(_) => None,
+    };
+    relative.zip(target.exists().then_some(target)).ok_or_else(|| {
+        let directory = current.display();
         Failure::usage(format!("--share {}: {directory} has no such path", path.display()))
     })
+}
+
+fn without_parent_steps(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            plain.pop();
+        } else {
+            plain.push(part);
+        }
+    }
+    plain
 }
 
 fn announce(record: &RunRecord, repetition: &Repetition) {

@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use super::configuration::{Choice, Configuration, choose};
 use super::earlier_run::EarlierRun;
-use super::existing::{fetch_existing, job_with_name, replace_before};
+use super::existing::{announce_replacement, fetch_existing, free_name, job_with_name};
 use super::node_files;
 use super::notes::{self, Notes};
 use super::refusals::with_flags;
 use crate::args::Global;
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit_replacing};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::json::decode;
@@ -69,21 +69,17 @@ pub(super) async fn create_as(
     let mut number = 1;
     let mut running = None;
     let mut other = None;
+    let mut replaced = String::new();
     loop {
         let manifest = manifest(&training);
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-        let reply = submit(client, &manifest, namespace, options).await?;
+        let reply = submit_replacing(client, &manifest, namespace, options, &replaced).await?;
         let Some(refusal) = reply.refused.first() else {
             if matches!(start, Start::Beginning) {
                 mention_checkpoint(kept, &training);
             }
-            let using = format!("using the name \"{}\"", training.name);
-            if let Some(running) = running {
-                print_message(format!("job \"{running}\" is still running; {using}"));
-            } else if let Some(other) = other {
-                print_message(format!("job \"{other}\" belongs to another program; {using}"));
-            } else if number > 1 {
-                print_message(using);
+            if number > 1 {
+                explain_name(&training.name, running, other);
             }
             mention_awaited_files(client, global, &training).await;
             reply.applied.iter().for_each(show_warnings);
@@ -96,6 +92,11 @@ pub(super) async fn create_as(
         };
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
+            // The coordinator cannot replace it in one command.
+            NameHolder::Ended(_, object) if !replaced.is_empty() && uid(&object) == replaced => {
+                free_name(client, &object).await?;
+                continue;
+            }
             NameHolder::Ended(..) if training.scheduling.depends_on(&job.name) => {}
             NameHolder::Ended(..) if training.attachments.mounts_job(&job.name) => {
                 if explicit_name.is_some() {
@@ -123,8 +124,9 @@ pub(super) async fn create_as(
                     Ok(()) => {
                         save_output(client, global, &job, &object).await?;
                         notes::update(client, global, &job, false).await?;
-                        replace_before(client, &job, &run.summary.phase.to_lowercase(), start)
-                            .await?;
+                        let phase = run.summary.phase.to_lowercase();
+                        announce_replacement(client, &object, &phase, start).await;
+                        replaced = uid(&object).to_owned();
                         continue;
                     }
                     Err(failure) if explicit_name.is_some() => return Err(failure),
@@ -152,6 +154,20 @@ pub(super) async fn create_as(
         number += 1;
         training.name = format!("{}-{number}", training.run);
     }
+}
+
+fn uid(job: &api::Object) -> &str {
+    job.r#ref.as_ref().map_or("", |job| &job.uid)
+}
+
+/// Tells the user why a run has got a numbered name.
+fn explain_name(name: &str, running: Option<String>, other: Option<String>) {
+    let reason = match (running, other) {
+        (Some(running), _) => format!("job \"{running}\" is still running; "),
+        (None, Some(other)) => format!("job \"{other}\" belongs to another program; "),
+        (None, None) => String::new(),
+    };
+    print_message(format!("{reason}using the name \"{name}\""));
 }
 
 /// Whether a run that has stopped may be needed again: it can continue from a checkpoint or from
@@ -239,8 +255,8 @@ async fn mention_awaited_files(client: &Client, global: &Global, training: &Trai
     }
 }
 
-/// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one
-/// command could delete the job that another has just created.
+/// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise two of
+/// them would save the files of the same earlier run.
 pub(super) async fn lock_names(global: &Global) -> Result<File, Failure> {
     let folder = RunHistory::root(global)?;
     std::fs::create_dir_all(&folder)?;

@@ -7,6 +7,7 @@ use std::path::Path;
 use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
+use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{ErrorCode, JobName, RunNumber};
 
 use super::configuration::{Choice, Configuration, choose};
@@ -132,8 +133,9 @@ impl<'a> Search<'a> {
         names.retain(|name| is_name_of(program, name));
 
         // The same command may have run under any name.
+        let command = without_secrets(&self.training.command, asterisks);
         for stored in RunHistory::all(self.global, &self.global.namespace)? {
-            if stored.run.command == self.training.command {
+            if stored.run.command == command {
                 names.insert(stored.run.name);
             }
         }
@@ -151,8 +153,8 @@ impl<'a> Search<'a> {
     /// Fetches the job of a run, if this program has submitted it under its usual name.
     async fn job_of(&self, run: &Run) -> Result<Option<EarlierRun>, Failure> {
         match &run.job {
-            Some(job) if job.program.as_ref() == Some(&self.training.run) => {
-                let job = program_job(self.global, job.reference.name.clone());
+            Some(job) if run.record.program.as_ref() == Some(&self.training.run) => {
+                let job = program_job(self.global, job.name.clone());
                 EarlierRun::fetch(self.client, job).await
             }
             _ => Ok(None),

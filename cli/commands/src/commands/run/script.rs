@@ -16,16 +16,28 @@ use muster_shim::names_file_in;
 use serde_json::Value;
 
 use super::args::Run;
-use super::known_names;
 use super::refusals::with_flags;
+use super::{known_names, mentions};
 use crate::args::{Format, Global};
-use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::cluster::workspace::Placement;
+use crate::cluster::{folder, recording};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{print_message, print_value};
+use crate::output::{print_message, print_value, routine};
+use crate::runs::history::RunHistory;
+
+/// Leaves out what the last run has said that had the same directory, options and script.
+pub(super) fn hide_routine(global: &Global, args: &Run) -> Result<(), Failure> {
+    let mut command = vec![std::env::current_dir().unwrap_or_default().into_os_string()];
+    let options = std::env::args_os().take_while(|word| word != "--");
+    // The Python client passes variables in a new file each time.
+    command.extend(options.filter(|word| !word.as_encoded_bytes().starts_with(b"--env-file=")));
+    command.extend(args.program.command.iter().take(2).map(Into::into));
+    routine::begin(RunHistory::root(global)?.join("routine.json"), &format!("{command:?}"));
+    Ok(())
+}
 
 /// Builds the training, and gives it its workspace. Also returns its directory, if it runs there in
 /// place by default.
@@ -43,6 +55,10 @@ pub(super) async fn prepare(
 
     let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
     let mut training = training(args, &nodes, &known, placement.uses_local_files())?;
+    if placement.workspace == Workspace::Shared && recording::is_turned_off(&args.workspace) {
+        training.turn_observation_off();
+    }
+    mentions::check(&mut training, &placement, args.program.export);
     if placement.workspace == Workspace::Private {
         training.folder = send(client, global, args, &mut training, &placement).await?;
         training.workspace = placement.request.chosen();
@@ -138,7 +154,7 @@ fn training(
         deletes_itself: args.detach && args.rm,
     };
     let cluster = Cluster { nodes, known, is_shared };
-    Ok(build(request, cluster, &|message| print_message(message))?)
+    Ok(build(request, cluster, &|message| print_message(message), &routine::print)?)
 }
 
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.

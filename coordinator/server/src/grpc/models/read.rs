@@ -1,8 +1,11 @@
-//! The `ReadAddress` call: streams the files of a version, a checkpoint or an artifact.
+//! The `ReadAddress` call: streams the files of a version, a checkpoint or an artifact, or the
+//! code of a run.
 
 use std::path::{Path, PathBuf};
 
-use muster_apiserver::{Caller, audit, require_own_account, status_of, with_code};
+use muster_apiserver::{
+    Caller, audit, jobs_behind_name, require_own_account, status_of, with_code,
+};
 use muster_controllers::model_versions::Model;
 use muster_controllers::{OutputFiles, find_output};
 use muster_folders::Digest;
@@ -11,6 +14,8 @@ use muster_kinds::models::MODELS;
 use muster_model::{AccessRole, ErrorCode, Namespace, StorageUri};
 use muster_proto::v1 as wire;
 use muster_state::State;
+use muster_web::comparison::readable_code;
+use muster_web::runs::CODE_SCHEME;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -41,6 +46,14 @@ impl ModelsApi {
         caller.require(AccessRole::Editor, Some(&namespace), "read files of models and jobs")?;
 
         let state = self.context.driver.snapshot().await.map_err(|error| status_of(&error))?;
+        if let Some(code) = address.strip_prefix(CODE_SCHEME) {
+            let (run, path) = code.split_once('/').unwrap_or((code, ""));
+            let folder = self.code(&state, caller, &namespace, run).await?;
+            return self
+                .stream(Stored { folder, path: path.into(), imported: None }, &address)
+                .await;
+        }
+
         let parsed = StorageUri::parse(&address);
         let stored = match parsed.map_err(|error| Status::invalid_argument(error.to_string()))? {
             StorageUri::Version { model, version, path } => {
@@ -53,6 +66,27 @@ impl ModelsApi {
             _ => self.import(&state, caller, &namespace, &address).await?,
         };
         self.stream(stored, &address).await
+    }
+
+    async fn code(
+        &self,
+        state: &State,
+        caller: &Caller,
+        namespace: &Namespace,
+        run: &str,
+    ) -> Result<Digest, Status> {
+        let missing = |message| with_code(Code::NotFound, ErrorCode::NOT_FOUND, message);
+        let jobs = jobs_behind_name(state, Some(namespace.as_str()), run).into_iter();
+        let job = jobs.filter_map(|id| state.job(id)).find(|job| job.is_named(run));
+        let job = job.ok_or_else(|| missing(format!("namespace {namespace} has no run {run}")))?;
+        require_own_account(caller, job)?;
+
+        let mut code = readable_code(state, caller, job);
+        let store = self.store.clone();
+        let opened = spawn_blocking(move || store.open_code(&mut code).map(|_| code)).await;
+        let code = opened.map_err(|error| Status::internal(error.to_string()))?.map_err(refused)?;
+        let digest = code.digest(run).map_err(|error| missing(error.to_string()))?;
+        digest.parse().map_err(|_| Status::data_loss("the code has no digest"))
     }
 
     /// Collects an output as for a new version, which verifies the shards of a checkpoint.
@@ -99,7 +133,7 @@ impl ModelsApi {
             )));
         };
         if !path.as_os_str().is_empty() && list.get(&path).is_none() {
-            let message = format!("{address} does not exist: the version has no such path");
+            let message = format!("{address} does not exist");
             return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
         }
 

@@ -55,7 +55,8 @@ pub(super) async fn prepare(
     let flags = &program(options, layout);
     let request = Request { flags, workdir: Some(directory.path()), deletes_itself: false };
     let cluster = Cluster { nodes: cluster_nodes, known: &known, is_shared };
-    let mut training = build(request, cluster, &|message| print_message(message))?;
+    let notify = |message: &str| print_message(message);
+    let mut training = build(request, cluster, &notify, &notify)?;
 
     // Even a node that shares the directory gets a copy, because that is deleted with the job.
     let mut files = training.local_packages.stage(directory.path())?;

@@ -1,0 +1,83 @@
+//! Copies the recorded code of a run.
+
+use std::path::{Component, Path, PathBuf};
+
+use muster_client::{Client, api};
+use muster_folders::outputs::StagingDirectory;
+use muster_folders::{EntryKind, List};
+use muster_model::RunNumber;
+use muster_model::run_record::RunRecord;
+use muster_web::runs::CODE_SCHEME;
+
+use super::progress::Counter;
+use super::{Copied, archives};
+use crate::args::Global;
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::jobs::outputs::data_of;
+use crate::json::decode;
+use crate::output::print_message;
+
+/// Returns the run and the path of `code://NAME@NUMBER[/PATH]`. Without a number, such a text is an
+/// absolute path in a notebook that is called `code`.
+pub(super) fn parse(text: &str) -> Option<(&str, &str)> {
+    let address = text.strip_prefix(CODE_SCHEME)?;
+    let (run, path) = address.split_once('/').unwrap_or((address, ""));
+    RunNumber::split(run).1.map(|_| (run, path.trim_end_matches('/')))
+}
+
+pub(super) async fn download(
+    global: &Global,
+    run: &str,
+    path: &str,
+    to: &Path,
+) -> Result<Copied, Failure> {
+    let address = format!("{CODE_SCHEME}{run}/{path}");
+    let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
+    let pieces = data_of(connect(global)?.read_address(request).await?, |piece| piece.data.into());
+
+    let staging = StagingDirectory::new(to)?;
+    let counter = Counter::default();
+    let unpacking = async {
+        Ok::<_, Failure>(
+            archives::unpack_pieces(pieces, staging.path(), u64::MAX, &counter).await??,
+        )
+    };
+    let copied = counter.show_during(&format!("copying to {}", to.display()), unpacking).await?;
+    staging.commit(to)?;
+    Ok(copied)
+}
+
+/// Copies a file of a run's directory from its record, after the `failure` to read it on its node.
+/// The record has the file as the run found it, so the run must be known not to have written it.
+pub(super) async fn download_instead(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+    path: &Path,
+    to: &Path,
+    failure: Failure,
+) -> Result<Copied, Failure> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else {
+        return Err(failure);
+    };
+    let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+    let is_file = |list: List| matches!(list.get(&path), Some(EntryKind::File { .. }));
+    if !List::decode(&reply.list).is_ok_and(is_file) {
+        return Err(failure);
+    }
+
+    let RunRecord { name, left_out, observation, .. } = decode(&reply.json)?;
+    let in_code = Path::new(&left_out.directory).join(&path).display().to_string();
+    let address = format!("{CODE_SCHEME}{name}/{in_code}");
+    let is_input = observation.is_some_and(|seen| {
+        !seen.uncertain.contains(&in_code)
+            && seen.outputs.is_some_and(|outputs| outputs.iter().all(|it| !it.overlaps(&path)))
+    });
+    if !is_input {
+        return Err(failure.map(|text| format!("{text}; {address} is the file in its record")));
+    }
+    print_message(format!("copying the recorded file, {address}"));
+    download(global, &name, &in_code, to).await
+}

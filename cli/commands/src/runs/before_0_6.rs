@@ -1,0 +1,77 @@
+//! Reads the runs of a coordinator before 0.6 from its jobs.
+
+use muster_client::{Client, JobPhase, JobPhases as _, api};
+use muster_model::RunNumber;
+use muster_model::annotations::JobOptions;
+use muster_model::run_summary::{LastValue, RunPhase, RunSummary, unescape};
+use muster_model::secrets::{asterisks, without_secrets};
+use serde_json::Value;
+
+use super::{Filter, is_earlier_run, request};
+use crate::args::Global;
+use crate::exit::Failure;
+use crate::json::decode;
+
+/// Returns runs, and how many `max_ended` has left out.
+pub(super) async fn list(
+    client: &Client,
+    global: &Global,
+    filter: Filter<'_>,
+) -> Result<(Vec<RunSummary>, u64), Failure> {
+    // Without a limit, the caller may also want the runs of `NAME-2`.
+    let job = filter.max_ended.and(filter.name).unwrap_or_default().to_owned();
+    let request = api::ListRequest { job, max_ended: filter.max_ended, ..request(global) };
+    let reply = client.list(request).await?;
+    let runs = reply.items.iter().rev().filter_map(|job| read(job).transpose());
+    Ok((runs.collect::<Result<_, _>>()?, reply.omitted.unwrap_or(0)))
+}
+
+pub(super) fn read(object: &api::Object) -> Result<Option<RunSummary>, Failure> {
+    let job: Value = decode(&object.json)?;
+    let (Some(summary), Some(reference)) = (&object.summary, &object.r#ref) else {
+        return Ok(None);
+    };
+    // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
+    if job["metadata"]["ownerReferences"][0].is_object() {
+        return Ok(None);
+    }
+
+    let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
+    let suspension = conditions.find(|it| it["type"] == "Suspended" && it["status"] == "True");
+    let suspended = suspension.and_then(|it| it["lastTransitionTime"].as_str()?.parse().ok());
+    let suspended = suspended.map(|at: jiff::Timestamp| at.as_millisecond().unsigned_abs());
+    let phase = suspended.map(|_| JobPhase::Suspended).or(summary.phase());
+    let phase = phase.map(RunPhase::from).unwrap_or_default();
+
+    let options = JobOptions::of(&job);
+    let values = summary.last_values.iter();
+    Ok(Some(RunSummary {
+        name: RunNumber::split(&reference.name).0.to_owned(),
+        uid: reference.uid.clone(),
+        kind: reference.kind.clone(),
+        number: summary.run_number.map(RunNumber),
+        is_replaced: is_earlier_run(reference),
+        program: options.run.map(str::to_owned),
+        command: without_secrets(first_command(&job["spec"]).unwrap_or_default(), asterisks),
+        directory: options.submit_dir.unwrap_or_default().to_owned(),
+        phase,
+        detail: if phase == RunPhase::Failed { summary.detail.clone() } else { String::new() },
+        created_ms: summary.created_ms,
+        started_ms: (summary.attempt > 0).then(|| summary.started_ms.max(summary.created_ms)),
+        ended_ms: suspended.or(Some(summary.completed_ms).filter(|at| *at > 0)),
+        metrics: values.map(|it| (it.name.clone(), LastValue(it.value))).collect(),
+        ..RunSummary::default()
+    }))
+}
+
+/// Returns the command of the first pod template in the spec of a job of any kind.
+fn first_command(value: &Value) -> Option<Vec<String>> {
+    if let Some(line) = value["entrypoint"].as_str() {
+        return shlex::split(line);
+    }
+    let Some(main) = value.pointer("/containers/0").or(value.get("trainer")) else {
+        return value.as_object()?.values().find_map(first_command);
+    };
+    let words = ["command", "args"].into_iter().filter_map(|field| main[field].as_array());
+    Some(words.flatten().filter_map(Value::as_str).map(unescape).collect())
+}

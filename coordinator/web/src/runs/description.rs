@@ -1,0 +1,153 @@
+//! What `muster describe` and the page of a job begin with.
+
+use std::collections::BTreeMap;
+
+use muster_apiserver::Caller;
+use muster_controllers::run_record;
+use muster_folders::Store;
+use muster_model::observation::{Observation, Output};
+use muster_model::run_record::{Code, Python};
+use muster_model::run_summary::RunSummary;
+use muster_model::without_query;
+use muster_state::{Job, State};
+use serde::{Deserialize, Serialize};
+
+use super::settings::{self, Source};
+use super::{setting_text, summary};
+use crate::comparison::readable_code;
+use crate::outputs::require_access;
+use crate::results::parameters_of_command;
+
+/// How many lines a field has, apart from the one that counts the others.
+const MAX_LINES: usize = 12;
+
+/// The record of a run, as far as the caller may see it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Description {
+    #[serde(flatten)]
+    pub run: RunSummary,
+    pub code: Code,
+    /// The git commit, followed by `-dirty` if tracked files were edited.
+    pub commit: Option<String>,
+    pub python: Option<Python>,
+    /// What a run in place has read and written.
+    pub observation: Option<Observation>,
+    /// The address that is mounted at each path. It is `None` for the outputs of a deleted job.
+    pub data: BTreeMap<String, Option<String>>,
+}
+
+/// Describes a job. Its settings are those that differ from recent runs of its project. Blocks.
+///
+/// # Errors
+/// If the job's manifest is unreadable.
+pub fn describe(
+    state: &State,
+    caller: &Caller,
+    job: &Job,
+    store: &Store,
+) -> serde_json::Result<Description> {
+    let mut sources = vec![Source::of(state, caller, job)];
+    for (_, other) in settings::recent_jobs(state) {
+        if other.key.namespace == job.key.namespace && other.submit_dir == job.submit_dir {
+            sources.push(Source::of(state, caller, other));
+        }
+    }
+    let settings = settings::by_project(store, &sources).swap_remove(0);
+    let run = RunSummary {
+        settings: settings.values,
+        uncertain_settings: settings.uncertain,
+        ..summary(state, job)?
+    };
+
+    let is_missing = sources[0].code.is_some_and(|code| !store.part_path(code).exists());
+    let record = run_record::of_job(state, job)?;
+    let mut data = record.mounts;
+    for (path, address) in &mut data {
+        let is_reused = record.versions.get(path).is_some_and(|it| it.is_number_reused);
+        let remark = if is_reused { " (this number now names other files)" } else { "" };
+        *address = address.as_deref().map(|address| format!("{}{remark}", without_query(address)));
+    }
+    let code = if is_missing { Code::Expired } else { readable_code(state, caller, job) };
+    Ok(Description {
+        run,
+        code,
+        // The names of files are no more public than the code.
+        observation: require_access(caller, job).ok().and(record.observation),
+        commit: record.commit,
+        python: record.software.and_then(|software| software.python),
+        data,
+    })
+}
+
+impl Description {
+    /// Returns the labels and the lines of what is known besides the command.
+    pub fn fields(&self) -> Vec<(&'static str, Vec<String>)> {
+        let data = self.data.iter().map(|(path, address)| {
+            format!("{} at {path}", address.as_deref().unwrap_or("the outputs of a deleted job"))
+        });
+        let python = self.python.iter();
+        let python = python.map(|it| format!("{}, {} packages", it.version, it.packages.len()));
+        let outputs = self.observation.iter().flat_map(|it| it.outputs.iter().flatten());
+        let metrics = self.run.metrics.iter();
+        // Programs report their values with the precision of an `f32`.
+        let metrics = metrics.map(|(name, value)| format!("{name} = {}", value.0 as f32));
+
+        let mut fields = vec![
+            ("Repeats", self.run.repeats.iter().cloned().collect()),
+            ("Settings", self.settings()),
+            ("Result", metrics.collect()),
+            ("Code", self.code()),
+            ("Python", python.collect()),
+            ("Data", data.collect()),
+            ("Wrote", outputs.map(output_line).collect()),
+        ];
+        fields.retain(|(_, lines)| !lines.is_empty());
+        for (_, lines) in fields.iter_mut().filter(|(_, lines)| lines.len() > MAX_LINES + 1) {
+            let others = lines.drain(MAX_LINES..).count();
+            lines.push(format!("and {others} more"));
+        }
+        fields
+    }
+
+    fn settings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (name, value) in &self.run.settings {
+            let value = setting_text(value, self.run.uncertain_settings.contains(name));
+            lines.push(format!("{name} = {value}"));
+        }
+        let words: Vec<&str> = self.run.command.iter().map(String::as_str).collect();
+        let options = parameters_of_command(&words).into_iter();
+        lines.extend(options.map(|(name, value)| format!("{name} = {value}")));
+        lines
+    }
+
+    fn code(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        match (&self.code, self.run.id()) {
+            (Code::Stored(_), Some(run)) => {
+                lines.push(format!("recorded; `muster cp code://{run}` fetches it"));
+            }
+            (Code::Stored(_) | Code::Forbidden, _) => lines.push("recorded".into()),
+            (Code::Expired, _) => {
+                lines.push("missing; its record has expired, or was lost in a restore".into());
+            }
+            (Code::NotRecorded, _) => {}
+        }
+        lines.extend(self.commit.iter().map(|commit| format!("commit {commit}")));
+        for path in self.observation.iter().flat_map(|it| &it.edited) {
+            lines.push(format!("{path} was edited after the submission; the record has what ran"));
+        }
+        for path in self.observation.iter().flat_map(|it| &it.uncertain) {
+            lines.push(format!("{path} changed while it ran, so it may have read another version"));
+        }
+        lines
+    }
+}
+
+fn output_line(output: &Output) -> String {
+    let mut facts = vec![muster_disk::human_size(output.size)];
+    facts.extend(output.files.map(|files| format!("{files} files")));
+    facts.extend((!output.writer.is_own()).then(|| "perhaps not by this run".to_owned()));
+    facts.push(if output.is_kept { "kept" } else { "no copy is kept" }.to_owned());
+    format!("{} ({})", output.path, facts.join(", "))
+}

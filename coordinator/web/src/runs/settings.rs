@@ -1,0 +1,289 @@
+//! Finds the values that differ between the JSON, YAML and TOML files of runs.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+
+use muster_apiserver::Caller;
+use muster_folders::{Content, Digest, EntryKind, Store, file_without_secrets, has_secret_name};
+use muster_model::run_record::Code;
+use muster_model::secrets::{asterisks, value_without_secrets};
+use muster_model::{JobId, Namespace};
+use muster_state::{Job, Owned, State};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::comparison::readable_code;
+
+/// A larger file holds data, such as a vocabulary.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+/// How many files of a run are read: those with the shortest paths.
+const MAX_FILES: usize = 200;
+/// The limit for the settings of one run.
+const MAX_SETTINGS: usize = 100;
+const MAX_VALUE_CHARS: usize = 200;
+/// A cache that has this many files or values is emptied.
+const MAX_CACHED_ITEMS: usize = 100_000;
+/// How many jobs the page reads the settings of.
+const MAX_RECENT_JOBS: usize = 500;
+
+type Files = BTreeMap<PathBuf, Content>;
+type Values = BTreeMap<String, Value>;
+
+// Their keys are digests, so they hold for every store.
+static FILES: LazyLock<Cache<Digest, PathBuf, Content>> = LazyLock::new(Cache::new);
+static VALUES: LazyLock<Cache<(Format, Content), String, Value>> = LazyLock::new(Cache::new);
+
+/// Where the settings of a run are.
+pub(crate) struct Source {
+    /// The namespace and the directory of the submission.
+    pub(crate) project: (Namespace, Option<String>),
+    /// `None` unless the caller may read it.
+    pub(crate) code: Option<Digest>,
+    /// The files of which the run may have read another version.
+    pub(crate) uncertain: BTreeSet<String>,
+}
+
+/// The settings of one run, by `PATH:KEY`.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) values: Values,
+    pub(crate) uncertain: BTreeSet<String>,
+}
+
+impl Source {
+    pub(crate) fn of(state: &State, caller: &Caller, job: &Job) -> Self {
+        let code = match readable_code(state, caller, job) {
+            Code::Stored(digest) => digest.parse().ok(),
+            _ => None,
+        };
+        let project = (job.key.namespace.clone(), job.submit_dir.clone());
+        let uncertain = state.observation(job.id).map(|it| it.uncertain).unwrap_or_default();
+        Self { project, code, uncertain }
+    }
+}
+
+impl Settings {
+    /// Returns the names and the values as text, with `?` after an uncertain value.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = (&str, String)> {
+        let text = |name, value| setting_text(value, self.uncertain.contains(name));
+        self.values.iter().map(move |(name, value)| (name.as_str(), text(name, value)))
+    }
+}
+
+/// Formats the value of a setting for a table.
+pub fn setting_text(value: &Value, is_uncertain: bool) -> String {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    if is_uncertain { text + "?" } else { text }
+}
+
+/// Returns the newest jobs that are no trials or steps.
+pub(crate) fn recent_jobs(state: &State) -> impl Iterator<Item = (&JobId, &Job)> {
+    let jobs = state.tables().jobs.iter().rev();
+    jobs.filter(|(id, _)| state.owners_of(&Owned::Job(**id)).is_empty()).take(MAX_RECENT_JOBS)
+}
+
+/// Like [`differing`], but compares each run only with those of its project.
+pub(crate) fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
+    let mut projects: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (index, source) in sources.iter().enumerate() {
+        projects.entry(&source.project).or_default().push(index);
+    }
+    let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
+    for indexes in projects.into_values() {
+        let project: Vec<&Source> = indexes.iter().map(|index| &sources[*index]).collect();
+        for (index, settings) in indexes.into_iter().zip(differing(store, &project)) {
+            all[index] = settings;
+        }
+    }
+    all
+}
+
+/// Returns each run's values of the keys that differ among the runs that have their file. A run
+/// whose code has expired has none. Blocks.
+pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
+    let files: Vec<_> = sources.iter().map(|source| files_of(store, source.code?)).collect();
+    let mut versions: BTreeMap<&Path, HashMap<&Content, Vec<usize>>> = BTreeMap::new();
+    for (run, files) in files.iter().enumerate() {
+        for (path, content) in files.iter().flat_map(|files| files.iter()) {
+            versions.entry(path).or_default().entry(content).or_default().push(run);
+        }
+    }
+
+    let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
+    for (path, versions) in versions.into_iter().filter(|(_, versions)| versions.len() > 1) {
+        let read = |(content, runs)| Some((values_of(store, path, content)?, runs));
+        let versions: Vec<(Arc<Values>, Vec<usize>)> =
+            versions.into_iter().filter_map(read).collect();
+        let mut keys: BTreeSet<&String> = versions.iter().flat_map(|it| it.0.keys()).collect();
+        keys.retain(|key| versions.iter().any(|it| it.0.get(*key) != versions[0].0.get(*key)));
+
+        for (values, runs) in &versions {
+            for run in runs {
+                let is_uncertain = sources[*run].uncertain.iter().any(|it| path.starts_with(it));
+                let settings = &mut all[*run];
+                let own = values.iter().filter(|(key, _)| keys.contains(key));
+                for (key, value) in own.take(MAX_SETTINGS - settings.values.len()) {
+                    let name = format!("{}:{key}", path.display());
+                    settings.uncertain.extend(is_uncertain.then(|| name.clone()));
+                    settings.values.insert(name, value.clone());
+                }
+            }
+        }
+    }
+    all
+}
+
+fn files_of(store: &Store, code: Digest) -> Option<Arc<Files>> {
+    FILES.get_or_read(code, || {
+        let mut files = Vec::new();
+        for entry in store.list(code).ok()??.entries() {
+            if let EntryKind::File { content, .. } = &entry.kind
+                && Format::of(&entry.path).is_some()
+                && content.size() <= MAX_FILE_BYTES
+                && !entry.path.ancestors().any(has_secret_name)
+            {
+                files.push((entry.path.clone(), content.clone()));
+            }
+        }
+        files.sort_by_key(|(path, _)| path.components().count());
+        Some(files.into_iter().take(MAX_FILES).collect())
+    })
+}
+
+/// Returns `None` for a file that is missing or invalid. A comparison still shows its lines.
+fn values_of(store: &Store, path: &Path, content: &Content) -> Option<Arc<Values>> {
+    let format = Format::of(path)?;
+    let values = VALUES.get_or_read((format, content.clone()), || {
+        let text = String::from_utf8(store.read(content).ok()?).unwrap_or_default();
+        Some(parse(format, path, &text).unwrap_or_default())
+    });
+    values.filter(|values| !values.is_empty())
+}
+
+fn parse(format: Format, path: &Path, text: &str) -> Option<Values> {
+    // This word is valid wherever a secret can stand in a string or in YAML.
+    let text = file_without_secrets(path, text, |_| "REDACTED".to_owned())?;
+    let document = match format {
+        Format::Json => serde_json::from_str(&text).ok()?,
+        Format::Yaml => serde_saphyr::from_str(&text).ok()?,
+        Format::Toml => from_toml(
+            &text.parse::<toml_edit::DocumentMut>().ok()?.into_table().into_inline_table().into(),
+        ),
+    };
+    let mut values = Values::new();
+    if let Value::Object(_) = document {
+        flatten(String::new(), document, &mut values);
+    }
+    Some(values)
+}
+
+fn from_toml(value: &toml_edit::Value) -> Value {
+    use toml_edit::Value as Toml;
+    match value {
+        Toml::String(text) => text.value().as_str().into(),
+        Toml::Integer(number) => (*number.value()).into(),
+        Toml::Float(number) => (*number.value()).into(),
+        Toml::Boolean(switch) => (*switch.value()).into(),
+        Toml::Datetime(time) => time.value().to_string().into(),
+        Toml::Array(items) => items.iter().map(from_toml).collect(),
+        Toml::InlineTable(table) => table.iter().map(|(key, it)| (key, from_toml(it))).collect(),
+    }
+}
+
+/// Joins nested keys with dots. A list of numbers or words is one value.
+fn flatten(key: String, value: Value, values: &mut Values) {
+    let below = |name: &str| if key.is_empty() { name.to_owned() } else { format!("{key}.{name}") };
+    match value {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                flatten(below(&name), field, values);
+            }
+        }
+        Value::Array(items) if items.iter().any(Value::is_object) => {
+            for (index, item) in items.into_iter().enumerate() {
+                flatten(below(&index.to_string()), item, values);
+            }
+        }
+        value => {
+            let text = setting_text(&value, false);
+            let mut shown = value_without_secrets(&key, &text, asterisks);
+            if shown.chars().count() > MAX_VALUE_CHARS {
+                shown = shown.chars().take(MAX_VALUE_CHARS).chain(['…']).collect();
+            }
+            values.insert(key, if shown == text { value } else { shown.into() });
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Format {
+    Json,
+    Yaml,
+    Toml,
+}
+
+impl Format {
+    fn of(path: &Path) -> Option<Self> {
+        match path.extension()?.to_str()? {
+            "json" => Some(Self::Json),
+            "yaml" | "yml" => Some(Self::Yaml),
+            "toml" => Some(Self::Toml),
+            _ => None,
+        }
+    }
+}
+
+/// Maps that never change.
+struct Cache<D, K, V>(Mutex<Cached<D, K, V>>);
+
+struct Cached<D, K, V> {
+    maps: HashMap<D, Arc<BTreeMap<K, V>>>,
+    items: usize,
+}
+
+impl<D: Eq + Hash, K, V> Cache<D, K, V> {
+    fn new() -> Self {
+        Self(Mutex::new(Cached { maps: HashMap::new(), items: 0 }))
+    }
+
+    fn get_or_read(
+        &self,
+        digest: D,
+        read: impl FnOnce() -> Option<BTreeMap<K, V>>,
+    ) -> Option<Arc<BTreeMap<K, V>>> {
+        if let Some(map) = self.0.lock().maps.get(&digest) {
+            return Some(Arc::clone(map));
+        }
+        let map = Arc::new(read()?);
+        let mut cached = self.0.lock();
+        if cached.items > MAX_CACHED_ITEMS {
+            *cached = Cached { maps: HashMap::new(), items: 0 };
+        }
+        cached.items += map.len() + 1;
+        cached.maps.insert(digest, Arc::clone(&map));
+        Some(map)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_format_gives_the_same_keys_and_no_secret() {
+        let json = r#"{"n": 2, "opt": {"lr": 1e-3, "betas": [1, 2]}, "runs": [{"token": "abc"}]}"#;
+        let yaml = "n: 2\nopt:\n  lr: 1e-3\n  betas: [1, 2]\nruns:\n- token: abc\n";
+        let toml = "n = 2\n[opt]\nlr = 1e-3\nbetas = [1, 2]\n[[runs]]\ntoken = 'abc'\n";
+        let expected = json!({"n": 2, "opt.lr": 0.001, "opt.betas": [1, 2], "runs.0.token": "***"});
+        for (name, text) in [("a.json", json), ("a.yml", yaml), ("a.toml", toml)] {
+            let path = Path::new(name);
+            assert_eq!(json!(parse(Format::of(path).unwrap(), path, text)), expected, "{name}");
+        }
+        let secret = "kind: Secret\ndata: {a: b}";
+        assert_eq!(parse(Format::Yaml, Path::new("a.yaml"), secret), None);
+    }
+}
