@@ -1,7 +1,7 @@
-"""Runs before the program in every Python of a replica that has or may get a standby.
+"""Runs before the program in every Python of a replica that is observed or may get a standby.
 
-The shim installs this file beside the package `_muster_standby`
-(docs/development/adr/0029-standbys.md).
+The shim installs this file beside `_muster_opened_files`, the package `_muster_standby`
+(docs/development/adr/0029-standbys.md), or both.
 """
 
 import sys
@@ -21,7 +21,19 @@ def _run_hidden_module() -> bool:
     return True
 
 
+def _observe_files(own_folder: str) -> None:
+    earlier_modules = set(sys.modules)
+    try:
+        __import__("_muster_opened_files").start(f"{own_folder}/opened")
+    except Exception:
+        # The run is not observed, or this Python is too old.
+        pass
+    for name in set(sys.modules) - earlier_modules:
+        del sys.modules[name]
+
+
 def _start() -> None:
+    _observe_files(__file__.rpartition("/")[0])
     has_hidden_module = False
 
     def finish_startup() -> None:

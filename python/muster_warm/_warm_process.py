@@ -152,6 +152,11 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
+def observes(folder: str) -> bool:
+    """Whether this is Muster's folder, with the code that observes the files of a run in place."""
+    return os.path.exists(f"{folder}/_muster_opened_files.py")
+
+
 def check_imports_are_current(request: Any, imported: set[str]) -> None:
     """Raises an error if a fresh Python would find other modules than the `imported` ones."""
     packages = layer_packages(request)
@@ -164,7 +169,7 @@ def check_imports_are_current(request: Any, imported: set[str]) -> None:
     for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
-            is_imported = module in imported or module == "sitecustomize"
+            is_imported = module in imported or (module == "sitecustomize" and not observes(folder))
             if is_imported and (
                 name.endswith((".py", ".so")) or os.path.exists(f"{path}/__init__.py")
             ):
@@ -183,6 +188,9 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
         site.PREFIXES[:] = [layer]
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
+    for folder in filter(observes, search_path(request)):
+        __import__("_muster_opened_files").start(f"{folder}/opened")
+        del sys.modules["_muster_opened_files"]
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()

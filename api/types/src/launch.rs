@@ -147,6 +147,26 @@ pub struct LaunchSpec {
     pub account: Option<JobAccount>,
 }
 
+impl LaunchSpec {
+    /// Whether this is the replica whose node observes a run in place.
+    pub fn observes_run(&self) -> bool {
+        self.id.rank == crate::Rank(0)
+            && self.submit_dir.is_some()
+            && self.role.pod.is_observed_in_place()
+    }
+}
+
+impl crate::PodSpec {
+    /// Whether the pod runs in the user's folder, and its files there can be ascribed to one run.
+    pub fn is_observed_in_place(&self) -> bool {
+        let options = self.options();
+        options.is_observed()
+            && options.folder().is_none()
+            && options.array_indexes().is_none()
+            && !self.is_service()
+    }
+}
+
 /// What is known once all replicas of a gang are ready and the generation starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GenerationContext {

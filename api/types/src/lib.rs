@@ -45,6 +45,7 @@ mod names;
 mod node_fault;
 mod node_rules;
 pub mod notification;
+pub mod observation;
 mod origin;
 mod outputs;
 pub mod package_pins;
@@ -139,6 +140,7 @@ pub use model_source::{
 };
 pub use mounts::{
     AddressMount, MOUNTED_DIGESTS, MOUNTS_VARIABLE, MountError, OutputsPeer, OutputsSource,
+    RELATIVE_TARGET,
 };
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, RunNumber, is_dns1035_label,

@@ -33,6 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
+use crate::folders::observed_code;
 use crate::backup::{check_epoch, skip_used_accounts};
 use crate::data_sets::relay;
 use crate::grpc::{Chunks, exec_in_peer, parent_folder};
@@ -68,6 +69,7 @@ pub(crate) struct SessionContext {
     /// The cluster's uid: an agent of another cluster is refused.
     pub(crate) cluster: Uid,
     pub(crate) store_keys: Arc<StoreKeys>,
+    pub(crate) folders: muster_folders::Store,
 }
 
 /// The gRPC service that agents connect to.
@@ -639,9 +641,17 @@ async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) 
 async fn submit_reports(
     context: &SessionContext,
     node: NodeId,
-    reports: wire::Reports,
+    received: wire::Reports,
 ) -> Result<(), Status> {
-    let reports: Vec<_> = reports.reports.into_iter().filter_map(convert::report).collect();
+    let mut reports = Vec::new();
+    for mut report in received.reports {
+        let code = observed_code::take(&mut report);
+        let Some(mut report) = convert::report(report) else { continue };
+        if let Some(code) = code {
+            reports.extend(code.store(&context.driver, &context.folders, node, &mut report).await);
+        }
+        reports.push(report);
+    }
     for report in &reports {
         context.preparation.forget(report.id);
     }

@@ -48,6 +48,11 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
         wire::report::What::Software(json) => {
             Reported::Software(serde_json::from_slice(&json).ok()?)
         }
+        // The coordinator adds the code once it has stored it.
+        wire::report::What::Run(run) => {
+            let observation = serde_json::from_slice(&run.json).ok()?;
+            Reported::Run(Box::new(muster_state::ObservedRun { code: None, observation }))
+        }
         wire::report::What::Training(json) => {
             Reported::Training(serde_json::from_slice(&json).ok()?)
         }

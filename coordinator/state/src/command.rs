@@ -463,6 +463,8 @@ pub enum Reported {
     Packages(muster_model::package_pins::PackagePins),
     /// The software that the replica has found.
     Software(Box<muster_model::run_record::Software>),
+    /// What the replica has read and written in the user's folder.
+    Run(Box<crate::ObservedRun>),
     /// The replica's outputs as a step of a pipeline.
     Outputs(StepOutputs),
     /// The state of the replica's training processes.

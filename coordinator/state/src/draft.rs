@@ -8,6 +8,7 @@ mod accounting;
 mod archive;
 mod people;
 mod run_numbers;
+mod observations;
 mod run_records;
 
 use std::collections::{BTreeMap, BTreeSet};

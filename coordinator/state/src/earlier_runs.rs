@@ -7,10 +7,7 @@
 //! A deleted job whose ranks are still stopping gives up its name in the same way, but only when a
 //! new job needs it: clients wait for the name to disappear to learn that the ranks have stopped.
 
-use std::path::{Component, Path, PathBuf};
-
-use muster_model::annotations::JobOptions;
-use muster_model::{GangPhase, JobId, JobKey, JobName, JobPhase, Reason, RunNumber};
+use muster_model::{GangPhase, JobId, JobKey, JobPhase, Reason, RunNumber};
 use serde_json::Value;
 
 use crate::command::Accepted;
@@ -22,15 +19,6 @@ use crate::owners::Owned;
 use crate::record::Job;
 use crate::state::State;
 use crate::{dependencies, lifecycle};
-
-/// Why a path of an earlier run is not read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0} had this path in a shared directory, where later runs may have replaced its files; read \
-     them there, or use checkpoint://{0}. A run keeps only the files in its own copy of the folder \
-     (`--workspace private`)"
-)]
-pub struct SharedDirectory(JobName);
 
 impl DataKey {
     /// The name of the sum of the logs, or of the folders without outputs, of earlier runs.
@@ -48,88 +36,9 @@ impl Job {
         let own = self.key.name.as_str();
         own == name || RunNumber::split(name) == (own, Some(self.run_number()))
     }
-
-    /// Checks that a path outside a private workspace cannot have been written by a later run.
-    ///
-    /// # Errors
-    /// If an earlier run has shared the path with them. Its `/tmp` is its own, and so is its
-    /// checkpoint folder, whose name has the start of its uid.
-    pub fn check_shared_path(&self, path: &str) -> Result<(), SharedDirectory> {
-        if self.key.is_earlier_run() && !self.always_owns(path) {
-            return Err(SharedDirectory(self.key.name.clone()));
-        }
-        Ok(())
-    }
-
-    fn always_owns(&self, path: &str) -> bool {
-        let short_uid = self.uid.0.split('-').next().unwrap_or_default();
-        path == "/tmp" || path.starts_with("/tmp/") || path.contains(short_uid)
-    }
-
-    /// The name that the jobs of one program of `muster run` share, if it runs in place.
-    fn program_in_place(&self) -> Option<String> {
-        let manifest: Value = serde_json::from_str(&self.manifest).ok()?;
-        let program = JobOptions::of(&manifest).run?;
-        (!self.has_private_workspace()).then(|| program.to_owned())
-    }
-}
-
-/// Returns the path in a job's folder for one in its working directory.
-fn in_folder(job: &Job, path: &str) -> PathBuf {
-    let container = job.gang.main_gang().roles[0].pod.main_container();
-    let start = container.working_dir.as_deref().filter(|start| !start.starts_with('/'));
-    let mut inside = PathBuf::new();
-    for part in Path::new(start.unwrap_or_default()).join(path).components() {
-        match part {
-            Component::CurDir => {}
-            Component::ParentDir if inside.pop() => {}
-            _ => inside.push(part),
-        }
-    }
-    inside
 }
 
 impl State {
-    /// Checks that a path in a job's workspace cannot have been written by a later run.
-    ///
-    /// # Errors
-    /// If an earlier run has shared its whole workspace with them, or this path of it.
-    pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
-        let inside = in_folder(job, path);
-        let is_linked = self.links_out(job.id).iter().any(|link| inside.starts_with(link));
-        if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
-    }
-
-    /// Checks a path of a current job that was asked for by `name`. The job's plain name stands for
-    /// its folder as it is now, and that of its run for its own files.
-    ///
-    /// # Errors
-    /// If the same program has run in that folder beside the run, or after it.
-    pub fn check_path_of_run(
-        &self,
-        job: &Job,
-        name: &str,
-        path: &str,
-    ) -> Result<(), SharedDirectory> {
-        if RunNumber::split(name).1.is_none() || job.always_owns(path) {
-            return Ok(());
-        }
-        let Some(program) = job.program_in_place() else { return Ok(()) };
-
-        for (id, other) in self.tables().jobs.iter() {
-            let ended = self.status(*id).and_then(|status| status.completed);
-            if *id != job.id
-                && other.key.namespace == job.key.namespace
-                && other.submit_dir == job.submit_dir
-                && ended.is_none_or(|ended| ended > job.created)
-                && other.program_in_place().as_ref() == Some(&program)
-            {
-                return Err(SharedDirectory(job.key.name.with_run(job.run_number())));
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the key of a job, without unpacking it from the archive.
     pub fn job_key(&self, id: JobId) -> Option<&JobKey> {
         let tables = self.tables();

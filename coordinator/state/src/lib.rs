@@ -57,6 +57,7 @@ mod record;
 mod registry_logins;
 mod restore;
 mod routes;
+mod run_paths;
 mod run_records;
 mod run_time;
 mod services;
@@ -90,7 +91,6 @@ pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
 pub use downloads::Downloads;
-pub use earlier_runs::SharedDirectory;
 pub use effect::{Effect, effects};
 pub use encryption::{
     Cipher, Ciphertext, Encryption, EncryptionCommand, EncryptionPhase, KeyId, Keys,
@@ -117,7 +117,8 @@ pub use record::{
 pub use registry_logins::RefusedLogins;
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
-pub use run_records::{GangInputs, Provenance, RecordCode, SharedValue};
+pub use run_paths::{EndedRun, SharedDirectory};
+pub use run_records::{ObservedRun, GangInputs, Provenance, RecordCode, SharedValue};
 pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;

@@ -1,8 +1,9 @@
 //! The records of what made each run (ADR 78).
 
 use muster_model::downloads::DownloadPins;
+use muster_model::observation::Observation;
 use muster_model::run_record::LeftOut;
-use muster_model::{GangSpec, Generation, JobId, Uid};
+use muster_model::{GangSpec, Generation, JobId, Timestamp, Uid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::state::State;
 /// What is known of a job's code and software.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provenance {
-    /// The digest of the folder with its code.
+    /// The digest of the folder with its code at the submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,6 +35,36 @@ pub struct Provenance {
     /// What the job ran before it was changed, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<ReplacedInputs>,
+    /// The digest of the folder with the code that a run in place has executed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_code: Option<String>,
+    /// The key of a [`SharedValue`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observation: Option<String>,
+    /// When the last replica of an observed run has exited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_exit: Option<Timestamp>,
+    /// Whether a job that its node has not observed ran in its folder at the same time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unseen_rival: bool,
+    /// The key of a [`SharedValue`] with the paths that later runs have written in its folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) overwritten: Option<String>,
+}
+
+impl Provenance {
+    /// Returns the digest of the code that has run, as far as that is known.
+    pub fn code_that_ran(&self) -> Option<&str> {
+        self.observed_code.as_deref().or(self.code.as_deref())
+    }
+}
+
+/// See [`crate::Reported::Run`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ObservedRun {
+    /// The digest of its code, which the coordinator has stored.
+    pub code: Option<String>,
+    pub observation: Observation,
 }
 
 /// The inputs of the generations after those of the previous entry.
@@ -75,6 +106,19 @@ impl State {
         self.shared_value(self.tables().provenances.get(&job)?.software.as_ref()?)
     }
 
+    /// Returns what the node of a run in place has seen. No writer is known that another run may
+    /// have replaced unseen.
+    pub fn observation(&self, job: JobId) -> Option<Observation> {
+        let record = self.tables().provenances.get(&job)?;
+        let mut observation: Observation = self.shared_value(record.observation.as_ref()?)?;
+        if record.has_unseen_rival {
+            for output in observation.outputs.iter_mut().flatten() {
+                output.writer = output.writer.max(muster_model::observation::Writer::Unknown);
+            }
+        }
+        Some(observation)
+    }
+
     pub(crate) fn package_pins(&self, job: JobId) -> muster_model::package_pins::PackagePins {
         let key = self.tables().provenances.get(&job).and_then(|it| it.package_pins.as_ref());
         key.and_then(|key| self.shared_value(key)).unwrap_or_default()
@@ -111,7 +155,7 @@ impl State {
         key.and_then(|key| self.shared_value(key)).unwrap_or_default()
     }
 
-    fn shared_value<T: DeserializeOwned>(&self, key: &String) -> Option<T> {
+    pub(crate) fn shared_value<T: DeserializeOwned>(&self, key: &String) -> Option<T> {
         serde_json::from_str(&self.tables().shared_values.get(key)?.json).ok()
     }
 }

@@ -36,8 +36,11 @@ async function load(uids) {
 /** @param {string} text */
 const line = (text) => html`<span class=${LINE_LOOKS.get(text[0]) ?? ''}>${text}</span>`;
 
-/** @param {{from: string, to: string, files: {path: string, change: string, diff: ?string, reason: ?string}[]}} changes */
-function code({ from, to, files }) {
+/** @param {{from: string, to: string, uncertain: boolean, files: {path: string, change: string, diff: ?string, reason: ?string}[]}} changes */
+function code({ from, to, uncertain, files }) {
+  const same = uncertain
+    ? 'No difference in the code is recorded, but it may have differed.'
+    : 'The recorded code is the same.';
   const shownFiles = files.map(({ path, change, diff, reason }) =>
     diff
       ? html`<details ?open=${files.length <= MAX_OPEN_FILES}>
@@ -47,7 +50,7 @@ function code({ from, to, files }) {
       : html`<p class="lead"><code>${path}</code> was ${change} (${reason})</p>`,
   );
   return section(`Code changes from "${from}" to "${to}"`, true, () =>
-    files.length ? shownFiles : html`<p class="lead">The recorded code is the same.</p>`,
+    files.length ? shownFiles : html`<p class="lead">${same}</p>`,
   );
 }
 

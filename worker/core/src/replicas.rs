@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::curves::CurveReport;
+use muster_model::observation::RunReport;
 use muster_model::run_record::Software;
 use muster_model::{
     Exit, ExitStatus, Fence, GenerationContext, LaunchSpec, Metric, Millis, Progress, ReplicaId,
@@ -70,6 +71,8 @@ pub enum Update {
     Curves(CurveReport),
     /// The software that it has found.
     Software(Box<Software>),
+    /// What it has read and written in the user's folder.
+    Run(Box<RunReport>),
     /// Its outputs as a pipeline step.
     Outputs(StepOutputs),
     /// Its training status.
@@ -119,6 +122,7 @@ struct Replica {
     metrics: Vec<Metric>,
     curves: Option<CurveReport>,
     software: Option<Box<Software>>,
+    run: Option<Box<RunReport>>,
     outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
 }
@@ -455,6 +459,7 @@ impl Replica {
             metrics: Vec::new(),
             curves: None,
             software: None,
+            run: None,
             outputs: None,
             training: None,
         }
@@ -467,6 +472,7 @@ impl Replica {
             Update::Metrics(metrics) => self.metrics = metrics,
             Update::Curves(curves) => self.curves = Some(curves),
             Update::Software(software) => self.software = Some(software),
+            Update::Run(run) => self.run = Some(run),
             Update::Outputs(outputs) => self.outputs = Some(outputs),
             Update::Training(report) => self.training = Some(report),
         }
@@ -480,9 +486,9 @@ impl Replica {
         let outputs = self.outputs.clone().map(Update::Outputs);
         let curves = self.curves.clone().map(Update::Curves);
         let software = self.software.clone().map(Update::Software);
-        [self.serving.map(Update::Serving), progress, metrics, outputs, training, curves, software]
-            .into_iter()
-            .flatten()
+        let serving = self.serving.map(Update::Serving);
+        let run = self.run.clone().map(Update::Run);
+        [serving, progress, metrics, outputs, training, curves, software, run].into_iter().flatten()
     }
 
     fn observation(&self) -> Option<Observation> {

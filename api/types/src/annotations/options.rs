@@ -158,6 +158,22 @@ impl<'a> PodOptions<'a> {
         self.text(keys::FOLDER)
     }
 
+    /// The directory of which the job's folder is a copy. The agent sets it.
+    pub fn original_folder(self) -> Option<&'a str> {
+        self.folder().and(self.text(keys::SUBMIT_DIR))
+    }
+
+    /// Whether the job must not write to its [original folder](Self::original_folder).
+    pub fn protects_original(self) -> bool {
+        self.text(keys::PROTECT_ORIGINAL) == Some("true")
+    }
+
+    /// The entries of the machine's `/tmp` that the program reads.
+    pub fn tmp_inputs(self) -> impl Iterator<Item = &'a str> {
+        let names = self.text(keys::TMP_INPUTS).unwrap_or_default().split(',').map(str::trim);
+        names.filter(|name| !matches!(*name, "" | "." | "..") && !name.contains('/'))
+    }
+
     /// The uid of the job whose trial folder this pod's starts as a copy of.
     pub fn parent_job(self) -> Option<&'a str> {
         self.text(keys::PARENT_JOB)
@@ -166,6 +182,11 @@ impl<'a> PodOptions<'a> {
     /// Whether the values that the program prints or reports are recorded as curves.
     pub fn records_curves(self) -> bool {
         self.text(keys::CURVES) != Some("false")
+    }
+
+    /// Whether the node observes what a run in place reads and writes.
+    pub fn is_observed(self) -> bool {
+        self.text(keys::OBSERVE) != Some("false")
     }
 
     /// The folder with the program's own TensorBoard event files.

@@ -220,6 +220,13 @@ keys! {
         default: "`true`",
         description: "Record the job's [curves](training/curves.md).",
     }
+    OBSERVE = "muster.dev/observe" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`true`",
+        description: "Observe what a run in place reads and writes, and keep \
+            [copies of its outputs](run-records.md#outputs-of-a-run-in-place).",
+    }
     EVENT_FILES = "muster.dev/event-files" {
         scopes: POD,
         value_type: ValueType::Text,
@@ -325,6 +332,20 @@ keys! {
         default: "the directory of the manifest",
         description: "The directory in which containers start, and against which relative paths \
             are resolved.",
+    }
+    PROTECT_ORIGINAL = "muster.dev/protect-original" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Set by `muster run --from`: a private workspace cannot write to the \
+            directory that it is a copy of.",
+    }
+    TMP_INPUTS = "muster.dev/tmp-inputs" {
+        scopes: POD,
+        value_type: ValueType::List("names"),
+        default: "",
+        description: "Set by `muster run`: the folders of the machine's `/tmp` that the project's \
+            files name. A private `/tmp` shows them, and keeps the changes.",
     }
     RUN = "muster.dev/run" {
         scopes: SUBMITTED,

@@ -56,8 +56,6 @@ pub(crate) struct Follower {
     printed: PrintedLines,
     summary: api::JobSummary,
     deletes_job: bool,
-    /// What is printed once if the job has to wait.
-    waiting_note: Option<&'static str>,
     /// Phase, generation and detail when the status was last printed.
     printed_status: (String, u32, String),
     /// The status as it was last printed.
@@ -101,7 +99,6 @@ impl Follower {
             printed: PrintedLines::default(),
             summary: api::JobSummary::default(),
             deletes_job: false,
-            waiting_note: None,
             printed_status: Default::default(),
             printed_line: String::new(),
             last_minor_update: None,
@@ -125,10 +122,6 @@ impl Follower {
     /// Sets whether the job is deleted once following ends, as with `--rm`.
     pub(crate) fn with_deletion(self, deletes_job: bool) -> Self {
         Self { deletes_job, ..self }
-    }
-
-    pub(crate) fn with_waiting_note(self, waiting_note: Option<&'static str>) -> Self {
-        Self { waiting_note, ..self }
     }
 
     pub(crate) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
@@ -336,13 +329,22 @@ impl Follower {
         let summary = &self.summary;
         let is_waiting = summary.gang_stage() == Some(GangStage::Waiting);
         let detail = if is_waiting { summary.detail.clone() } else { String::new() };
-        let has_reason_to_wait = !detail.is_empty();
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
         let now = Instant::now();
         // The first reason to wait is often outdated: `muster run` creates claims and Secrets after
         // the job.
         let is_provisional = is_waiting && self.printed_line.is_empty();
+        // A repeated run says how it starts only if that takes a while.
+        let is_routine = crate::output::routine::is_repeated()
+            && self.printed_line.is_empty()
+            && summary.restarts == 0;
+        if is_routine && summary.phase() == Some(JobPhase::Running) {
+            self.next_update = None;
+            return self.status_bar.lock().await.show(&line, false);
+        }
+        let is_provisional =
+            is_provisional || is_routine && summary.phase() == Some(JobPhase::Starting);
         let is_major = status != self.printed_status && !is_provisional;
         let is_minor = !is_major && line != self.printed_line;
         let is_due = is_major || self.next_update.is_some_and(|next_update| now >= next_update);
@@ -356,9 +358,6 @@ impl Follower {
         }
         if is_minor {
             self.last_minor_update = Some(now);
-        }
-        if has_reason_to_wait && let Some(note) = self.waiting_note.take() {
-            self.status_bar.lock().await.print_message(&format!("{}{note}", self.prefix));
         }
         self.next_update = None;
         (self.printed_status, self.printed_line) = (status, line);

@@ -96,6 +96,18 @@ pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place
     in_working_directory(scope, job, path)
 }
 
+/// Like [`job_file`], for a reader that asks the job's node. The location is a relative path if
+/// that node knows where the outputs of a run in place are.
+pub(super) fn job_output(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
+    let job = find_job(scope, name)?;
+    let inside = join(working_directory(job), path);
+    if scope.state.ended_run(job.id).is_none() || inside.starts_with('/') || inside.contains("..") {
+        return job_file(scope, name, path);
+    }
+    scope.state.check_output(job, name, path)?;
+    Ok(ModelLocation::Path(inside).into())
+}
+
 /// Locates a folder that rank 0 of a job may still write to.
 pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
     let job = find_job(scope, name)?;

@@ -49,8 +49,8 @@ pub(super) async fn files(
 
     permission?;
     if let Some(files) = request.files.as_ref().filter(|files| !files.written) {
-        super::outputs::check_own_path(context, &Uid(request.job_uid.clone()), &name, &files.path)
-            .await?;
+        let uid = Uid(request.job_uid.clone());
+        super::outputs::check_path(context, &uid, &name, &files.path, false).await?;
     }
 
     let has_started = request.generation > 0;

@@ -3,8 +3,9 @@
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
 use muster_folders::outputs::JobNodes;
-use muster_model::{AccessRole, ErrorCode, Namespace, ReplicaId, SourceKind, Uid};
+use muster_model::{AccessRole, ErrorCode, GangPhase, Namespace, Rank, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
+use muster_proto::v1::outputs_question::Operation;
 use muster_sessions::NoListing;
 use muster_state::State;
 use tonic::{Code, Request, Status};
@@ -19,6 +20,16 @@ struct Found {
     has_outputs: bool,
     nodes: JobNodes,
     replica_node: Option<String>,
+    /// The short name of rank 0.
+    first_replica: String,
+}
+
+impl Found {
+    /// Whether a node is asked as that of rank 0.
+    fn is_first(&self, node: &str) -> bool {
+        let mut records = self.nodes.nodes.iter().map(|node| &node.record);
+        records.any(|record| record.name == node && record.replica == self.first_replica)
+    }
 }
 
 pub(super) async fn find(
@@ -26,7 +37,7 @@ pub(super) async fn find(
     request: Request<wire::FindOutputsRequest>,
 ) -> Result<wire::FindOutputsReply, Status> {
     let caller = caller(&request)?;
-    let Found { uid, has_outputs, nodes, replica_node } =
+    let Found { uid, has_outputs, nodes, replica_node, .. } =
         look_up(context, caller, request.into_inner()).await?;
     Ok(wire::FindOutputsReply {
         uid: uid.0,
@@ -51,7 +62,12 @@ pub(super) async fn ask(
     }
 
     if let Some(path) = question.as_ref().and_then(|question| question.path.as_ref()) {
-        check_own_path(context, &found.uid, &job.name, &String::from_utf8_lossy(path)).await?;
+        let path = String::from_utf8_lossy(path);
+        check_path(context, &found.uid, &job.name, &path, found.is_first(&node)).await?;
+    }
+
+    if question.as_ref().is_some_and(|question| question.operation() == Operation::Remove) {
+        require_stopped(context, &found.uid).await?;
     }
 
     let mut nodes = found.nodes.nodes.iter();
@@ -63,15 +79,20 @@ pub(super) async fn ask(
     Ok(Box::pin(pieces.map_err(|error| not_found(error.to_string()))))
 }
 
-/// Refuses to pass off the file of a later run as that of an earlier one.
-pub(super) async fn check_own_path(
+/// Refuses to pass off the file of a later run as that of an earlier one. `may_use_copies` is
+/// whether the node that is asked knows the outputs of a run in place.
+pub(super) async fn check_path(
     context: &ApiContext,
     uid: &Uid,
     name: &str,
     path: &str,
+    may_use_copies: bool,
 ) -> Result<(), Status> {
     let check = |state: &State| {
         let job = state.job(state.job_by_uid(uid)?)?;
+        if may_use_copies {
+            return state.check_output(job, name, path).err();
+        }
         state
             .check_own_path(job, path)
             .and_then(|()| state.check_path_of_run(job, name, path))
@@ -81,6 +102,15 @@ pub(super) async fn check_own_path(
         Some(error) => Err(not_found(error.to_string())),
         None => Ok(()),
     }
+}
+
+/// Outputs are removed only while no rank can use them.
+async fn require_stopped(context: &ApiContext, uid: &Uid) -> Result<(), Status> {
+    let phase = |state: &State| Some(state.gang(state.job_by_uid(uid)?)?.phase);
+    if context.read(phase).await? == Some(GangPhase::Released) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition("only a job that has stopped can have files removed"))
 }
 
 async fn look_up(
@@ -121,6 +151,7 @@ async fn look_up(
             has_outputs: state.has_files_on_nodes(job),
             nodes,
             replica_node,
+            first_replica: job.gang.rank_name(Rank(0)),
         })
     });
     finding.await?
@@ -150,7 +181,13 @@ async fn look_up_claim(
                  claims that have some"
             )));
         }
-        Ok(Found { uid: Uid(String::new()), has_outputs: false, nodes, replica_node: None })
+        Ok(Found {
+            uid: Uid(String::new()),
+            has_outputs: false,
+            nodes,
+            replica_node: None,
+            first_replica: String::new(),
+        })
     });
     finding.await?
 }

@@ -76,6 +76,7 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Curves(report) => return curves::on_reported(draft, id, report),
         Reported::Packages(found) => return package_pins::on_reported(draft, id, found),
         Reported::Software(software) => return draft.record_software(id, software),
+        Reported::Run(run) => return draft.record_observation(id, run),
         Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
         Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),

@@ -42,6 +42,10 @@ impl Draft<'_> {
         if !command.links_out.is_empty() {
             record.links_out = self.share_value(&command.links_out);
         }
+        // A resumed job starts a new record of its code.
+        if record.code.is_some() {
+            record.observed_code = None;
+        }
         record.code = Some(command.code.clone());
         record.commit.clone_from(&command.commit);
         self.provenances.set(job, Some(record));
@@ -128,6 +132,8 @@ impl Draft<'_> {
         self.release_value(record.software);
         self.release_value(record.package_pins);
         self.release_value(record.links_out);
+        self.release_value(record.observation);
+        self.release_value(record.overwritten);
         for entry in record.replaced {
             self.release_value(entry.inputs);
         }
@@ -135,7 +141,7 @@ impl Draft<'_> {
     }
 
     /// Adds a reference to a value, and returns its key.
-    fn share_value(&mut self, value: &impl Serialize) -> Option<String> {
+    pub(super) fn share_value(&mut self, value: &impl Serialize) -> Option<String> {
         let json = serde_json::to_string(value).ok().filter(|it| it.len() <= MAX_VALUE_BYTES)?;
         let key = format!("{:032x}", xxh3_128(json.as_bytes()));
         let references = match self.shared_values.get(key.clone()) {
@@ -148,7 +154,7 @@ impl Draft<'_> {
         Some(key)
     }
 
-    fn release_value(&mut self, key: Option<String>) {
+    pub(super) fn release_value(&mut self, key: Option<String>) {
         let Some(key) = key else { return };
         let Some(mut value) = self.shared_values.get(key.clone()).cloned() else { return };
         value.references -= 1;

@@ -125,6 +125,7 @@ pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
     set_gang_phase(draft, job, GangPhase::Running);
     outputs::record(draft, job, &draft.replica_ids(job), true);
     draft.record_opened_generation(job);
+    draft.record_rivals(job);
     training::on_generation_opened(draft, job);
 }
 

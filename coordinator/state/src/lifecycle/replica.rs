@@ -40,6 +40,7 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
     }
     if let Some(exit) = phase.exit() {
         training::replica_exited(draft, id);
+        draft.record_exit(id.job);
         if exit.status.is_success() {
             mark_running_if_deciding(draft, id);
         }

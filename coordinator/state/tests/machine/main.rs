@@ -28,6 +28,7 @@ mod preemption;
 mod quorums;
 mod random;
 mod restore;
+mod run_histories;
 mod run_records;
 mod run_time;
 mod scenarios;

@@ -53,6 +53,8 @@ pub(crate) struct World {
     pub(crate) tolerates_stale_plans: bool,
     /// Whether the invariants were checked in this state. Clear it after replacing the state.
     pub(crate) is_checked: bool,
+    /// Whether commands are only applied, which is many times faster.
+    pub(crate) skips_checks: bool,
     uids: u32,
 }
 
@@ -183,6 +185,7 @@ impl World {
             planner: None,
             tolerates_stale_plans: false,
             is_checked: false,
+            skips_checks: false,
             uids: 0,
         }
     }
@@ -216,6 +219,10 @@ impl World {
     pub(crate) fn request(&mut self, request: Option<RequestId>, body: Body) -> Reply {
         let command = Command { request, at: self.now, body };
         let decision = decide(&self.state, &self.policy, &command);
+        if self.skips_checks {
+            self.state.apply(Index(self.state.applied().0 + 1), &decision.changes);
+            return decision.reply;
+        }
         assert_eq!(decision, decide(&self.state, &self.policy, &command), "decide is not pure");
         if matches!(decision.reply, Reply::Rejected(_)) {
             assert!(decision.changes.is_empty(), "a refusal must not change anything");

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_apiserver::Caller;
 use muster_controllers::run_record::code_of;
+use muster_folders::outputs::START_LINK;
 use muster_folders::{EntryKind, List, Store, file_without_secrets, has_secret_name};
 use muster_model::run_record::Code;
 use muster_state::{Job, State};
@@ -29,6 +30,9 @@ pub struct CodeChanges {
     pub from: String,
     pub to: String,
     pub files: Vec<FileChange>,
+    /// Whether one of them may have executed other code. The notes say why.
+    #[serde(default)]
+    pub uncertain: bool,
 }
 
 /// A file or a link that differs.
@@ -73,11 +77,21 @@ pub(super) fn changes(
     let mut changes = Vec::new();
     for (facts, list) in runs.iter().zip(&lists).skip(1) {
         let Some((old, new)) = lists[0].as_ref().zip(list.as_ref()) else { continue };
+        let tops = [common_top(&runs[0], facts), common_top(facts, &runs[0])];
+        let [old, new] = &[old.below(tops[0]), new.below(tops[1])];
+        let narrowed = tops.into_iter().find(|top| top.file_name().is_some());
+        notes.extend(narrowed.map(|top| {
+            format!(
+                "not compared: files outside {}, which only one run has recorded",
+                top.display()
+            )
+        }));
+
         let entries = old.entries().iter().chain(new.entries());
         let mut paths: BTreeSet<&Path> = entries.map(|entry| &*entry.path).collect();
-        paths.retain(|path| file_at(old, path) != file_at(new, path));
-        for (side, recorded) in [(&runs[0], old), (facts, new)] {
-            drop_unrecorded(&mut paths, side, recorded, notes);
+        paths.retain(|path| *path != START_LINK && file_at(old, path) != file_at(new, path));
+        for (side, top, recorded) in [(&runs[0], tops[0], old), (facts, tops[1], new)] {
+            drop_unrecorded(&mut paths, side, top, recorded, notes);
         }
 
         let to = facts.run.name.clone();
@@ -85,21 +99,33 @@ pub(super) fn changes(
             notes.push(format!("{} more files of {to} differ", paths.len() - MAX_FILES));
         }
         let files = paths.into_iter().take(MAX_FILES).map(|path| differ.file(path, old, new));
-        changes.push(CodeChanges { from: runs[0].run.name.clone(), to, files: files.collect() });
+        let from = runs[0].run.name.clone();
+        let uncertain = runs[0].is_code_uncertain || facts.is_code_uncertain;
+        changes.push(CodeChanges { from, to, files: files.collect(), uncertain });
     }
     Ok(changes)
+}
+
+/// Returns the directory of a run's code that is compared. That is its own directory if the `other`
+/// run has recorded only that one, as before 0.6 or in a private workspace, and otherwise its root.
+fn common_top<'f>(run: &'f Facts, other: &Facts) -> &'f Path {
+    let has_only_directory =
+        other.left_out.directory.is_empty() && other.directory == run.directory;
+    Path::new(if has_only_directory { run.left_out.directory.as_str() } else { "" })
 }
 
 /// Drops the paths that a run has left out of its record. They would look added or removed.
 fn drop_unrecorded(
     paths: &mut BTreeSet<&Path>,
     facts: &Facts,
+    top: &Path,
     list: &List,
     notes: &mut Vec<String>,
 ) {
     let left_out = &facts.left_out;
     paths.retain(|path| {
-        list.get(path).is_some() || !left_out.paths.iter().any(|it| path.starts_with(it))
+        file_at(list, path).is_some()
+            || !left_out.paths.iter().any(|it| top.join(path).starts_with(it))
     });
 
     if left_out.more > 0 && paths.iter().any(|path| list.get(path).is_none()) {

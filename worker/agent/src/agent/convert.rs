@@ -56,6 +56,11 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
         Update::Software(report) => {
             What::Software(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }
+        Update::Run(report) => What::Run(wire::ObservedRun {
+            json: serde_json::to_vec(&report.observation).expect("it has only strings as keys"),
+            list: report.list,
+            texts: report.texts,
+        }),
         Update::Curves(report) => {
             What::Curves(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }
@@ -68,6 +73,24 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
         }
     };
     new_report(id, fence, what)
+}
+
+/// Splits reports so that each message is within its limit. That of a run has its code.
+pub(super) fn batches(reports: Vec<wire::Report>) -> Vec<wire::Reports> {
+    let mut batches: Vec<wire::Reports> = Vec::new();
+    let mut bytes = 0;
+    for report in reports {
+        let length = prost::Message::encoded_len(&report);
+        bytes += length;
+        match batches.last_mut() {
+            Some(batch) if bytes <= muster_proto::MAX_MESSAGE_BYTES / 2 => batch.reports.push(report),
+            _ => {
+                batches.push(wire::Reports { reports: vec![report] });
+                bytes = length;
+            }
+        }
+    }
+    batches
 }
 
 fn metric(metric: Metric) -> wire::Metric {

@@ -548,8 +548,10 @@ impl Agent {
     /// exit could overtake metrics or outputs that the coordinator has missed, and it would ignore
     /// them.
     async fn report(&mut self, reports: Vec<wire::Report>) {
-        if self.is_welcomed && !reports.is_empty() {
-            self.send(ToCoordinator::Reports(wire::Reports { reports })).await;
+        if self.is_welcomed {
+            for batch in convert::batches(reports) {
+                self.send(ToCoordinator::Reports(batch)).await;
+            }
         }
     }
 

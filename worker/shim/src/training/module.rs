@@ -12,7 +12,9 @@ use muster_privileges::Account;
 
 use crate::machine::{random, socket};
 use crate::monitor::Bind;
-use crate::record::{ContainerPlan, Launch, TRAINING_DIR, TRAINING_SOCKET};
+use crate::record::{
+    self, ContainerPlan, JOURNAL_FILE, Launch, OPENED_DIR, TRAINING_DIR, TRAINING_SOCKET,
+};
 
 /// The mount point in containers with images, whose users may not enter the replica's directory.
 const MOUNT_DIR: &str = "/.muster/training";
@@ -103,6 +105,10 @@ const STANDBY_SOURCES: [(&str, &str); 11] = sources![
 const OBSERVER_SOURCES: [(&str, &str); 2] =
     sources!["muster_standby": "__init__.py", "observer.py"];
 const STARTUP_SOURCES: [(&str, &str); 1] = sources!["muster_standby": "sitecustomize.py"];
+const OPENED_FILES_SOURCES: [(&str, &str); 1] = [(
+    "_muster_opened_files.py",
+    include_str!("../../../../python/muster_standby/opened_files.py"),
+)];
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
@@ -239,7 +245,26 @@ pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
         Some(copy) => symlink(copy.join(STANDBY_PACKAGE), folder.join(STANDBY_PACKAGE))?,
         None => write_package(&folder.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?,
     }
-    write_package(&folder, &STARTUP_SOURCES)
+    install_startup_code(&folder)
+}
+
+/// Makes every Python of a replica note the files that it opens in the project of `submitted`.
+pub(crate) fn install_file_observer(directory: &Path, submitted: &str) -> io::Result<()> {
+    let since = record::launch_time_ns(directory)?;
+    let folder = directory.join(TRAINING_DIR);
+    let opened = folder.join(OPENED_DIR);
+    fs::create_dir(&opened)?;
+    let suffixes = muster_model::observation::source_extensions().map(|it| format!(".{it} "));
+    let suffixes: String = suffixes.collect();
+    fs::write(opened.join("scope"), format!("{since}\0{suffixes}\0{submitted}"))?;
+    fs::write(opened.join(JOURNAL_FILE), "")?;
+    write_package(&folder, &OPENED_FILES_SOURCES)?;
+    install_startup_code(&folder)
+}
+
+fn install_startup_code(folder: &Path) -> io::Result<()> {
+    let [(name, _)] = STARTUP_SOURCES;
+    if folder.join(name).exists() { Ok(()) } else { write_package(folder, &STARTUP_SOURCES) }
 }
 
 /// Returns the bind mount of the directory for a container with an image.

@@ -7,6 +7,9 @@
 //! claims/<namespace>/<claim>/     PersistentVolumeClaims (default location)
 //! logs/<job uid>/<role>-<index>.g<generation>.log
 //!                                 a replica's output; stays when the replica is removed
+//! logs/<job uid>/outputs.json     what a run in place has written in the user's folder
+//! logs/<job uid>/kept/            copies of those files
+//! in-place/                       by folder: the digests of its sources, and who has written what
 //! folders/<job uid>/copy/<name>/  the folder that was sent for a job; stays as long as its logs
 //! folders/<job uid>/*.json        the job's starts on this node, and the files of its last merge
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
@@ -115,6 +118,10 @@ impl DataDirectory {
 
     pub(super) fn claim_merges_of(&self, job: &Uid) -> PathBuf {
         self.claim_merges().join(&job.0)
+    }
+
+    pub(super) fn in_place(&self) -> PathBuf {
+        self.0.join("in-place")
     }
 
     pub(super) fn bases(&self) -> PathBuf {

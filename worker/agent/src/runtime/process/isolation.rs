@@ -34,7 +34,7 @@ const PERSONAL_VARIABLES: [&str; 9] = [
 
 /// Returns the rights with which the agent opens the files that a job names.
 pub(super) fn file_rights(data: &DataDirectory, job: &Uid, account: Account) -> Confinement {
-    let folders = [data.copies_of(job), data.kept_tmp_of(job)];
+    let folders = [data.copies_of(job), data.kept_tmp_of(job), data.logs_of(job)];
     Confinement::new(account, folders.into_iter().filter(|folder| folder.exists()).collect())
 }
 

@@ -28,6 +28,7 @@ use super::index_hint;
 use super::kept_tmp;
 use super::merge;
 use super::models;
+use super::observed_run::Watch;
 use super::prepare::{self, Environments, Purpose, StartedShim};
 use super::set_aside;
 use super::shared::{Handle, Key, NextStart, Orders, Shared};
@@ -208,6 +209,8 @@ impl Replica {
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
 
+        let has_moved = spec.fence.generation.0 > 1 + spec.downloads.spent_generations
+            && !self.shared.data.logs_of(&spec.job_uid).exists();
         let only_downloads = spec.downloads.mode == DownloadMode::Released;
         let prepared = async {
             super::mount_points::wait(&self.shared, self.key, &spec).await?;
@@ -275,6 +278,14 @@ impl Replica {
         let request =
             prepare::Request { spec, environments, gpus, chosen, purpose: Purpose::Replica };
         let started = prepare::start_shim(&self.shared, request).await?;
+        if has_moved && let Some(folder) = kept_tmp::named::private_folders(&started.launch).pop() {
+            let text = format!(
+                "the job has moved to another node, and starts without what it wrote to {}; to \
+                 continue from checkpoints, write them to the working directory",
+                folder.display()
+            );
+            self.shared.emit(self.key, EventKind::Notice { text }).await;
+        }
         Ok(Some((started, start_permit)))
     }
 
@@ -342,6 +353,8 @@ impl Replica {
         let shared = Arc::clone(&self.shared);
         let key = self.key;
         let mut eviction = None;
+        let is_adopted = shim.child.is_none() && shim.start_permit.is_none();
+        let watch = Watch::begin(&shared, key, &shim.launch, is_adopted).await;
 
         let evict = async {
             let reason = limits.exceeded().await;
@@ -357,7 +370,12 @@ impl Replica {
         let exit = tokio::select! {
             exit = self.wait_for_shim(&mut shim, link) => exit,
             never = evict => never,
+            never = Watch::report_changes(watch.as_ref()) => match never {},
         };
+        if let Some(watch) = watch {
+            let has_run = !matches!(exit.status, ExitStatus::NeverStarted);
+            watch.finish(has_run, exit.status.is_success()).await;
+        }
 
         // A replica that has ended by itself in the meantime keeps its status.
         if let Some(reason) = eviction
@@ -368,7 +386,7 @@ impl Replica {
         }
 
         // Before the exit is reported, so that a client finds the files once the job has ended.
-        if let Some(text) = kept_tmp::keep(&shared.data, &shim.launch).await {
+        for text in kept_tmp::keep(&shared.data, &shim.launch).await {
             shared.emit(key, EventKind::Notice { text }).await;
         }
 

@@ -111,6 +111,7 @@ pub(super) struct Shared {
     pub(super) fork_servers: ForkServers,
     pub(super) refused_logins: RefusedLogins,
     pub(super) standbys: Standbys,
+    pub(super) observed_runs: super::observed_run::ObservedRuns,
     /// `None` if it could not be written, for example on a full disk.
     pub(super) module: Option<ModuleCopy>,
     pub(super) tasks: Tasks,
@@ -180,6 +181,7 @@ impl Shared {
             tasks,
             starts: Arc::new(Semaphore::new(max_concurrent_starts())),
             replicas: Mutex::default(),
+            observed_runs: Default::default(),
             warned_jobs: Mutex::default(),
             events: events_tx,
             watcher,

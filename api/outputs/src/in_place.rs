@@ -1,0 +1,319 @@
+//! Decides what a run in the user's folder has read and written, from the journal of its Python
+//! processes and from the times of the files (ADR 88).
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_model::observation::{Output, Writer};
+
+/// The observer writes no more to a journal of this size.
+pub const MAX_JOURNAL_BYTES: usize = 4 << 20;
+
+/// The files that the Python processes of a run have opened, by their absolute paths.
+#[derive(Debug, Clone, Default)]
+pub struct Journal {
+    /// Whether a Python was observed, and the journal has had room for all that it opened.
+    pub is_complete: bool,
+    /// The different versions that were read before the run wrote the file itself.
+    reads: BTreeMap<PathBuf, Vec<Version>>,
+    writes: BTreeMap<PathBuf, Write>,
+}
+
+/// The last time at which a file was opened for writing, or got its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Write {
+    time_ns: i64,
+    keeps_content: bool,
+}
+
+/// A version of a source file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Version {
+    /// As it was when the run started.
+    AtStart,
+    /// As it is in the observer's copy of this name.
+    Copy(String),
+}
+
+/// What a source file is to a run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    Code {
+        version: Version,
+        is_certain: bool,
+    },
+    /// The run has overwritten it without reading it.
+    OwnOutput,
+    /// An earlier run has written it, and this one has not read it.
+    EarlierOutput,
+}
+
+/// Another run that was in the folder at the same time.
+#[derive(Debug, Clone)]
+pub struct Rival {
+    pub started_ns: i64,
+    /// `None` while it runs.
+    pub ended_ns: Option<i64>,
+    pub journal: Journal,
+}
+
+impl Journal {
+    /// Reads records of the form `KIND DETAIL PATH`, each ended by a zero byte. A program can
+    /// damage its own journal, which then counts as incomplete.
+    pub fn parse(bytes: &[u8]) -> Self {
+        let is_complete = !bytes.is_empty() && bytes.len() < MAX_JOURNAL_BYTES;
+        let mut journal = Self { is_complete, ..Self::default() };
+        // A process may be in the middle of the last record.
+        for record in bytes.split_inclusive(|byte| *byte == 0) {
+            if let Some(record) = record.strip_suffix(&[0]) {
+                journal.is_complete &= journal.add(record).is_some();
+            }
+        }
+        journal
+    }
+
+    fn add(&mut self, record: &[u8]) -> Option<()> {
+        let mut fields = record.splitn(3, |byte| *byte == b' ');
+        let kind = fields.next()?;
+        let detail = str::from_utf8(fields.next()?).ok()?;
+        let path = Path::new(OsStr::from_bytes(fields.next()?));
+        match kind {
+            b"start" => {}
+            b"read" if self.written(path).is_some() => {}
+            b"read" => {
+                let is_name = detail.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+                let version = match detail {
+                    "" => Version::AtStart,
+                    name if is_name => Version::Copy(name.to_owned()),
+                    _ => return None,
+                };
+                let versions = self.reads.entry(path.to_owned()).or_default();
+                if !versions.contains(&version) {
+                    versions.push(version);
+                }
+            }
+            b"write" | b"append" => {
+                let write =
+                    Write { time_ns: detail.parse().ok()?, keeps_content: kind != b"write" };
+                self.writes.insert(path.to_owned(), write);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// A file is also written when its directory is renamed.
+    fn written(&self, path: &Path) -> Option<Write> {
+        path.ancestors().filter_map(|it| self.writes.get(it).copied()).max()
+    }
+
+    pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
+        self.writes.keys().map(PathBuf::as_path)
+    }
+
+    /// Returns the files that were changed during the run, and read after that.
+    pub fn read_after_change(&self) -> impl Iterator<Item = &Path> {
+        let changed = self.reads.iter().filter(|(_, it)| **it != [Version::AtStart]);
+        changed.map(|(path, _)| path.as_path())
+    }
+
+    /// Decides about a file that was among the sources when the run started.
+    pub fn role_of(&self, path: &Path, is_earlier_output: bool, has_changed: bool) -> Role {
+        let code = |version, is_certain| Role::Code { version, is_certain };
+        match self.reads.get(path).map(Vec::as_slice) {
+            Some([first, later @ ..]) => {
+                code(first.clone(), later.is_empty() && (self.is_complete || !has_changed))
+            }
+            _ if !self.is_complete => code(Version::AtStart, !has_changed),
+            _ if self.written(path).is_some() => Role::OwnOutput,
+            _ if is_earlier_output => Role::EarlierOutput,
+            // Native code and other programs read files unobserved.
+            _ => code(Version::AtStart, !has_changed || is_module(path)),
+        }
+    }
+
+    /// Decides who has written a file that was modified during the run. `is_editable` is whether
+    /// it is a source that no run has written. Returns `None` if it is no output of the run.
+    pub fn writer_of(
+        &self,
+        path: &Path,
+        modified_ns: i64,
+        is_editable: bool,
+        rivals: &[Rival],
+    ) -> Option<Writer> {
+        let was_running = |rival: &&Rival| {
+            rival.started_ns <= modified_ns && rival.ended_ns.is_none_or(|end| modified_ns <= end)
+        };
+        let rivals: Vec<&Journal> =
+            rivals.iter().filter(was_running).map(|it| &it.journal).collect();
+        let theirs = rivals.iter().filter_map(|journal| journal.written(path)).max();
+
+        match (self.written(path), theirs) {
+            (Some(own), Some(theirs)) if theirs > own && !theirs.keeps_content => {
+                Some(Writer::Contested)
+            }
+            (Some(_), None) if rivals.iter().all(|it| it.is_complete) => Some(Writer::Observed),
+            (None, Some(_)) if self.is_complete => None,
+            (None, None) if is_editable && (is_module(path) || self.reads.contains_key(path)) => {
+                None
+            }
+            (None, None) if rivals.is_empty() && !is_editable => Some(Writer::OnlyRun),
+            _ => Some(Writer::Unknown),
+        }
+    }
+}
+
+fn is_module(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "py")
+}
+
+/// Reduces outputs to `limit` entries. The largest files stay, and folders stand for the others.
+pub fn summarize(mut outputs: Vec<Output>, limit: usize) -> Vec<Output> {
+    if outputs.len() > limit {
+        outputs.sort_by_key(|it| (it.files.is_some(), std::cmp::Reverse(it.size)));
+        let rest = outputs.split_off(limit / 2);
+        let mut groups = group(&rest, |output| match output.path.split_once('/') {
+            Some((folder, _)) => folder,
+            None if output.files.is_some() => &output.path,
+            None => "",
+        });
+        if outputs.len() + groups.len() > limit {
+            groups = group(&rest, |_| "");
+        }
+        outputs.extend(groups);
+    }
+    outputs.sort_by(|a, b| a.path.cmp(&b.path));
+    outputs
+}
+
+fn group(outputs: &[Output], folder_of: impl Fn(&Output) -> &str) -> Vec<Output> {
+    let mut groups: BTreeMap<&str, Output> = BTreeMap::new();
+    for output in outputs {
+        let path = folder_of(output);
+        let empty = || Output { path: path.to_owned(), files: Some(0), size: 0, ..output.clone() };
+        let sum = groups.entry(path).or_insert_with(empty);
+        sum.files = sum.files.map(|files| files + output.files.unwrap_or(1));
+        sum.size += output.size;
+        sum.modified_ns = sum.modified_ns.max(output.modified_ns);
+        sum.writer = sum.writer.max(output.writer.min(Writer::Unknown));
+        sum.is_kept &= output.is_kept;
+    }
+    groups.into_values().collect()
+}
+
+/// What a node finds at a path that is asked of a run that has ended.
+#[derive(Debug, Default)]
+pub struct Finding<'a> {
+    /// What the run has written there.
+    pub written: Vec<&'a Output>,
+    /// Whether the folder still has those files.
+    pub is_intact: bool,
+    /// Whether any file there was written after the run's end.
+    pub has_later_files: bool,
+    /// Another run that has written the present version of a file there.
+    pub other_run: Option<&'a str>,
+    /// Whether the coordinator may take the path for an output although it is none.
+    pub is_summarized: bool,
+}
+
+/// Where the files of a path are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    Folder,
+    Copies,
+}
+
+/// Why the files that are read may not be the run's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Doubt {
+    #[error("may have been written by another run that was in the folder at the same time")]
+    UnknownWriter,
+    #[error("has files that were written after the run had ended")]
+    LaterFiles,
+    #[error("is not among the files that the run is known to have written")]
+    NotWritten,
+}
+
+/// Why a path is not read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("was not written by this run, but by {0}")]
+    OtherRun(String),
+    #[error("was overwritten by another run while this one was still running")]
+    Contested,
+    #[error("was overwritten or deleted after the run had ended, and no copy was kept")]
+    Overwritten,
+}
+
+impl Finding<'_> {
+    /// # Errors
+    /// If neither the folder nor the copies have the run's files.
+    pub fn decide(&self) -> Result<(Source, Option<Doubt>), Refusal> {
+        if self.written.is_empty() {
+            return match self.other_run {
+                Some(run) => Err(Refusal::OtherRun(run.to_owned())),
+                None if self.has_later_files && self.is_summarized => Err(Refusal::Overwritten),
+                None => Ok((Source::Folder, Some(Doubt::NotWritten))),
+            };
+        }
+        if self.written.iter().all(|it| it.writer == Writer::Contested) {
+            return Err(Refusal::Contested);
+        }
+
+        let is_own = self.written.iter().all(|it| it.writer.is_own());
+        let writer = (!is_own).then_some(Doubt::UnknownWriter);
+        if self.is_intact && !self.has_later_files {
+            Ok((Source::Folder, writer))
+        } else if self.written.iter().all(|it| it.is_kept) {
+            Ok((Source::Copies, writer))
+        } else if self.is_intact {
+            Ok((Source::Folder, Some(Doubt::LaterFiles)))
+        } else {
+            Err(Refusal::Overwritten)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_damage_to_a_journal_leaves_it_complete_or_names_a_path_as_a_copy() {
+        let good = b"start  /\0read  /a b.py\0read 1-2 /c.json\0write 5 /d\0read  /d/e.json\0read";
+        let journal = Journal::parse(good);
+        assert!(journal.is_complete);
+        assert_eq!(Vec::from_iter(journal.read_after_change()), [Path::new("/c.json")]);
+        assert_eq!(journal.role_of("/d/e.json".as_ref(), false, true), Role::OwnOutput);
+
+        for position in 0..good.len() {
+            for byte in [0, b' ', b'/', b'.', 0xff] {
+                let mut damaged = good.to_vec();
+                damaged[position] = byte;
+                for version in Journal::parse(&damaged).reads.into_values().flatten() {
+                    assert!(!matches!(version, Version::Copy(name) if name.contains(['/', '.'])));
+                }
+            }
+        }
+        assert!(!Journal::parse(b"start  /\0write x /d\0").is_complete);
+        assert!(!Journal::parse(b"").is_complete);
+    }
+
+    #[test]
+    fn a_summary_covers_every_file_and_names_the_largest() {
+        let file = |path: String, size| {
+            let writer = Writer::Observed;
+            Output { path, files: None, size, modified_ns: 1, writer, is_kept: true }
+        };
+        for folders in [1, 3, 500] {
+            let samples = (0..500).map(|index| file(format!("{}/{index}", index % folders), 1));
+            let all: Vec<Output> = samples.chain([file("z/model".into(), 9)]).collect();
+            let summary = summarize(summarize(all.clone(), 100), 10);
+            assert!(summary.len() <= 10 && summary.contains(&all[500]));
+            assert_eq!(summary.iter().map(|it| it.files.unwrap_or(1)).sum::<u64>(), 501);
+            assert!(all.iter().all(|it| summary.iter().any(|sum| sum.overlaps(it.path.as_ref()))));
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! What a node has seen a run in place read and write (ADR 88).
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Generation;
+
+/// The limit for each list of an [`Observation`].
+pub const MAX_LISTED: usize = 100;
+
+pub const PROGRAM_EXTENSIONS: [&str; 24] = [
+    "py", "pyi", "pyx", "pxd", "sh", "bash", "sbatch", "slurm", "c", "cc", "cpp", "h", "hpp", "cu",
+    "cuh", "rs", "go", "jl", "r", "R", "lua", "sql", "proto", "cmake",
+];
+pub const SETTINGS_EXTENSIONS: [&str; 11] =
+    ["yaml", "yml", "toml", "cfg", "ini", "conf", "gin", "jsonnet", "jinja", "j2", "lock"];
+/// These may also be data, so they have a lower limit.
+pub const TEXT_EXTENSIONS: [&str; 4] = ["json", "txt", "md", "in"];
+
+/// Returns the extensions of all files that may be part of a run's code.
+pub fn source_extensions() -> impl Iterator<Item = &'static str> {
+    PROGRAM_EXTENSIONS.into_iter().chain(SETTINGS_EXTENSIONS).chain(TEXT_EXTENSIONS)
+}
+
+/// What is known of a run in place. The paths of its code are relative to the root of its record,
+/// and those of its outputs to the directory from which it was submitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Observation {
+    pub generation: Generation,
+    /// Whether the code has been watched until the program ended.
+    pub is_code_final: bool,
+    /// The files of the code that were edited after the submission, and ran in the new version.
+    pub edited: BTreeSet<String>,
+    /// The files of the code of which the run may have read another version than the recorded one.
+    pub uncertain: BTreeSet<String>,
+    /// Those among `uncertain` that differed between two of its starts.
+    pub restarted_with: BTreeSet<String>,
+    /// The outputs of earlier runs that are left out of the code, by their first component.
+    pub generated: BTreeSet<String>,
+    /// `None` until the program has ended.
+    pub outputs: Option<Vec<Output>>,
+}
+
+/// A file that was written during a run, or many files in one folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Output {
+    pub path: String,
+    /// The number of files, if this stands for those below `path` that are not listed themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<u64>,
+    pub size: u64,
+    /// In nanoseconds since the Unix epoch.
+    pub modified_ns: i64,
+    pub writer: Writer,
+    /// Whether the node keeps a copy, which outlasts later runs.
+    pub is_kept: bool,
+}
+
+/// How it is known who has written an output. The most certain comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Writer {
+    /// The run was seen to open it for writing.
+    Observed,
+    /// No other run was in the folder.
+    OnlyRun,
+    /// Another run or the user may have written it.
+    Unknown,
+    /// The run has written it, and so has another one at the same time.
+    Contested,
+}
+
+impl Writer {
+    pub fn is_own(self) -> bool {
+        self <= Self::OnlyRun
+    }
+}
+
+impl Output {
+    /// Whether this is part of a path, or may contain it.
+    pub fn overlaps(&self, path: &Path) -> bool {
+        Path::new(&self.path).starts_with(path)
+            || self.files.is_some() && path.starts_with(&self.path)
+    }
+}
+
+/// An observation on its way from the node to the coordinator.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunReport {
+    pub observation: Observation,
+    /// The encoded list of the code that has run. Empty if it is unknown.
+    pub list: Vec<u8>,
+    /// The contents of its newest files. The submission has brought the others.
+    pub texts: Vec<Vec<u8>>,
+}

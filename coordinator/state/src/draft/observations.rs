@@ -1,0 +1,132 @@
+//! Records what runs in place have read and written, and how they have affected each other.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use muster_model::observation::{MAX_LISTED, Output};
+use muster_model::{JobId, Rank, ReplicaId};
+
+use super::Draft;
+use crate::level::Feature;
+use crate::record::Job;
+use crate::run_records::{ObservedRun, Provenance};
+
+/// How many earlier runs of a folder learn that a new one has written their paths. Older ones
+/// have usually learned it from the runs between.
+const MAX_NOTIFIED_RUNS: usize = 100;
+
+impl Draft<'_> {
+    pub(crate) fn record_observation(&mut self, id: ReplicaId, run: &ObservedRun) {
+        if id.rank != Rank(0) || !self.supports(Feature::Observations) {
+            return;
+        }
+        let mut record = self.provenance(id.job);
+        self.release_value(record.observation.take());
+        record.observation = self.share_value(&run.observation);
+        if run.code.is_some() {
+            record.observed_code.clone_from(&run.code);
+        }
+        self.provenances.set(id.job, Some(record));
+
+        if let Some(outputs) = &run.observation.outputs {
+            self.set_overwritten(id.job, |paths| {
+                paths.retain(|path| !outputs.iter().any(|it| it.path == *path && it.is_kept));
+            });
+            if !outputs.is_empty() {
+                self.notify_earlier_runs(id.job, outputs);
+            }
+        }
+    }
+
+    pub(crate) fn record_exit(&mut self, job: JobId) {
+        let mut record = self.provenance(job);
+        if record.observation.is_some() {
+            record.last_exit = Some(self.now);
+            self.provenances.set(job, Some(record));
+        }
+    }
+
+    /// Marks the runs in a starting job's folder whose nodes do not see both.
+    pub(crate) fn record_rivals(&mut self, id: JobId) {
+        let job = self.expect_job(id).clone();
+        let Some(folder) = job.folder_in_place() else { return };
+        if !self.supports(Feature::Observations) {
+            return;
+        }
+
+        let base = self.base;
+        for other in base.tables().jobs.iter().map(|(_, other)| other) {
+            let is_related = |it: &Path| it.starts_with(folder) || folder.starts_with(it);
+            if other.id == id || !other.folder_in_place().is_some_and(is_related) {
+                continue;
+            }
+            let first = self.replica(ReplicaId { job: other.id, rank: Rank(0) });
+            let is_active = first.is_some_and(|it| !it.phase.is_exited())
+                || base.has_live_replicas(other.id);
+            let observer = self.observing_node(&job);
+            if is_active && (observer.is_none() || observer != self.observing_node(other)) {
+                for id in [id, other.id] {
+                    let record = Provenance { has_unseen_rival: true, ..self.provenance(id) };
+                    self.provenances.set(id, Some(record));
+                }
+            }
+        }
+    }
+
+    fn observing_node(&self, job: &Job) -> Option<muster_model::NodeId> {
+        let replica = self.replica(ReplicaId { job: job.id, rank: Rank(0) })?;
+        let is_observed = job.gang.role(replica.role).pod.is_observed_in_place()
+            && self.base.node(replica.node)?.supports(Feature::Observations);
+        is_observed.then_some(replica.node)
+    }
+
+    /// Stores with earlier runs which of their paths are no longer theirs. That must stay known
+    /// when this run is deleted.
+    fn notify_earlier_runs(&mut self, id: JobId, outputs: &[Output]) {
+        let job = self.expect_job(id).clone();
+        let Some(folder) = job.folder_in_place() else { return };
+        let base = self.base;
+        let jobs = base.tables().jobs.iter().rev().map(|(_, other)| other);
+        let others = jobs.filter(|other| {
+            other.id != id
+                && other.folder_in_place() == Some(folder)
+                && base.status(other.id).is_some_and(|status| status.started.is_some())
+                && !base.has_live_replicas(other.id)
+        });
+
+        for other in others.take(MAX_NOTIFIED_RUNS) {
+            let earlier = base.observation(other.id).and_then(|it| it.outputs);
+            let replaces = |new: &&Output| match &earlier {
+                Some(earlier) => earlier.iter().any(|old| {
+                    let is_same_path = old.path == new.path
+                        || old.files.is_none() != new.files.is_none()
+                            && (old.overlaps(new.path.as_ref()) || new.overlaps(old.path.as_ref()));
+                    is_same_path && old.modified_ns < new.modified_ns
+                }),
+                None => new.writer.is_own() && new.files.is_none(),
+            };
+            let replaced = outputs.iter().filter(replaces).map(|new| new.path.clone());
+            self.set_overwritten(other.id, |paths| {
+                paths.extend(replaced.take(MAX_LISTED.saturating_sub(paths.len())));
+            });
+        }
+    }
+
+    fn set_overwritten(&mut self, job: JobId, change: impl FnOnce(&mut BTreeSet<String>)) {
+        let mut record = self.provenance(job);
+        let stored = record.overwritten.clone().and_then(|key| self.shared_values.get(key));
+        let before: BTreeSet<String> =
+            stored.and_then(|it| serde_json::from_str(&it.json).ok()).unwrap_or_default();
+        let mut paths = before.clone();
+        change(&mut paths);
+        if paths != before {
+            self.release_value(record.overwritten.take());
+            record.overwritten = self.share_value(&paths);
+            self.provenances.set(job, Some(record));
+        }
+    }
+
+    fn provenance(&self, job: JobId) -> Provenance {
+        self.provenances.get(job).cloned().unwrap_or_default()
+    }
+}

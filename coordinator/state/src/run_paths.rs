@@ -1,0 +1,178 @@
+//! Decides whether a path that was asked of a run can be read as that run's.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use muster_model::annotations::JobOptions;
+use muster_model::{JobId, JobName, RunNumber, Timestamp};
+use serde_json::Value;
+
+use crate::record::Job;
+use crate::state::State;
+
+/// Why a path of a run is not read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SharedDirectory {
+    #[error(
+        "{0} had this path in a shared directory, where later runs may have replaced its files; \
+         read them there, or use checkpoint://{0}. `muster describe {0}` lists the files that it \
+         is known to have written"
+    )]
+    MayBeReplaced(JobName),
+    #[error(
+        "a later run has overwritten {path:?} in the folder of {run}; if `muster describe {run}` \
+         lists a copy, `muster model add NAME job://{run}/{path}` makes it a model that can be \
+         mounted and served"
+    )]
+    Overwritten { run: JobName, path: String },
+}
+
+/// A run in place that has ended, and whose node knows what it has written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EndedRun {
+    pub ended: Timestamp,
+    pub has_unseen_rival: bool,
+}
+
+impl Job {
+    /// Returns the user's folder, if the job runs in it.
+    pub(crate) fn folder_in_place(&self) -> Option<&Path> {
+        let is_in_place = !self.has_private_workspace() && !self.gang.is_service();
+        if is_in_place { self.submit_dir.as_deref().map(Path::new) } else { None }
+    }
+
+    /// Checks that a path outside a private workspace cannot have been written by a later run.
+    ///
+    /// # Errors
+    /// If an earlier run has shared the path with them. Its `/tmp` is its own, and so is its
+    /// checkpoint folder, whose name has the start of its uid.
+    pub fn check_shared_path(&self, path: &str) -> Result<(), SharedDirectory> {
+        if self.key.is_earlier_run() && !self.always_owns(path) {
+            return Err(SharedDirectory::MayBeReplaced(self.key.name.clone()));
+        }
+        Ok(())
+    }
+
+    fn always_owns(&self, path: &str) -> bool {
+        let short_uid = self.uid.0.split('-').next().unwrap_or_default();
+        let is_kept = ["/tmp", "private-tmp"].iter().any(|top| Path::new(path).starts_with(top));
+        is_kept || path.contains(short_uid)
+    }
+
+    /// The name that the jobs of one program of `muster run` share, if it runs in place.
+    fn program_in_place(&self) -> Option<String> {
+        let manifest: Value = serde_json::from_str(&self.manifest).ok()?;
+        let program = JobOptions::of(&manifest).run?;
+        (!self.has_private_workspace()).then(|| program.to_owned())
+    }
+}
+
+/// Returns the path in a job's folder for one in its working directory.
+fn in_folder(job: &Job, path: &str) -> PathBuf {
+    let container = job.gang.main_gang().roles[0].pod.main_container();
+    let start = container.working_dir.as_deref().filter(|start| !start.starts_with('/'));
+    let mut inside = PathBuf::new();
+    for part in Path::new(start.unwrap_or_default()).join(path).components() {
+        match part {
+            Component::CurDir => {}
+            Component::ParentDir if inside.pop() => {}
+            _ => inside.push(part),
+        }
+    }
+    inside
+}
+
+impl State {
+    /// Checks that a path in a job's workspace cannot have been written by a later run.
+    ///
+    /// # Errors
+    /// If an earlier run has shared its whole workspace with them, or this path of it.
+    pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
+        let inside = in_folder(job, path);
+        let is_linked = self.links_out(job.id).iter().any(|link| inside.starts_with(link));
+        if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
+    }
+
+    /// Checks a path of a job's folder as it is now, which was asked for by `name`.
+    ///
+    /// # Errors
+    /// If a later run has written it, or `name` has a number and the same program has run in that
+    /// folder beside the run or after it.
+    pub fn check_path_of_run(
+        &self,
+        job: &Job,
+        name: &str,
+        path: &str,
+    ) -> Result<(), SharedDirectory> {
+        if job.always_owns(path) {
+            return Ok(());
+        }
+        self.check_not_overwritten(job, path)?;
+        if RunNumber::split(name).1.is_none() {
+            return Ok(());
+        }
+        let Some(program) = job.program_in_place() else { return Ok(()) };
+
+        for (id, other) in self.tables().jobs.iter() {
+            let ended = self.status(*id).and_then(|status| status.completed);
+            if *id != job.id
+                && other.key.namespace == job.key.namespace
+                && other.submit_dir == job.submit_dir
+                && ended.is_none_or(|ended| ended > job.created)
+                && other.program_in_place().as_ref() == Some(&program)
+            {
+                return Err(SharedDirectory::MayBeReplaced(
+                    job.key.name.with_run(job.run_number()),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_not_overwritten(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
+        let key = self.tables().provenances.get(&job.id).and_then(|it| it.overwritten.as_ref());
+        let paths: BTreeSet<String> =
+            key.and_then(|key| self.shared_value(key)).unwrap_or_default();
+        let wanted = in_folder(job, path);
+        let overlaps = |it: &String| Path::new(it).starts_with(&wanted) || wanted.starts_with(it);
+        match paths.into_iter().find(overlaps) {
+            Some(path) if !self.has_live_replicas(job.id) => {
+                let run = job.key.name.with_run(job.run_number());
+                Err(SharedDirectory::Overwritten { run, path })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a path that is read through the node of rank 0, which may have a copy of it.
+    ///
+    /// # Errors
+    /// If the run is not known to have written it, and it may be another run's.
+    pub fn check_output(&self, job: &Job, name: &str, path: &str) -> Result<(), SharedDirectory> {
+        let wanted = in_folder(job, path);
+        let outputs = self.ended_run(job.id).and_then(|_| self.observation(job.id)?.outputs);
+        let mut written = outputs.unwrap_or_default();
+        written.retain(|output| output.overlaps(&wanted));
+        // For a plain name, the node warns of an unknown writer.
+        let is_plain = RunNumber::split(name).1.is_none();
+        if !written.is_empty() && (is_plain || written.iter().all(|it| it.writer.is_own())) {
+            return Ok(());
+        }
+        self.check_own_path(job, path)?;
+        self.check_path_of_run(job, name, path)
+    }
+
+    /// Returns a run in place that has ended, if its node has listed its outputs.
+    pub fn ended_run(&self, job: JobId) -> Option<EndedRun> {
+        let record = self.tables().provenances.get(&job)?;
+        let observation = self.observation(job)?;
+        let is_latest = record.last_trained.is_none_or(|last| last <= observation.generation);
+        let has_ended = is_latest && observation.outputs.is_some() && !self.has_live_replicas(job);
+        let has_unseen_rival = record.has_unseen_rival;
+        has_ended.then_some(EndedRun { ended: record.last_exit?, has_unseen_rival })
+    }
+
+    pub(crate) fn has_live_replicas(&self, job: JobId) -> bool {
+        self.replicas_of(job).any(|(_, replica)| !replica.phase.is_exited())
+    }
+}

@@ -1,0 +1,169 @@
+//! What a run in the user's folder has read and written.
+
+use std::fs;
+
+use muster_tests::{Job, Outcome, has_programs, until};
+use serde_json::{Value, json};
+
+use super::Project;
+
+/// Waits for the file `go-NAME` before it reads its settings, and for `end-NAME` before it ends.
+const TRAIN: &str = r#"
+import json, os, sys, time
+name = sys.argv[1]
+def wait(step):
+    open(f".at-{step}-{name}", "w").close()
+    while os.path.exists(f".hold-{step}-{name}"):
+        time.sleep(0.01)
+wait("read")
+rate = json.load(open("config.json"))["lr"]
+os.makedirs("out", exist_ok=True)
+open(f"out/{sys.argv[2]}", "w").write(f"{name} {rate}")
+json.dump({"loss": rate}, open("metrics.json", "w"))
+wait("end")
+"#;
+
+fn project() -> Option<Project> {
+    let project = has_programs(&["python3"]).then(|| Project::new("train.py", TRAIN))?;
+    set_rate(&project, 1);
+    Some(project)
+}
+
+fn set_rate(project: &Project, rate: u32) {
+    project.write("config.json", &json!({"lr": rate}).to_string());
+}
+
+fn muster(project: &Project, line: &str) -> Outcome {
+    let mut command = project.instance.command(&line.split(' ').collect::<Vec<_>>());
+    Outcome::of(command.current_dir(&project.folder).output().unwrap())
+}
+
+fn train(project: &Project, name: &str, rest: &str) -> Outcome {
+    muster(project, &format!("run --no-install --name {name} -- python3 train.py {rest}")).ok()
+}
+
+/// Starts a run, and returns when it waits before a step.
+fn start_until(project: &Project, name: &str, model: &str, step: &str) {
+    project.write(&format!(".hold-{step}-{name}"), "");
+    let options = format!("-d --no-install --name {name}");
+    muster(project, &format!("run {options} -- python3 train.py {name} {model}")).ok();
+    let marker = project.folder.join(format!(".at-{step}-{name}"));
+    until("the run waits", || marker.exists().then_some(()));
+}
+
+fn finish(project: &Project, name: &str, step: &str) {
+    fs::remove_file(project.folder.join(format!(".hold-{step}-{name}"))).unwrap();
+    muster(project, &format!("wait {name}")).ok();
+}
+
+/// Returns `None` if the command refuses.
+fn fetch(project: &Project, address: &str) -> Option<String> {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("file");
+    let outcome = muster(project, &format!("cp {address} {}", file.display()));
+    (outcome.code == 0).then(|| fs::read_to_string(file).unwrap())
+}
+
+fn code_changes(project: &Project, runs: &str) -> Value {
+    muster(project, &format!("diff {runs} -o json")).ok().json()["code"][0].take()
+}
+
+#[test]
+fn every_name_of_a_run_gives_its_own_model_after_later_runs() {
+    let Some(project) = project() else { return };
+    train(&project, "good", "first best.pt");
+    set_rate(&project, 2);
+    train(&project, "good", "second best.pt");
+    train(&project, "bad", "third best.pt");
+    muster(&project, "run --no-install --name idle -- true").ok();
+
+    for (run, model) in [("good@1", "first 1"), ("good", "second 2"), ("good@2", "second 2")] {
+        assert_eq!(fetch(&project, &format!("{run}:out/best.pt")).unwrap(), model);
+    }
+    assert_eq!(fetch(&project, "bad:./out/best.pt").unwrap(), "third 2");
+    assert_eq!(fetch(&project, "idle:out/best.pt"), None);
+    let changes = code_changes(&project, "good@2 bad");
+    assert_eq!((&changes["files"], &changes["uncertain"]), (&json!([]), &json!(false)));
+
+    muster(&project, "delete bad").ok();
+    muster(&project, "model add net job://good/out").ok();
+    assert_eq!(fetch(&project, "model://net@1/best.pt").unwrap(), "second 2");
+    let mounted = muster(&project, "run --no-install --volume job://good/out:/in -- true");
+    assert_eq!(mounted.code, 3, "{mounted:#?}");
+
+    fs::remove_dir_all(project.folder.join("out")).unwrap();
+    assert_eq!(fetch(&project, "good@1:out/best.pt").unwrap(), "first 1");
+}
+
+#[test]
+fn the_record_has_the_settings_that_were_read() {
+    let Some(project) = project() else { return };
+    start_until(&project, "late", "a.pt", "read");
+    set_rate(&project, 2);
+    start_until(&project, "early", "b.pt", "end");
+    finish(&project, "late", "read");
+    set_rate(&project, 3);
+    finish(&project, "early", "end");
+
+    let changes = code_changes(&project, "late early");
+    assert_eq!((&changes["files"], &changes["uncertain"]), (&json!([]), &json!(false)));
+    assert_eq!(fetch(&project, "late@1:out/a.pt").unwrap(), "late 2");
+    assert_eq!(fetch(&project, "early@1:out/b.pt").unwrap(), "early 2");
+    muster(&project, "run --from late").ok();
+    assert_eq!(fetch(&project, "late-repeat:out/a.pt").unwrap(), "late 2");
+}
+
+#[test]
+fn a_model_that_is_overwritten_during_its_run_is_refused() {
+    let Some(project) = project() else { return };
+    start_until(&project, "slow", "best.pt", "end");
+    train(&project, "quick", "quick best.pt");
+    finish(&project, "slow", "end");
+    assert_eq!(fetch(&project, "slow:out/best.pt"), None);
+    assert_eq!(fetch(&project, "quick:out/best.pt").unwrap(), "quick 1");
+}
+
+#[test]
+fn an_edit_during_a_program_that_is_not_observed_makes_its_code_uncertain() {
+    let project = Project::new("fit.sh", "touch .started; until [ -e .go ]; do sleep 0.01; done");
+    project.write("config.yaml", "lr: 1");
+    muster(&project, "run -d --no-install -- sh fit.sh").ok();
+    until("it runs", || project.folder.join(".started").exists().then_some(()));
+    project.write("config.yaml", "lr: 2");
+    project.write(".go", "");
+    muster(&project, "wait fit").ok();
+
+    project.write("config.yaml", "lr: 1");
+    muster(&project, "run --no-install -- sh fit.sh").ok();
+    let changes = code_changes(&project, "fit@1 fit@2");
+    assert_eq!((&changes["files"], &changes["uncertain"]), (&json!([]), &json!(true)));
+    let repeated = muster(&project, "run --from fit@1 --dry-run").ok();
+    assert!(repeated.stderr.contains("config.yaml"), "{repeated:#?}");
+}
+
+#[test]
+fn a_model_beyond_the_limit_is_named_before_the_next_run_and_then_refused() {
+    let project = Project::new("fit.sh", "echo started >&2; rm -f big.pt; truncate -s $1 big.pt");
+    muster(&project, "run --no-install --name big -- sh fit.sh 5G").ok();
+    muster(&project, "run --no-install --name small -- sh fit.sh 1").ok();
+    let events = muster(&project, "describe small").ok().stdout;
+    assert!(events.contains("may overwrite big.pt"), "{events}");
+    assert_eq!(fetch(&project, "big:big.pt"), None);
+}
+
+#[test]
+fn the_files_that_a_manifest_destroys_are_given_back() {
+    let project = Project::new("train.py", "mine");
+    fs::create_dir(project.folder.join("data")).unwrap();
+    project.write("data/rows.csv", "rows");
+    project.write("notes.txt", "notes");
+    let script = "rm -r data; mkdir data; echo theirs > train.py; cat notes.txt";
+    let path = Job::shell("clear", 0, script).write(&project.folder);
+    muster(&project, &format!("run {}", path.display())).ok();
+
+    let saved = fs::read_dir(project.folder.join(".muster-replaced")).unwrap().flatten();
+    let saved = saved.map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
+    let read = |path| fs::read_to_string(saved.join(path)).ok();
+    let expected = [Some("mine".to_owned()), Some("rows".to_owned()), None];
+    assert_eq!(["train.py", "data/rows.csv", "notes.txt"].map(read), expected);
+}

@@ -1,0 +1,293 @@
+//! Observes what a run in place reads and writes in the user's folder (ADR 88).
+//!
+//! The user's files, and those in the job's directories, are opened with the job's rights.
+
+mod code;
+mod copies;
+mod ledger;
+mod originals;
+mod outputs;
+
+use std::convert::Infallible;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use muster_agent_core::Update;
+use muster_model::observation::{MAX_LISTED, Observation, RunReport};
+use muster_model::{Generation, Uid};
+use muster_outputs::in_place::{Journal, MAX_JOURNAL_BYTES, Rival, summarize};
+use muster_privileges::{Confinement, access_files, untrusted};
+use muster_service::Backoff;
+use muster_shim::record::{self, JOURNAL_FILE, Launch, OPENED_DIR, TRAINING_DIR};
+use parking_lot::Mutex;
+use tracing::warn;
+
+use self::code::Sources;
+use self::copies::Copying;
+use self::ledger::Ledger;
+pub(super) use self::outputs::find_files;
+use super::directory;
+use super::shared::{Key, Shared};
+use crate::runtime::contract::EventKind;
+
+/// A file system that hangs must not keep a replica from starting or ending.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// How long the end of a successful run waits for its copies. Its user may move the files next.
+const COPY_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_RIVALS: usize = 256;
+
+/// The runs in place on this node.
+#[derive(Default)]
+pub(super) struct ObservedRuns {
+    running: Mutex<Vec<Weak<Run>>>,
+    copying: Arc<Copying>,
+}
+
+/// One generation of a run in place.
+struct Run {
+    job: Uid,
+    name: String,
+    generation: Generation,
+    /// The directory from which it was submitted, without links.
+    folder: PathBuf,
+    /// The directory in which its Python processes note what they open.
+    opened: PathBuf,
+    rights: Option<Confinement>,
+    started_ns: i64,
+    has_one_replica: bool,
+    /// What other runs need to know of it once it has ended.
+    trace: Mutex<Option<Rival>>,
+    rivals: Mutex<Vec<Arc<Run>>>,
+    /// Whether `rivals` may lack runs that have ended.
+    has_forgotten_rivals: AtomicBool,
+}
+
+/// The observation of a replica.
+pub(super) struct Watch {
+    shared: Arc<Shared>,
+    key: Key,
+    run: Arc<Run>,
+    /// `None` if the folder is no project, or this agent has not seen the start.
+    sources: Option<Arc<Sources>>,
+}
+
+impl Watch {
+    /// Reads the sources before the program starts. Returns `None` if the replica is not observed.
+    pub(super) async fn begin(
+        shared: &Arc<Shared>,
+        key: Key,
+        launch: &Launch,
+        is_adopted: bool,
+    ) -> Option<Self> {
+        if !launch.spec.observes_run() {
+            return None;
+        }
+        let shared = Arc::clone(shared);
+        let launch = launch.clone();
+        let (watch, notice) = in_background(move || {
+            let Some(run) = Run::new(&shared, &launch, is_adopted)? else { return Ok(None) };
+            let ledger = Ledger::read(&shared.data, &run.folder)?;
+            if is_adopted {
+                return Ok(Some((Self { shared, key, run, sources: None }, None)));
+            }
+            let sources = Sources::read(&shared, &run, &ledger).map(Arc::new);
+            let notice = run.access(|| {
+                if let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger) {
+                    warn!(%error, "cannot copy the files that a manifest names");
+                }
+                ledger.warning_for(&run)
+            })?;
+            Ok(Some((Self { shared, key, run, sources }, notice)))
+        })
+        .await??;
+        watch.notify(notice).await;
+        Some(watch)
+    }
+
+    /// Reports the code whenever the program has read another version of a file.
+    pub(super) async fn report_changes(watch: Option<&Self>) -> Infallible {
+        let Some((watch, sources)) = watch.and_then(|it| Some((it, it.sources.as_ref()?))) else {
+            return std::future::pending().await;
+        };
+        let mut backoff = POLL_BACKOFF;
+        let mut last_length = None;
+        let mut last_report = None;
+        loop {
+            backoff.wait().await;
+            let journal = tokio::fs::metadata(watch.run.opened.join(JOURNAL_FILE)).await;
+            let length = Some(journal.map_or(0, |journal| journal.len()));
+            if std::mem::replace(&mut last_length, length) == length {
+                continue;
+            }
+
+            let run = Arc::clone(&watch.run);
+            let sources = Arc::clone(sources);
+            let report = in_background(move || sources.report(&run, &run.journal(), false)).await;
+            if let Some(report) = report.filter(|report| last_report.as_ref() != Some(report)) {
+                last_report = Some(report.clone());
+                watch.send(report).await;
+            }
+        }
+    }
+
+    /// Reports the code and the outputs, and begins to copy those.
+    pub(super) async fn finish(self, has_run: bool, has_succeeded: bool) {
+        let shared = Arc::clone(&self.shared);
+        let run = Arc::clone(&self.run);
+        let sources = self.sources.clone();
+        let finished = in_background(move || {
+            let journal = run.journal();
+            let ended_ns = now_ns();
+            let trace = Rival { started_ns: run.started_ns, ended_ns: Some(ended_ns), journal };
+            *run.trace.lock() = Some(trace.clone());
+
+            let mut report = match &sources {
+                Some(sources) => sources.report(&run, &trace.journal, true)?,
+                None => run.empty_report(),
+            };
+            let search = has_run.then_some(&trace.journal);
+            let mut listed = outputs::list(&shared, &run, search, sources.as_deref(), ended_ns)?;
+            let replaced = run.access(|| originals::give_back(&shared, &run)).flatten();
+            listed.notices.extend(replaced.unwrap_or_else(|error| {
+                Some(format!("the earlier versions of the files that it changed are lost: {error}"))
+            }));
+            report.observation.outputs = Some(summarize(listed.outputs.clone(), MAX_LISTED));
+            Ok((report, listed.notices, copies::prepare(&shared, run, listed.outputs)))
+        });
+        let Some((report, notices, copies)) = finished.await else { return };
+
+        let copied = copies.start(&self.shared);
+        self.send(report).await;
+        self.notify(notices).await;
+        if has_succeeded {
+            let _ = tokio::time::timeout(COPY_PATIENCE, copied).await;
+        }
+    }
+
+    async fn send(&self, report: RunReport) {
+        self.shared.emit(self.key, EventKind::Update(Update::Run(Box::new(report)))).await;
+    }
+
+    async fn notify(&self, notices: impl IntoIterator<Item = String>) {
+        for text in Vec::from_iter(notices) {
+            self.shared.emit(self.key, EventKind::Notice { text }).await;
+        }
+    }
+}
+
+impl Drop for Watch {
+    /// Two runs at the same time refer to each other.
+    fn drop(&mut self) {
+        self.shared.observed_runs.running.lock().retain(|it| it.as_ptr() != Arc::as_ptr(&self.run));
+        self.run.rivals.lock().clear();
+    }
+}
+
+impl Run {
+    /// Waits for the copies of earlier runs, and registers the run. Returns `None` if this node
+    /// does not have its folder. Blocks.
+    fn new(shared: &Shared, launch: &Launch, is_adopted: bool) -> io::Result<Option<Arc<Self>>> {
+        let spec = &launch.spec;
+        let rights = launch.isolation.as_ref().map(|it| it.confinement.clone());
+        let submitted = Path::new(spec.submit_dir.as_deref().unwrap_or_default());
+        let Ok(folder) = access_files(rights.as_ref(), || submitted.canonicalize())? else {
+            return Ok(None);
+        };
+        let runs = &shared.observed_runs;
+        runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
+
+        let replica = shared.data.replica(&directory::name(spec));
+        let run = Arc::new(Self {
+            job: spec.job_uid.clone(),
+            name: spec.job.name.to_string(),
+            generation: spec.fence.generation,
+            folder,
+            opened: replica.join(TRAINING_DIR).join(OPENED_DIR),
+            rights,
+            started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { now_ns() },
+            has_one_replica: spec.gang_size == 1,
+            trace: Mutex::default(),
+            rivals: Mutex::default(),
+            has_forgotten_rivals: is_adopted.into(),
+        });
+
+        let mut running = runs.running.lock();
+        running.retain(|it| it.strong_count() > 0);
+        for other in running.iter().filter_map(Weak::upgrade) {
+            if other.job != run.job && are_nested(&other.folder, &run.folder) {
+                other.add_rival(&run);
+                run.add_rival(&other);
+            }
+        }
+        running.push(Arc::downgrade(&run));
+        Ok(Some(run))
+    }
+
+    fn add_rival(&self, rival: &Arc<Self>) {
+        let mut rivals = self.rivals.lock();
+        if rivals.len() >= MAX_RIVALS {
+            rivals.retain(|it| it.trace.lock().is_none());
+            self.has_forgotten_rivals.store(true, Ordering::Relaxed);
+        }
+        rivals.push(Arc::clone(rival));
+    }
+
+    /// Returns the runs that were in the folder during this one. Blocks.
+    fn rivals(&self, ledger: &Ledger) -> Vec<Rival> {
+        let mut rivals = Vec::new();
+        let runs = self.rivals.lock().clone();
+        for run in runs {
+            let running =
+                || Rival { started_ns: run.started_ns, ended_ns: None, journal: run.journal() };
+            let trace = run.trace.lock().clone();
+            rivals.push(trace.unwrap_or_else(running));
+        }
+        if self.has_forgotten_rivals.load(Ordering::Relaxed) {
+            let ended_ns = Some(ledger.last_end_ns);
+            rivals.push(Rival { started_ns: 0, ended_ns, journal: Journal::default() });
+        }
+
+        // The kernel's clock for files lags.
+        for rival in &mut rivals {
+            rival.started_ns -= outputs::FILE_CLOCK_LAG_NS;
+        }
+        rivals
+    }
+
+    /// A journal that cannot be read is incomplete. Blocks.
+    fn journal(&self) -> Journal {
+        let read = || untrusted::read(&self.opened.join(JOURNAL_FILE), MAX_JOURNAL_BYTES as u64);
+        self.access(read).flatten().map(|bytes| Journal::parse(&bytes)).unwrap_or_default()
+    }
+
+    fn empty_report(&self) -> RunReport {
+        let observation = Observation { generation: self.generation, ..Observation::default() };
+        RunReport { observation, ..RunReport::default() }
+    }
+
+    fn access<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        access_files(self.rights.as_ref(), work)
+    }
+}
+
+fn are_nested(a: &Path, b: &Path) -> bool {
+    a.starts_with(b) || b.starts_with(a)
+}
+
+fn now_ns() -> i64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// After a failure, the record says that the run was not observed.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Option<T> {
+    let result = async { tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(work)).await?? };
+    let result: io::Result<T> = result.await;
+    result.inspect_err(|error| warn!(%error, "cannot observe a run in place")).ok()
+}

@@ -1,0 +1,119 @@
+//! Puts together the code that a run in place has executed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_folders::{SourcesAtStart, source_root};
+use muster_model::observation::{MAX_LISTED, RunReport, Writer};
+use muster_outputs::in_place::{Journal, Role, Version};
+use muster_privileges::untrusted;
+use tracing::debug;
+
+use super::ledger::{self, Ledger};
+use super::outputs::FILE_CLOCK_LAG_NS;
+use super::{Run, Shared};
+
+const MAX_SOURCE_BYTES: u64 = 1_000_000;
+
+/// The sources of a run's project when it started.
+pub(super) struct Sources {
+    root: PathBuf,
+    at_start: SourcesAtStart,
+    /// Those that earlier runs have written, by their absolute paths.
+    earlier_outputs: BTreeMap<PathBuf, Writer>,
+}
+
+impl Sources {
+    /// Returns `None` if the folder is no project, or has too many sources. Blocks.
+    pub(super) fn read(shared: &Shared, run: &Run, ledger: &Ledger) -> Option<Self> {
+        // An account must not get the digests of files that it cannot read.
+        let cache = match &run.rights {
+            Some(_) => shared.data.logs_of(&run.job).join("sources.json"),
+            None => ledger::file_of(&shared.data, &run.folder, "sources"),
+        };
+        let read = || {
+            let root = source_root(&run.folder)?;
+            let at_start = SourcesAtStart::read(&root, &cache);
+            let at_start = at_start.inspect_err(|error| debug!(%error, "no sources")).ok()?;
+            let mut earlier_outputs = BTreeMap::new();
+            for path in at_start.files().map(|path| root.join(path)) {
+                if let Some(entry) = ledger.current_entry(&run.folder, &path) {
+                    earlier_outputs.insert(path, entry.writer);
+                }
+            }
+            Some(Self { root, at_start, earlier_outputs })
+        };
+        run.access(read).ok()?
+    }
+
+    /// Whether the user may have edited this file, as opposed to a run writing it.
+    pub(super) fn is_editable(&self, path: &Path) -> bool {
+        path.strip_prefix(&self.root).is_ok_and(|inside| self.at_start.has(inside))
+            && !self.earlier_outputs.contains_key(path)
+    }
+
+    /// Blocks.
+    pub(super) fn report(
+        &self,
+        run: &Run,
+        journal: &Journal,
+        is_final: bool,
+    ) -> io::Result<RunReport> {
+        run.access(|| self.compose(run, journal, is_final))?
+    }
+
+    fn compose(&self, run: &Run, journal: &Journal, is_final: bool) -> io::Result<RunReport> {
+        let mut changes = BTreeMap::new();
+        let mut uncertain = BTreeSet::new();
+        let mut generated = BTreeSet::new();
+        for inside in self.at_start.files() {
+            let path = self.root.join(inside);
+            let is_earlier_output = self.earlier_outputs.get(&path) == Some(&Writer::Observed);
+            let has_changed = is_final && has_changed(&path, run.started_ns);
+            match journal.role_of(&path, is_earlier_output, has_changed) {
+                Role::OwnOutput => drop(changes.insert(inside.to_owned(), None)),
+                Role::EarlierOutput => {
+                    changes.insert(inside.to_owned(), None);
+                    generated.extend(inside.iter().next().map(PathBuf::from));
+                }
+                Role::Code { version, mut is_certain } => {
+                    if let Version::Copy(name) = version {
+                        let copy = untrusted::read(&run.opened.join(name), MAX_SOURCE_BYTES);
+                        match copy.map(String::from_utf8) {
+                            Ok(Ok(text)) => drop(changes.insert(inside.to_owned(), Some(text))),
+                            _ => is_certain = false,
+                        }
+                    }
+                    if !is_certain {
+                        uncertain.insert(inside.to_owned());
+                    }
+                }
+            }
+        }
+
+        let mut report = run.empty_report();
+        (report.list, report.texts) = self.at_start.with(&mut changes).map_err(io::Error::other)?;
+        uncertain.extend(changes.into_keys());
+        // The record lacks a source that was created during the run.
+        let read = journal.read_after_change().filter_map(|it| it.strip_prefix(&self.root).ok());
+        let is_new = |path: &&Path| path.extension().is_some() && !self.at_start.has(path);
+        uncertain.extend(read.filter(is_new).map(Path::to_owned));
+
+        report.observation.is_code_final = is_final && uncertain.len() <= MAX_LISTED;
+        report.observation.uncertain = some_of(uncertain);
+        report.observation.generated = some_of(generated);
+        Ok(report)
+    }
+}
+
+fn some_of(paths: BTreeSet<PathBuf>) -> BTreeSet<String> {
+    paths.iter().take(MAX_LISTED).map(|path| path.display().to_string()).collect()
+}
+
+fn has_changed(path: &Path, since_ns: i64) -> bool {
+    let changed = fs::metadata(path).map(|it| it.ctime() * 1_000_000_000 + it.ctime_nsec());
+    changed.ok().is_none_or(|changed| changed >= since_ns - FILE_CLOCK_LAG_NS)
+}

@@ -1,0 +1,105 @@
+//! Saves the user's files from a manifest that was written for a container, and takes names such as
+//! `data` or `train.py` for its own.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_folders::outputs::modification_time;
+use muster_model::{JobOrigin, LaunchSpec};
+
+use super::ledger::Ledger;
+use super::outputs::{is_version, search};
+use super::{Run, Shared, copies};
+use crate::runtime::process::set_aside::some_names;
+use crate::runtime::process::sweep::remove_directory;
+
+/// In the directory of the job's logs, while it runs.
+const STAGING_DIR: &str = "originals";
+/// In the user's folder.
+const REPLACED_DIR: &str = ".muster-replaced";
+/// The copies delay the start.
+const MAX_BYTES: u64 = 250_000_000;
+const MAX_FILES: usize = 5000;
+
+/// Copies the entries of the folder whose names are in the commands of a manifest. An entry beyond
+/// the limits is left out. Blocks, and runs with the job's rights.
+pub(super) fn stage(
+    shared: &Shared,
+    run: &Run,
+    spec: &LaunchSpec,
+    ledger: &Ledger,
+) -> io::Result<()> {
+    let pod = &spec.role.pod;
+    if pod.options().origin() != JobOrigin::Manifest || spec.metrics.is_some() {
+        return Ok(());
+    }
+    let containers = pod.init_containers.iter().chain(&pod.containers);
+    let texts = containers.flat_map(|it| it.command.iter().chain(&it.args));
+    let words = texts.flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)));
+    let names: BTreeSet<&str> = words.filter(|it| !it.is_empty() && !it.starts_with('.')).collect();
+
+    let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
+    let mut bytes_left =
+        MAX_BYTES.min(muster_disk::FileSystem::of(shared.data.path())?.available / 4);
+    for name in names {
+        let top = run.folder.join(name);
+        let mut files = match fs::symlink_metadata(&top) {
+            Ok(found) if found.is_file() => vec![top],
+            Ok(found) if found.is_dir() => {
+                Vec::from_iter(search(shared, &top, 0, MAX_FILES)?.iter().map(|it| top.join(it)))
+            }
+            _ => continue,
+        };
+        // The outputs of earlier runs have their own copies.
+        files.retain(|file| ledger.current_entry(&run.folder, file).is_none());
+        let bytes: u64 = files.iter().filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum();
+        if files.len() <= MAX_FILES && bytes <= bytes_left {
+            bytes_left -= bytes;
+            files.iter().try_for_each(|file| copy_below(&run.folder, file, &staging))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives back the files that the job has changed or deleted, and returns a notice if there are any.
+/// Blocks, and runs with the job's rights.
+pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>> {
+    let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
+    let short_uid = run.job.0.split('-').next().unwrap_or_default();
+    let inside = Path::new(REPLACED_DIR).join(format!("{}-{short_uid}", run.name));
+    let target = run.folder.join(&inside);
+
+    let mut replaced: Vec<PathBuf> = Vec::new();
+    for path in search(shared, &staging, 0, usize::MAX)? {
+        let copy = fs::metadata(staging.join(&path))?;
+        if !is_version(&run.folder.join(&path), copy.len(), modification_time(&copy)) {
+            copy_below(&staging, &staging.join(&path), &target)?;
+            replaced.push(path);
+        }
+    }
+    remove_directory(&staging)?;
+    if replaced.is_empty() {
+        return Ok(None);
+    }
+
+    fs::write(run.folder.join(REPLACED_DIR).join(".gitignore"), "*\n")?;
+    Ok(Some(format!(
+        "{} in your folder changed or disappeared while the job ran; the earlier files are in {}",
+        some_names(&replaced),
+        inside.display()
+    )))
+}
+
+/// Copies a file to the same place below `to`. An earlier copy is nearer to the original, and stays.
+fn copy_below(from: &Path, file: &Path, to: &Path) -> io::Result<()> {
+    let target = to.join(file.strip_prefix(from).map_err(io::Error::other)?);
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(to))?;
+    let found = fs::metadata(file)?;
+    match copies::copy(file, &target, found.len(), modification_time(&found)) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        copied => copied,
+    }
+}

@@ -1,0 +1,235 @@
+//! Lists the files that a run in place has written, and finds them again for a reader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use muster_folders::outputs::modification_time;
+use muster_model::observation::{MAX_LISTED, Output, Writer};
+use muster_outputs::in_place::{Finding, Journal, Source, summarize};
+use muster_privileges::access_files;
+use muster_shim::record;
+use serde::{Deserialize, Serialize};
+
+use super::code::Sources;
+use super::copies::{self, KEPT_DIR};
+use super::ledger::Ledger;
+use super::{Run, Shared};
+use crate::runtime::process::set_aside::some_names;
+use crate::runtime::process::set_aside::written::Search;
+use crate::runtime::{RunFiles, RunPath};
+
+/// The kernel's clock for files lags by up to one tick.
+pub(super) const FILE_CLOCK_LAG_NS: i64 = 10_000_000;
+/// In the directory of the job's logs.
+const RECORD_FILE: &str = "outputs.json";
+/// The search delays the end of a run. The journal names the files that it does not reach.
+const MAX_SEARCHED: usize = 200_000;
+const MAX_RECORDED: usize = 5000;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Record {
+    outputs: Vec<Output>,
+    ended_ns: i64,
+    /// Otherwise other replicas may have written more after that.
+    has_one_replica: bool,
+}
+
+pub(super) struct Listed {
+    pub(super) outputs: Vec<Output>,
+    pub(super) notices: Vec<String>,
+}
+
+/// Lists and records the outputs of all generations of a run, and decides which are copied.
+/// `journal` is `None` if this generation has not started. Blocks.
+pub(super) fn list(
+    shared: &Shared,
+    run: &Run,
+    journal: Option<&Journal>,
+    sources: Option<&Sources>,
+    ended_ns: i64,
+) -> io::Result<Listed> {
+    let logs = shared.data.logs_of(&run.job);
+    let earlier: Record = run.access(|| record::read(&logs, RECORD_FILE))??.unwrap_or_default();
+    let Some(journal) = journal else {
+        return Ok(Listed { outputs: earlier.outputs, notices: Vec::new() });
+    };
+
+    let ledger = Ledger::read(&shared.data, &run.folder)?;
+    let rivals = run.rivals(&ledger);
+    let found = run.access(|| {
+        let mut outputs = BTreeMap::new();
+        for old in earlier.outputs.into_iter().filter(|it| run.folder.join(&it.path).exists()) {
+            outputs.insert(old.path.clone(), old);
+        }
+        for inside in modified_files(shared, run, journal)? {
+            let path = run.folder.join(&inside);
+            let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+            let modified_ns = modification_time(&metadata);
+            let is_editable = sources.is_some_and(|sources| sources.is_editable(&path));
+            // A run that has just ended may have written it within the same tick of the clock.
+            let is_earlier =
+                modified_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
+            if modified_ns >= run.started_ns - FILE_CLOCK_LAG_NS
+                && !is_earlier
+                && let Some(path_text) = inside.to_str()
+                && let Some(writer) = journal.writer_of(&path, modified_ns, is_editable, &rivals)
+            {
+                let path = path_text.to_owned();
+                let size = metadata.len();
+                let new = Output { path, files: None, size, modified_ns, writer, is_kept: false };
+                outputs.insert(new.path.clone(), new);
+            }
+        }
+        io::Result::Ok(outputs)
+    })??;
+
+    let mut outputs = summarize(found.into_values().collect(), MAX_RECORDED);
+    let not_kept = copies::choose(&shared.data, run, &mut outputs)?;
+    let mut notices = Vec::new();
+    if let Some(names) = names_of(outputs.iter().filter(|it| it.writer == Writer::Contested)) {
+        notices.push(format!(
+            "another run in this folder has overwritten {names} while this one was running, so \
+             their results cannot be trusted; `--workspace private` gives each a folder of its own"
+        ));
+    }
+    if let Some(names) = names_of(&not_kept) {
+        notices.push(format!(
+            "no copy of {names} is kept, and the next run in this folder may overwrite it: {}",
+            copies::LIMITS
+        ));
+    }
+
+    Ledger::add(&shared.data, run, &outputs, summarize(not_kept, MAX_LISTED), ended_ns)?;
+    let record = Record { outputs, ended_ns, has_one_replica: run.has_one_replica };
+    run.access(|| record::write(&logs, RECORD_FILE, &record))??;
+    Ok(Listed { outputs: record.outputs, notices })
+}
+
+/// Returns the paths in a run's folder that may have been modified during the run.
+fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<BTreeSet<PathBuf>> {
+    let opened = journal.written_paths().filter_map(|path| path.strip_prefix(&run.folder).ok());
+    let mut paths: BTreeSet<PathBuf> = opened.map(Path::to_owned).collect();
+    paths.retain(|path| is_plain(path) && !run.folder.join(path).starts_with(shared.data.path()));
+    // Other programs write all the time in a home directory or a public one.
+    if muster_folders::is_project(&run.folder) {
+        paths.extend(search(
+            shared,
+            &run.folder,
+            run.started_ns - FILE_CLOCK_LAG_NS,
+            MAX_SEARCHED,
+        )?);
+    }
+    Ok(paths)
+}
+
+/// Whether a relative path is visible, and stays in its folder.
+fn is_plain(path: &Path) -> bool {
+    path.iter().all(|name| !name.as_encoded_bytes().starts_with(b"."))
+}
+
+/// Returns the relative paths of the files that were modified at a time or later.
+pub(super) fn search(
+    shared: &Shared,
+    folder: &Path,
+    since_ns: i64,
+    max_entries: usize,
+) -> io::Result<Vec<PathBuf>> {
+    let since = UNIX_EPOCH + Duration::from_nanos(since_ns.unsigned_abs());
+    let excluded = shared.data.path();
+    let search = Search { folder, since, sent: None, excluded, max_entries };
+    let found = search.run().map_err(io::Error::other)?;
+    Ok(found.files.into_iter().map(|file| file.path).collect())
+}
+
+pub(super) fn is_version(path: &Path, size: u64, modified_ns: i64) -> bool {
+    fs::symlink_metadata(path)
+        .is_ok_and(|it| it.len() == size && modification_time(&it) == modified_ns)
+}
+
+/// Names the largest of some outputs for a message. Returns `None` if there are none.
+pub(super) fn names_of<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> Option<String> {
+    let mut outputs = Vec::from_iter(outputs);
+    outputs.sort_by_key(|output| std::cmp::Reverse(output.size));
+    let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { (&it.path).into() };
+    let paths: Vec<PathBuf> = outputs.iter().map(shown).collect();
+    (!paths.is_empty()).then(|| some_names(&paths))
+}
+
+/// See [`crate::runtime::Runtime::files_of_run`].
+pub(crate) fn find_files(shared: &Shared, request: &RunPath<'_>) -> io::Result<RunFiles> {
+    shared.observed_runs.copying.wait_for(|job, _| job == request.job);
+    let rights = request.folder.rights.as_ref();
+    let folder = &request.folder.path;
+    // The user may have deleted the folder.
+    let folder = access_files(rights, || folder.canonicalize())?.unwrap_or_else(|_| folder.clone());
+    let ledger = Ledger::read(&shared.data, &folder)?;
+    access_files(rights, || locate(shared, request, &folder, &ledger))?
+}
+
+fn locate(
+    shared: &Shared,
+    request: &RunPath<'_>,
+    folder: &Path,
+    ledger: &Ledger,
+) -> io::Result<RunFiles> {
+    let logs = shared.data.logs_of(request.job);
+    let lost = || io::Error::other("the node no longer has the list of the run's outputs");
+    let mut record: Record = record::read(&logs, RECORD_FILE)?.ok_or_else(lost)?;
+    let mut ended_ns = record.ended_ns;
+    if !record.has_one_replica {
+        ended_ns = ended_ns.max(request.ended.0.cast_signed().saturating_mul(1_000_000));
+    }
+
+    let asked: PathBuf = request.path.components().filter(|it| *it != Component::CurDir).collect();
+    let live = folder.join(&asked).canonicalize().unwrap_or_else(|_| folder.join(&asked));
+    let is_listed = record.outputs.iter().any(|it| Path::new(&it.path).starts_with(&asked));
+    let path = live.strip_prefix(folder).ok().filter(|_| !is_listed).unwrap_or(&asked).to_owned();
+
+    let kept = logs.join(KEPT_DIR);
+    let is_summarized = record.outputs.len() > MAX_LISTED;
+    record.outputs.retain(|output| output.overlaps(&path));
+    for output in &mut record.outputs {
+        output.is_kept = is_version(&kept.join(&output.path), output.size, output.modified_ns);
+        if request.has_unseen_rival {
+            output.writer = output.writer.max(Writer::Unknown);
+        }
+    }
+    let has_later_files = match fs::metadata(&live) {
+        Ok(found) if found.is_dir() => !search(shared, &live, ended_ns, MAX_SEARCHED)?.is_empty(),
+        found => found.is_ok_and(|found| modification_time(&found) > ended_ns),
+    };
+    let is_intact = |output: &Output| {
+        let file = folder.join(&output.path);
+        let modified_ns = fs::symlink_metadata(&file).map(|it| modification_time(&it));
+        match output.files {
+            Some(_) => !has_later_files,
+            // Another replica may have written it later.
+            None => {
+                is_version(&file, output.size, output.modified_ns)
+                    || modified_ns.is_ok_and(|it| output.modified_ns < it && it <= ended_ns)
+            }
+        }
+    };
+    let is_whole_folder = path.as_os_str().is_empty();
+    let finding = Finding {
+        written: record.outputs.iter().collect(),
+        is_intact: record.outputs.iter().all(is_intact),
+        has_later_files,
+        other_run: ledger.other_run(request.job, folder, &path).filter(|_| !is_whole_folder),
+        is_summarized,
+    };
+
+    let shown = request.path.display();
+    let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")))?;
+    let warning = decided.1.map(|doubt| format!("{shown} {doubt}"));
+    if decided.0 == Source::Folder || is_whole_folder && finding.is_intact {
+        return Ok(RunFiles { folder: request.folder.path.clone(), path: asked, warning });
+    }
+    let may_lack = !record.has_one_replica && kept.join(&path).is_dir();
+    let late =
+        || format!("{shown} lacks any files that other replicas wrote after rank 0 had ended");
+    Ok(RunFiles { folder: kept, path, warning: warning.or_else(|| may_lack.then(late)) })
+}
