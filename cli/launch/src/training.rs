@@ -37,8 +37,8 @@ pub struct Cluster<'a> {
     pub is_shared: bool,
 }
 
-/// Builds the training from the flags, and reports all problems at once. `notify` gets each message
-/// for the user.
+/// Builds the training from the flags, and reports all problems at once. `describe` gets the lines
+/// about its set-up, and `notify` the warnings and hints.
 pub fn build(
     request: Request<'_>,
     cluster: Cluster<'_>,

@@ -175,7 +175,12 @@ pub fn compare_with_folder(
     "folder".clone_into(&mut own.run.name);
     own.code = Some(Code::Stored(folder.to_string()));
     let project = (subject.namespace, None);
-    own.settings = Some(Source { project, code: Some(folder), uncertain: BTreeSet::new() });
+    own.settings = Some(Source {
+        project,
+        code: Some(folder),
+        place: run.left_out.clone(),
+        uncertain: BTreeSet::new(),
+    });
     compare_facts(vec![run, own], Some(store))
 }
 

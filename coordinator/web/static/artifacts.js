@@ -3,7 +3,7 @@ import { html } from './vendor/lit-html.js';
 import { classificationPlots } from './classification.js';
 import { call, printable, redraw } from './connection.js';
 import { downloadButton, isArchive, sizeOf } from './downloads.js';
-import { bytes, facts } from './format.js';
+import { facts, fileSize } from './format.js';
 import { markdown } from './markdown.js';
 
 const MAX_TEXT_BYTES = 128 * 1024;
@@ -64,7 +64,7 @@ async function content(answer, artifact, signal) {
   const type = Object.keys(IMAGE_TYPES).find((type) => IMAGE_TYPES[type].test(magic));
   if (type || artifact.type === 'HTML') {
     if (size > MAX_DOCUMENT_BYTES)
-      return note(`This file is too large to preview (${bytes(size)}). Download it instead.`);
+      return note(`This file is too large to preview (${fileSize(size)}). Download it instead.`);
     const whole = await readUpTo(reader, chunks, size);
     if (!type) return sandboxedFrame(await whole.text(), artifact.output);
     const url = URL.createObjectURL(new Blob([whole], { type }));
@@ -72,12 +72,12 @@ async function content(answer, artifact, signal) {
     return html`<img src=${url} alt=${artifact.output} />`;
   }
   const raw = await start.text();
-  if (raw.includes('\0')) return note(`This is a binary file of ${bytes(size)}.`);
+  if (raw.includes('\0')) return note(`This is a binary file of ${fileSize(size)}.`);
   const text = printable(raw.replaceAll('\r', ''));
   return html`<div class="document" tabindex="0" role="group" aria-label=${artifact.output}>
       ${artifact.type === 'Markdown' ? markdown(text) : html`<pre>${text}</pre>`}
     </div>
-    ${size > start.size ? html`<small>The first ${bytes(start.size)} of ${bytes(size)}.</small>` : null}`;
+    ${size > start.size ? html`<small>The first ${fileSize(start.size)} of ${fileSize(size)}.</small>` : null}`;
 }
 
 async function show(key, query, artifact, name = 'artifact') {

@@ -101,7 +101,8 @@ function chartAxes(sources, first) {
 function note(lines, axis) {
   const broken = lines.flat().find(([, value]) => typeof value !== 'number');
   if (broken) return html`<span class="phase Failed">${broken[1]} at ${axis} ${broken[0]}</span>`;
-  if (lines.length > 1 || !lines[0].length) return `by ${axis}`;
+  const order = axis === 'report' ? 'in the order reported' : `by ${axis}`;
+  if (lines.length > 1 || !lines[0].length) return order;
   const [at, value] = lines[0].at(-1);
   return `${compact(Number(value))} at ${axis} ${at}`;
 }

@@ -2,7 +2,7 @@
 import { html } from './vendor/lit-html.js';
 import { saveBlob, showError } from './actions.js';
 import { call, redraw } from './connection.js';
-import { bytes } from './format.js';
+import { fileSize } from './format.js';
 
 /**
  * @typedef {object} Download
@@ -44,12 +44,12 @@ async function save(key, download) {
   redraw();
   try {
     const answer = await call(download.call, download.query);
-    const total = sizeOf(answer) ? ` of ${bytes(sizeOf(answer))}` : '';
+    const total = sizeOf(answer) ? ` of ${fileSize(sizeOf(answer))}` : '';
     let received = 0;
     const counter = new TransformStream({
       transform(chunk, output) {
         received += chunk.length;
-        progress.set(key, `${bytes(received)}${total}`);
+        progress.set(key, `${fileSize(received)}${total}`);
         redraw();
         output.enqueue(chunk);
       },

@@ -3,7 +3,7 @@ import { html } from './vendor/lit-html.js';
 import { filePreview } from './artifacts.js';
 import { call, printable, redraw } from './connection.js';
 import { downloadButton, isArchive } from './downloads.js';
-import { bytes, section, sentence } from './format.js';
+import { fileSize, section, sentence } from './format.js';
 import { pager, table } from './lists.js';
 import { route, withOptions } from './route.js';
 
@@ -75,7 +75,7 @@ function directory(source, path, entries) {
       look: 'long',
     },
     { title: 'Files', cell: (one) => (one.isDirectory ? one.files : null), look: 'number wide' },
-    { title: 'Size', cell: (one) => bytes(one.bytes), look: 'number' },
+    { title: 'Size', cell: (one) => fileSize(one.bytes), look: 'number' },
     { title: 'Actions', cell: (one) => download(source, pathOf(one)), look: 'number' },
   ];
   return [table(columns, entries.rows), pager(entries, 'filesFrom')];

@@ -25,6 +25,14 @@ export function took(times) {
     : `${Math.floor(hours / 24)} days ${hours % 24} h`;
 }
 
+/** Formats the size of files in the units of the command line. */
+export function fileSize(size) {
+  const power = Math.min(4, Math.floor(Math.log10(size || 1) / 3));
+  const amount = size / 1000 ** power;
+  return `${amount.toFixed(power && amount < 10 ? 1 : 0)} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`;
+}
+
+/** Formats an amount of memory. */
 export function bytes(size) {
   const power = Math.min(4, Math.floor(Math.log2(size || 1) / 10));
   const amount = size / 1024 ** power;

@@ -83,7 +83,7 @@ function figures({ job, failures, progress, owner }) {
       Restarts: job.restarts || null,
       [job.gpus ? 'GPU time lost' : 'Time lost']: lost
         ? isAll
-          ? `up to ${duration(lost)}`
+          ? `up to ${duration(Math.max(lost, 1000))}`
           : `${duration(lost)} recently`
         : null,
       Duration: took(job),

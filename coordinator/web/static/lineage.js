@@ -1,6 +1,6 @@
 // Lineage as stages from left to right, and the page that shows it for the artifacts of a run.
 import { html } from './vendor/lit-html.js';
-import { bytes, count, heading, phase, section } from './format.js';
+import { count, fileSize, heading, phase, section } from './format.js';
 import { filterBox, pager, table } from './lists.js';
 import { pageOf, withOptions } from './route.js';
 
@@ -63,7 +63,7 @@ const artifactCard = (artifact) => ({
   kind: artifact.type,
   name: artifact.name,
   to: withOptions({ artifact: artifact.id }),
-  note: artifact.bytes ? bytes(artifact.bytes) : null,
+  note: artifact.bytes ? fileSize(artifact.bytes) : null,
 });
 
 /**
@@ -117,7 +117,7 @@ export function lineage({ run, count: total, artifact, artifacts }) {
       title: 'Model versions',
       cell: (one) => (one.versions.length ? one.versions.map(versionCard).map(cardLink) : null),
     },
-    { title: 'Size', cell: (one) => (one.bytes ? bytes(one.bytes) : null), look: 'number' },
+    { title: 'Size', cell: (one) => (one.bytes ? fileSize(one.bytes) : null), look: 'number' },
     { title: 'Location', cell: (one) => one.uri, look: 'long wide' },
   ];
   return [

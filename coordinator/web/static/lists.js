@@ -133,6 +133,8 @@ function detailOf(one) {
     !/^succeeded$/i.test(one.phase) && one.detail,
   ];
   const text = notes.filter(Boolean).join(' · ');
+  // The cause of a failure is at the end of its text.
+  if (text && one.phase === 'Failed') return html`<span class="cause">${sentence(text)}</span>`;
   if (text) return sentence(text);
   return one.command ? html`<code>${one.command}</code>` : null;
 }

@@ -1,7 +1,7 @@
 // Models and data sets: their lists, and the page of one with its versions and what made each.
 import { html } from './vendor/lit-html.js';
 import { fileSection } from './files.js';
-import { age, bytes, command, count, facts, figure, heading, section } from './format.js';
+import { age, command, count, facts, figure, fileSize, heading, section } from './format.js';
 import { flow, lineageOf } from './lineage.js';
 import { CREATED_COLUMN, NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, objectList } from './lists.js';
 import { resultTable } from './result-table.js';
@@ -37,7 +37,7 @@ const MODEL_COLUMNS = [
     cell: ({ latest }) => latest && CREATED_COLUMN.cell(latest),
     look: 'number wide',
   },
-  { title: 'Size', cell: ({ latest }) => latest && bytes(latest.bytes), look: 'number wide' },
+  { title: 'Size', cell: ({ latest }) => latest && fileSize(latest.bytes), look: 'number wide' },
   {
     title: 'Description or source',
     cell: ({ detail, latest }) => detail ?? (latest?.description || latest?.source),
@@ -139,7 +139,7 @@ function versionDetails(namespace, name, version, isModel) {
   const record = {
     Description: version.description,
     Added: `${age(version.created)} ago${version.user ? ` by ${version.user}` : ''}`,
-    Files: `${count(version.files, 'file')}, ${bytes(version.bytes)}`,
+    Files: `${count(version.files, 'file')}, ${fileSize(version.bytes)}`,
     Missing: version.missing
       ? 'The coordinator lacks these files. If no node has them, add the same files again.'
       : null,
@@ -183,7 +183,7 @@ export function model({ model: { kind, name, namespace, versions }, version, tab
     },
     before: [{ title: 'Aliases', cell: (row) => chips(row.aliases) }],
     after: [
-      { title: 'Size', cell: (row) => bytes(row.bytes), look: 'number wide' },
+      { title: 'Size', cell: (row) => fileSize(row.bytes), look: 'number wide' },
       { ...CREATED_COLUMN, title: 'Added' },
       { ...USER_COLUMN, sort: 'user' },
       {

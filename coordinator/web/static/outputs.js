@@ -2,7 +2,7 @@
 import { html } from './vendor/lit-html.js';
 import { call, redraw } from './connection.js';
 import { downloadButton, isArchive } from './downloads.js';
-import { bytes, count, section, sentence } from './format.js';
+import { count, fileSize, section, sentence } from './format.js';
 import { table } from './lists.js';
 
 /**
@@ -68,7 +68,7 @@ export function outputSection({ job, generation, seesOutputs }) {
   const columns = [
     { title: 'Path', cell: (row) => row.path, look: 'long' },
     { title: 'Files', cell: (row) => row.files, look: 'number' },
-    { title: 'Size', cell: (row) => bytes(row.bytes), look: 'number' },
+    { title: 'Size', cell: (row) => fileSize(row.bytes), look: 'number' },
     { title: 'Nodes', cell: (row) => row.nodes?.join(', '), look: 'wide' },
     { title: '', cell: (row) => button(job, row.path) },
   ];

@@ -2,7 +2,7 @@
 import { html } from './vendor/lit-html.js';
 import { perform } from './actions.js';
 import { overlaidCurves } from './curves.js';
-import { age, bytes, facts, figure, section, sentence } from './format.js';
+import { age, facts, figure, fileSize, section, sentence } from './format.js';
 import { comparePicker, table } from './lists.js';
 
 const MAX_OVERLAID = 10;
@@ -50,7 +50,7 @@ function checkpointState({ durability, isLatest, pins, damage, uploadError }) {
 
 const CHECKPOINT_COLUMNS = [
   { title: 'Checkpoint', cell: (one) => one.name },
-  { title: 'Size', cell: (one) => bytes(one.bytes), look: 'number amount wide' },
+  { title: 'Size', cell: (one) => fileSize(one.bytes), look: 'number amount wide' },
   { title: 'Saved', cell: (one) => `${age(one.at)} ago`, look: 'number amount' },
   { title: 'Status', cell: checkpointState, look: 'state' },
 ];

@@ -1,7 +1,7 @@
 // Volumes: their list, the form that creates one, and the page of one with its files.
 import { html } from './vendor/lit-html.js';
 import { fileSection } from './files.js';
-import { age, bytes, command, facts, heading, link, section } from './format.js';
+import { age, command, facts, fileSize, heading, link, section } from './format.js';
 import { form, inputField, nameFields } from './forms.js';
 import {
   CREATED_COLUMN,
@@ -20,7 +20,7 @@ const NOTES = {
 };
 
 /** @param {Volume} volume */
-const used = (volume) => (volume.bytes === null ? null : bytes(volume.bytes));
+const used = (volume) => (volume.bytes === null ? null : fileSize(volume.bytes));
 /** @param {Volume} volume */
 const nodes = (volume) => volume.nodes.map((node) => node || 'shared storage').join(', ');
 

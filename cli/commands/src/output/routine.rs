@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_disk::{Durability, write_atomic_private};
@@ -18,6 +19,7 @@ const MAX_COMMANDS: usize = 200;
 type Remembered = Vec<(String, BTreeSet<String>)>;
 
 static ROUTINE: Mutex<Option<Routine>> = Mutex::new(None);
+static IS_REPEATED: AtomicBool = AtomicBool::new(false);
 
 struct Routine {
     file: PathBuf,
@@ -41,8 +43,14 @@ pub(crate) fn begin(file: PathBuf, command: &str) {
     let mut others: Remembered = stored.ok().flatten().unwrap_or_default();
     let command = digest(command);
     let own = others.iter().position(|(other, _)| *other == command);
+    IS_REPEATED.store(own.is_some(), Ordering::Relaxed);
     let before = own.map(|index| others.remove(index).1).unwrap_or_default();
     *routine() = Some(Routine { file, command, others, before, now: BTreeSet::new() });
+}
+
+/// Whether this command has been run before.
+pub(crate) fn is_repeated() -> bool {
+    IS_REPEATED.load(Ordering::Relaxed)
 }
 
 /// Prints a line, unless the previous run had the same.

@@ -117,3 +117,29 @@ impl CodeCopier {
 pub(super) fn has_room(store: &Store) -> bool {
     folders_limit(store.root()).is_some_and(|limit| muster_disk::usage(store.root()) < limit)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use muster_folders::FolderWriter;
+
+    use super::*;
+
+    #[test]
+    fn shared_parts_count_once_and_code_beyond_the_limit_is_not_held() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path()).unwrap();
+        let folder = |own: &[u8]| {
+            let mut writer = FolderWriter::new(&store).unwrap();
+            for (name, bytes) in [("shared", &[0; 10_000][..]), ("own", own)] {
+                let (content, _) = writer.store(Path::new(name), bytes).unwrap();
+                writer.insert(name.into(), content, 0o644);
+            }
+            writer.finish().unwrap()
+        };
+        let folders = [folder(&[1; 1000]), folder(&[2; 5000]), folder(&[3; 1000])];
+        let kept = KeptCode::select(folders.to_vec(), &store, 13_000);
+        assert_eq!(kept.folders, [folders[0], folders[2]].into());
+    }
+}

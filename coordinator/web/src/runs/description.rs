@@ -13,7 +13,7 @@ use muster_state::{Job, State};
 use serde::{Deserialize, Serialize};
 
 use super::settings::{self, Source};
-use super::{setting_text, summary};
+use super::{CODE_SCHEME, setting_text, summary};
 use crate::comparison::readable_code;
 use crate::outputs::require_access;
 use crate::results::parameters_of_command;
@@ -125,7 +125,7 @@ impl Description {
         let mut lines = Vec::new();
         match (&self.code, self.run.id()) {
             (Code::Stored(_), Some(run)) => {
-                lines.push(format!("recorded; `muster cp code://{run}` fetches it"));
+                lines.push(format!("recorded as {CODE_SCHEME}{run}"));
             }
             (Code::Stored(_) | Code::Forbidden, _) => lines.push("recorded".into()),
             (Code::Expired, _) => {

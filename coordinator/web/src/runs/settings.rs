@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use muster_apiserver::Caller;
 use muster_folders::{Content, Digest, EntryKind, Store, file_without_secrets, has_secret_name};
-use muster_model::run_record::Code;
+use muster_model::run_record::{Code, LeftOut};
 use muster_model::secrets::{asterisks, value_without_secrets};
 use muster_model::{JobId, Namespace};
 use muster_state::{Job, Owned, State};
@@ -41,6 +41,8 @@ pub(crate) struct Source {
     pub(crate) project: (Namespace, Option<String>),
     /// `None` unless the caller may read it.
     pub(crate) code: Option<Digest>,
+    /// Where the run was in its code. Files are named from there, whatever else was recorded.
+    pub(crate) place: LeftOut,
     /// The files of which the run may have read another version.
     pub(crate) uncertain: BTreeSet<String>,
 }
@@ -60,7 +62,7 @@ impl Source {
         };
         let project = (job.key.namespace.clone(), job.submit_dir.clone());
         let uncertain = state.observation(job.id).map(|it| it.uncertain).unwrap_or_default();
-        Self { project, code, uncertain }
+        Self { project, code, place: state.left_out(job.id).unwrap_or_default(), uncertain }
     }
 }
 
@@ -104,16 +106,17 @@ pub(crate) fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
 /// whose code has expired has none. Blocks.
 pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
     let files: Vec<_> = sources.iter().map(|source| files_of(store, source.code?)).collect();
-    let mut versions: BTreeMap<&Path, HashMap<&Content, Vec<usize>>> = BTreeMap::new();
+    let mut versions: BTreeMap<PathBuf, HashMap<&Content, Vec<usize>>> = BTreeMap::new();
     for (run, files) in files.iter().enumerate() {
         for (path, content) in files.iter().flat_map(|files| files.iter()) {
+            let path = sources[run].place.seen_from_directory(path);
             versions.entry(path).or_default().entry(content).or_default().push(run);
         }
     }
 
     let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
     for (path, versions) in versions.into_iter().filter(|(_, versions)| versions.len() > 1) {
-        let read = |(content, runs)| Some((values_of(store, path, content)?, runs));
+        let read = |(content, runs)| Some((values_of(store, &path, content)?, runs));
         let versions: Vec<(Arc<Values>, Vec<usize>)> =
             versions.into_iter().filter_map(read).collect();
         let mut keys: BTreeSet<&String> = versions.iter().flat_map(|it| it.0.keys()).collect();
@@ -121,7 +124,9 @@ pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
 
         for (values, runs) in &versions {
             for run in runs {
-                let is_uncertain = sources[*run].uncertain.iter().any(|it| path.starts_with(it));
+                let Source { place, uncertain, .. } = sources[*run];
+                let is_uncertain =
+                    uncertain.iter().any(|it| place.seen_from_directory(it.as_ref()) == path);
                 let settings = &mut all[*run];
                 let own = values.iter().filter(|(key, _)| keys.contains(key));
                 for (key, value) in own.take(MAX_SETTINGS - settings.values.len()) {

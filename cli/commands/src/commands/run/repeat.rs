@@ -34,8 +34,8 @@ use crate::resolve;
 use crate::target::Target;
 
 /// The options that apply to a repetition.
-const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output workspace share name env \
-    env-file secret volume packages no-install dry-run";
+const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output workspace share name \
+    env env-file secret volume packages no-install dry-run";
 const NAME_SUFFIX: &str = "-repeat";
 
 pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCode, Failure> {

@@ -28,12 +28,16 @@ use crate::files::Manifest;
 use crate::output::{print_message, print_value, routine};
 use crate::runs::history::RunHistory;
 
+/// These do not change how a run is set up.
+const OUTPUT_OPTIONS: [&str; 5] = ["-q", "--quiet", "-d", "--detach", "--rm"];
+
 /// Leaves out what the last run has said that had the same directory, options and script.
 pub(super) fn hide_routine(global: &Global, args: &Run) -> Result<(), Failure> {
     let mut command = vec![std::env::current_dir().unwrap_or_default().into_os_string()];
     let options = std::env::args_os().take_while(|word| word != "--");
     // The Python client passes variables in a new file each time.
-    command.extend(options.filter(|word| !word.as_encoded_bytes().starts_with(b"--env-file=")));
+    let options = options.filter(|word| !word.as_encoded_bytes().starts_with(b"--env-file="));
+    command.extend(options.filter(|word| !OUTPUT_OPTIONS.iter().any(|option| word == option)));
     command.extend(args.program.command.iter().take(2).map(Into::into));
     routine::begin(RunHistory::root(global)?.join("routine.json"), &format!("{command:?}"));
     Ok(())
