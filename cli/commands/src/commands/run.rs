@@ -129,11 +129,10 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     let submit = async {
         let attachments = training.attachments.clone();
         let Some(run) = &args.resume else {
-            let job = rerun::create(&client, global, training, name).await?;
-            attachments::create_or_delete_job(&attachments, &client, &job).await?;
-            let jobs = vec![job];
-            recording.attach(&client, &jobs).await;
-            return Ok(jobs);
+            let created = rerun::create(&client, global, training, name).await?;
+            attachments::create_or_delete_job(&attachments, &client, &created.job).await?;
+            recording.attach(&client, std::slice::from_ref(&created.job)).await;
+            return Ok(vec![created.finish(&client, global).await]);
         };
         let request = args.workspace_request();
         let jobs =

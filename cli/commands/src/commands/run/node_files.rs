@@ -1,28 +1,31 @@
 //! Protects the files that a run wrote on its nodes, in a copy of the user's folder or in a private
 //! `/tmp`. Deleting the job deletes them, and nothing else has those files.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use muster_client::{Client, GangStage, JobPhase, JobPhases as _, api};
-use muster_folders::outputs::{Area, Listing, Rivals, Row};
+use muster_folders::outputs::{Area, Listing, Rivals};
 use muster_launch::shell::shell_line;
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, RunNumber};
 
 use crate::args::Global;
 use crate::commands::cp::{self, Archives};
+use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Known, Outputs};
+use crate::node_paths::AGENT_DIRECTORY;
 use crate::output::{counted, print_message};
 use crate::runs::history::RunHistory;
 use crate::target::get_request;
 
-/// How much the replaced runs of one name may take in the data directory. Muster never deletes
-/// their files, so it stops copying at this limit.
+/// How much the replaced runs of one name may take in the data directory. Only the user deletes
+/// their files, so copying stops at this limit.
 const MAX_SAVED_BYTES: u64 = 4_000_000_000;
 /// How long a new run waits for the ranks of the earlier one to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,21 +37,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Copies the files of a job that is about to be replaced into the data directory. The job must
 /// stay if this fails.
 pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
-    let number = wait_for_ranks(client, job).await?.run_number;
-    let originals = if number.is_some() { Originals::Stay } else { Originals::AreDeleted };
-    let Err(failure) = copy(client, global, job, originals).await else { return Ok(()) };
+    if let Some(run) = save_unless_kept(client, global, job).await? {
+        save_kept(client, global, &run).await;
+    }
+    Ok(())
+}
 
+/// Copies the files of a run that the cluster keeps, so that a failure loses nothing.
+pub(super) async fn save_kept(client: &Client, global: &Global, run: &api::Ref) {
+    if let Err(failure) = copy(client, global, run, Originals::Stay).await {
+        print_message(format!(
+            "the files of {} stay on its nodes, without a copy on this machine: {failure}",
+            run.name
+        ));
+    }
+}
+
+/// Like [`save`], but returns a run that the cluster keeps instead of copying its files, which
+/// [`save_kept`] can do once the new run has been submitted.
+pub(super) async fn save_unless_kept(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+) -> Result<Option<api::Ref>, Failure> {
     let name = &job.name;
+    if let Some(number) = wait_for_ranks(client, job).await?.run_number {
+        return Ok(Some(api::Ref { name: format!("{name}@{number}"), ..job.clone() }));
+    }
+    let Err(failure) = copy(client, global, job, Originals::AreDeleted).await else {
+        return Ok(None);
+    };
+
     let option = namespace_option(job);
     let folder = RunHistory::of(global, &job.namespace, name)?.files_folder();
     let folder = folder.display();
-    if let Some(number) = number {
-        print_message(format!(
-            "the files of {name}@{number} stay on its nodes, without a copy in {folder}: {failure}"
-        ));
-        return Ok(());
-    }
-
     let message = format!(
         "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in \
          {folder}: {failure}. Copy them with `muster cp {option}job://{name} DIRECTORY`, then run \
@@ -71,10 +93,10 @@ pub(super) async fn copy(
     job: &api::Ref,
     originals: Originals,
 ) -> Result<(), Failure> {
-    let name = &job.name;
+    let (name, _) = RunNumber::split(&job.name);
     let history = RunHistory::of(global, &job.namespace, name)?;
     let folder = history.new_files_folder();
-    let saved = Box::pin(save_to(client, job, &history, &folder, originals)).await;
+    let saved = Box::pin(save_to(client, global, job, &history, &folder, originals)).await;
     if saved.as_ref().is_ok_and(|files| *files > 0) {
         let folder = folder.display();
         print_message(format!(
@@ -112,6 +134,7 @@ async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Fai
 /// Returns the number of files that were saved.
 async fn save_to(
     client: &Client,
+    global: &Global,
     job: &api::Ref,
     history: &RunHistory,
     folder: &Path,
@@ -151,8 +174,26 @@ async fn save_to(
     fit(&mut listing, room()?, originals)?;
 
     let folder = cp::directory(folder)?;
-    let earlier = history.last_fetch()?;
+    let earlier = cloneable_original(global, job, &listing, &folder).or(history.last_fetch()?);
     Ok(cp::download_listing(job, listing, &folder, Rivals::Keep, earlier).await?.files)
+}
+
+/// Returns the job's folder on this machine's node, if copies of its files in `destination` would
+/// share their blocks. The download compares their digests first.
+fn cloneable_original(
+    global: &Global,
+    job: &api::Ref,
+    listing: &Listing,
+    destination: &Path,
+) -> Option<PathBuf> {
+    let largest = listing.files().max_by_key(|output| output.size())?.location.shown();
+    let top = data_dir(global).ok()?.join(AGENT_DIRECTORY).join("folders").join(&job.uid);
+    let mut folders = muster_disk::entries(&top).ok()?.into_iter().map(|entry| entry.path());
+    let folder = folders.find(|folder| folder.join(&largest).is_file())?;
+
+    let original = fs::File::open(folder.join(largest)).ok()?;
+    rustix::fs::ioctl_ficlone(tempfile::tempfile_in(destination).ok()?, original).ok()?;
+    Some(folder)
 }
 
 /// Leaves out the largest files in `/tmp` until the rest fits. Scripts rely on repeating a run,
@@ -195,6 +236,13 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     if is_deleted && let Known::Listed(listing) = &known {
         outputs::warn_of_unseen_files(job, listing);
     }
+    if let Known::Listed(listing) = &known
+        && !listing.outputs.is_empty()
+    {
+        // The run has ended, and a hint must neither delay nor change its result.
+        let hint = Box::pin(explain_missing_file(client, job, listing));
+        let _ = tokio::time::timeout(HINT_TIMEOUT, hint).await;
+    }
     let listing = match known {
         Known::Nothing => return,
         Known::Listed(listing) if listing.files().next().is_some() => Some(listing),
@@ -207,10 +255,6 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let mut arguments = format!("job://{name} {name}-outputs");
     let mut names = String::new();
     if let Some(listing) = &listing {
-        // The run has ended, and a hint must neither delay nor change its result.
-        let hint = Box::pin(explain_missing_file(client, job, listing));
-        let _ = tokio::time::timeout(HINT_TIMEOUT, hint).await;
-
         files = format!("the output files of job \"{name}\"");
         names = format!(": {}", listing.summary());
         if listing.files().all(|output| output.location.area == Area::Tmp) {
@@ -247,7 +291,7 @@ fn only_entry(listing: &Listing) -> Option<String> {
     if totals.is_empty() { entry.to_str().map(str::to_owned) } else { None }
 }
 
-/// Explains a failure if a replica's last lines name a file that only other nodes have.
+/// Explains a failure if a replica's last lines name a file or a folder that only other nodes have.
 async fn explain_missing_file(
     client: &Client,
     job: &api::Ref,
@@ -265,24 +309,28 @@ async fn explain_missing_file(
     let mut logs =
         client.logs(api::LogsRequest { kind, namespace, name, tail, ..Default::default() }).await?;
 
-    let files = listing.rows();
+    // A folder comes after its files, so that the hint names the most exact path.
+    let mut holders: BTreeMap<Reverse<PathBuf>, BTreeSet<&str>> = BTreeMap::new();
+    for output in &listing.outputs {
+        let nodes = output.nodes.iter().map(|at| &*listing.nodes[*at].record.name);
+        holders.entry(Reverse(listing.path_of(output))).or_default().extend(nodes);
+    }
     while let Some(chunk) = logs.next().await? {
         let Some(replica) = replicas.iter().find(|it| it.name == chunk.replica) else { continue };
         let errors = chunk.lines.iter().filter(|line| line.stderr);
         let text: Vec<_> = errors.map(|line| String::from_utf8_lossy(&line.text)).collect();
         let text = text.join("\n");
 
-        for file in &files {
-            let is_named = file.path.to_str().is_some_and(|path| names_path(&text, path));
-            let is_own = |it: &Row<'_>| it.path == file.path && it.nodes.contains(&&*replica.node);
-            if is_named && !files.iter().any(is_own) {
+        for (Reverse(path), nodes) in &holders {
+            let is_named = path.to_str().is_some_and(|path| names_path(&text, path));
+            if is_named && !nodes.contains(&*replica.node) {
                 print_message(format!(
                     "hint: only node {} has {:?}, because ranks on different nodes do not see each \
                      other's files, and {} ran on {}. Read it only on the rank that wrote it, write \
                      it to a volume that all nodes share, or save it with muster.checkpoint() or \
                      Muster's callback for your framework",
-                    file.nodes.join(", "),
-                    file.path,
+                    Vec::from_iter(nodes.iter().copied()).join(", "),
+                    path,
                     replica.name,
                     replica.node
                 ));

@@ -45,13 +45,30 @@ pub(super) enum Start<'a> {
     },
 }
 
+/// A new job.
+pub(super) struct Created {
+    pub(super) job: api::Ref,
+    /// The run that it has replaced, if its files are still to be copied.
+    unsaved: Option<api::Ref>,
+}
+
+impl Created {
+    /// Copies the files of the replaced run while the new one starts. Returns the new one.
+    pub(super) async fn finish(self, client: &Client, global: &Global) -> api::Ref {
+        if let Some(run) = &self.unsaved {
+            Box::pin(node_files::save_kept(client, global, run)).await;
+        }
+        self.job
+    }
+}
+
 /// Creates the job. `explicit_name` is the value of `--name`.
 pub(super) async fn create(
     client: &Client,
     global: &Global,
     training: TrainingSpec,
     explicit_name: Option<&str>,
-) -> Result<api::Ref, Failure> {
+) -> Result<Created, Failure> {
     let _lock = lock_names(global).await?;
     create_as(client, global, training, explicit_name, Start::Beginning).await
 }
@@ -63,12 +80,13 @@ pub(super) async fn create_as(
     mut training: TrainingSpec,
     explicit_name: Option<&str>,
     start: Start<'_>,
-) -> Result<api::Ref, Failure> {
+) -> Result<Created, Failure> {
     let namespace = &global.namespace;
     let mut kept = Vec::new();
     let mut number = 1;
     let mut running = None;
     let mut other = None;
+    let mut unsaved = None;
     let mut replaced = String::new();
     loop {
         let manifest = manifest(&training);
@@ -84,7 +102,7 @@ pub(super) async fn create_as(
             mention_awaited_files(client, global, &training).await;
             reply.applied.iter().for_each(show_warnings);
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
-            return Ok(job.unwrap_or_default());
+            return Ok(Created { job: job.unwrap_or_default(), unsaved });
         };
 
         let Some(job) = job_with_name(refusal) else {
@@ -120,8 +138,9 @@ pub(super) async fn create_as(
                         job.name
                     ));
                 }
-                match node_files::save(client, global, &job).await {
-                    Ok(()) => {
+                match node_files::save_unless_kept(client, global, &job).await {
+                    Ok(kept_run) => {
+                        unsaved = kept_run;
                         save_output(client, global, &job, &object).await?;
                         notes::update(client, global, &job, false).await?;
                         let phase = run.summary.phase.to_lowercase();

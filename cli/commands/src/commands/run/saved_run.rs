@@ -248,7 +248,8 @@ impl SavedRun {
         }
 
         let start = rerun::Start::Checkpoint { source: source.as_ref() };
-        let job = rerun::create_as(client, global, training, explicit_name, start).await?;
+        let created = rerun::create_as(client, global, training, explicit_name, start).await?;
+        let job = created.finish(client, global).await;
         for SavedCheckpoint { id, path, .. } in chosen {
             print_message(format!(
                 "resuming {} from step {} in {}, which is only read",
