@@ -13,6 +13,7 @@ mod closed_network;
 mod curves;
 mod dashboard;
 mod data_sets;
+mod deleted_folders;
 mod downloads;
 mod earlier_runs;
 mod examples;

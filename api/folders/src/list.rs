@@ -133,6 +133,34 @@ impl List {
         found.ok().map(|index| &self.0[index].kind)
     }
 
+    /// Returns the list of one directory.
+    #[must_use]
+    pub fn below(&self, directory: &Path) -> Self {
+        let inside = |entry: &Entry| {
+            let path = entry.path.strip_prefix(directory).ok()?;
+            path.file_name().map(|_| Entry { path: path.to_owned(), kind: entry.kind.clone() })
+        };
+        Self(self.0.iter().filter_map(inside).collect())
+    }
+
+    /// Returns those of the `paths` at which the list has no file or link. A directory that has
+    /// none stands for all paths in it.
+    pub fn lacking(&self, paths: &[String]) -> Vec<String> {
+        let files = self.0.iter().filter(|entry| entry.kind != EntryKind::Directory);
+        let filled: HashSet<&Path> = files.flat_map(|entry| entry.path.ancestors()).collect();
+        let mut seen = HashSet::new();
+        let mut lacking = Vec::new();
+        for path in paths.iter().map(Path::new).filter(|path| !filled.contains(path)) {
+            let empty =
+                path.ancestors().filter(|it| !filled.contains(it) && self.get(it).is_some());
+            let outermost = empty.last().unwrap_or(path);
+            if seen.insert(outermost) {
+                lacking.push(outermost.display().to_string());
+            }
+        }
+        lacking
+    }
+
     /// Returns a digest of the path and the content of a file.
     pub fn fingerprint(&self, path: &Path) -> Option<Digest> {
         let EntryKind::File { content, .. } = self.get(path)? else { return None };

@@ -24,7 +24,7 @@ pub enum Class {
     Internal,
     /// An environment or a cache, which is valid only on its node.
     Cache,
-    /// Compiled Python modules, which Python regenerates.
+    /// Compiled Python modules, which Python regenerates, and the logs of deletions.
     Bytecode,
 }
 
@@ -32,7 +32,7 @@ impl Class {
     /// Classifies a directory. `has_entry` tells whether it has an entry of a name.
     pub fn of_directory(name: &OsStr, has_entry: impl Fn(&str) -> bool) -> Self {
         let has_prefix = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
-        if name == "__pycache__" {
+        if name == "__pycache__" || name == crate::DELETIONS_DIR {
             Self::Bytecode
         } else if name == "node_modules" || CACHE_MARKERS.into_iter().any(has_entry) {
             Self::Cache

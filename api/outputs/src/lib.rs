@@ -5,8 +5,10 @@
 //! the one listing of the job's outputs, and [`place`] names the files of a download.
 
 mod class;
+mod deletions;
 #[cfg(test)]
 mod histories;
+pub mod in_place;
 mod listing;
 pub mod moved;
 mod placement;
@@ -14,6 +16,7 @@ mod user_file;
 pub mod versions;
 
 pub use class::{CACHE_MARKERS, Class, RESTART_COPIES, is_bookkeeping};
+pub use deletions::{DELETIONS_DIR, Deletion};
 pub use listing::{
     Area, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine, is_missed,
 };

@@ -104,6 +104,22 @@ pub fn combine(nodes: &[NodeListing]) -> Vec<Output> {
         }
     }
 
+    let entries = nodes.iter().flat_map(|node| &node.entries);
+    for deletion in entries.filter(|held| held.version.is_logged_deletion()) {
+        let Location { area, path } = &deletion.location;
+        let inside = paths.range::<&Location, _>(&deletion.location..);
+        let inside: Vec<_> =
+            inside.take_while(|(it, _)| it.area == *area && it.path.starts_with(path)).collect();
+        let mut written = inside.iter().flat_map(|(_, all)| *all).map(|(_, held)| held);
+        let is_gone = |held: &&Held| held.is_sent || held.version.kind == Kind::Deleted;
+        if written.all(|held| is_gone(held) || held.version.precedes(&deletion.version)) {
+            let locations: Vec<&Location> = inside.iter().map(|(it, _)| **it).collect();
+            for location in locations {
+                paths.remove(location);
+            }
+        }
+    }
+
     let mut outputs = Vec::new();
     for candidates in paths.values() {
         let Some(latest) = candidates.iter().map(|(_, held)| held.precedence()).max() else {

@@ -1,4 +1,5 @@
-//! Decides which node's version of each path a gang continues with. No clocks are compared.
+//! Decides which node's version of each path a gang continues with. Clocks are compared
+//! only for a folder that one node has deleted in the start in which another wrote to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -168,6 +169,22 @@ pub fn choose(copies: &[&Versions], gang: &[String]) -> Choices {
             && (version.is_per_node || version.is_concurrent_with(&choice.version))
         {
             choice.version.is_per_node = true;
+        }
+    }
+
+    for (source, copy) in copies.iter().enumerate() {
+        for (folder, deletion) in copy.0.iter().filter(|(_, it)| it.is_logged_deletion()) {
+            let mut inside = Vec::new();
+            for other in copies {
+                let entries = other.0.range(folder.clone()..);
+                let entries = entries.take_while(|(path, _)| path.starts_with(folder));
+                inside.extend(entries.filter(|(_, version)| version.kind != Kind::Deleted));
+            }
+            if inside.iter().all(|(_, version)| version.precedes(deletion)) {
+                for (path, _) in inside {
+                    choices.insert(path.clone(), Choice { version: deletion.clone(), source });
+                }
+            }
         }
     }
 

@@ -17,6 +17,9 @@ pub const MOUNTED_DIGESTS: &str = "mounts.muster.dev/digests";
 /// Tells a container what it mounts, as `ADDRESS:TARGET` with commas between.
 pub const MOUNTS_VARIABLE: &str = "MUSTER_MOUNTS";
 
+/// Separates the working directory from the rest of a target that was given as a relative path.
+pub const RELATIVE_TARGET: &str = "/./";
+
 /// `ADDRESS:TARGET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressMount<'a> {

@@ -69,6 +69,9 @@ pub struct SetAside {
     pub since: Timestamp,
     /// Whether the replica must not start without the copies, because nobody asked for this start.
     pub is_required: bool,
+    /// Whether the user has asked to continue from these files, and so needs no warning.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_resumed: bool,
 }
 
 impl SetAside {

@@ -1,6 +1,7 @@
 //! What made a run, beyond its manifest.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -41,6 +42,18 @@ pub struct Python {
     /// The packages that may not be in an index.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, PackageOrigin>,
+    /// The editable installs, each with the folders from which it is imported, if they are known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub editable: BTreeMap<String, Vec<String>>,
+}
+
+impl Python {
+    /// Whether a package is an editable install whose files are all below `root`.
+    pub fn imports_from(&self, package: &str, root: &Path) -> bool {
+        self.editable.get(package).is_some_and(|folders| {
+            !folders.is_empty() && folders.iter().all(|folder| Path::new(folder).starts_with(root))
+        })
+    }
 }
 
 /// How a package was installed, if not with its environment from an index.
@@ -55,21 +68,60 @@ pub enum PackageOrigin {
 /// The paths of a project that are not part of its recorded code.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftOut {
+    /// Relative to the root of the code, as are the paths of its list.
     pub paths: Vec<String>,
     /// How many further ones there are.
     pub more: u64,
+    /// The run's directory, relative to that root. It is empty if the run started there.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub directory: String,
 }
 
 impl LeftOut {
-    /// Names up to `limit` of the paths. Returns `None` if there are none.
+    /// Names up to `limit` of the paths, as seen from the run's directory. Returns `None` if there
+    /// are none.
     pub fn describe(&self, limit: usize) -> Option<String> {
-        let (shown, others) = self.paths.split_at(self.paths.len().min(limit));
+        /// So many paths of one folder are named by that folder.
+        const MIN_JOINED: usize = 5;
+
+        let parent = |path: &String| Path::new(path).parent().map(Path::to_owned);
+        let mut names = Vec::new();
+        for path in &self.paths {
+            let count = self.paths.iter().filter(|other| parent(other) == parent(path)).count();
+            let name = match parent(path).filter(|folder| folder.file_name().is_some()) {
+                Some(folder) if count >= MIN_JOINED => {
+                    format!("{count} paths in {}", self.shown(&folder))
+                }
+                _ => self.shown(Path::new(path)),
+            };
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+
+        let (shown, others) = names.split_at(names.len().min(limit));
         let paths = format!("the project's {}", shown.join(", "));
         match self.more.saturating_add(others.len() as u64) {
             0 if shown.is_empty() => None,
             0 => Some(paths),
             more => Some(format!("{paths} and {more} more paths")),
         }
+    }
+
+    fn shown(&self, path: &Path) -> String {
+        // The list also has phrases, such as "ignored files".
+        let is_phrase = path.iter().next().is_some_and(|top| top.to_string_lossy().contains(' '));
+        let path = if is_phrase { path.to_owned() } else { self.seen_from_directory(path) };
+        path.display().to_string()
+    }
+
+    /// Returns the way from the run's directory to a path of its code.
+    pub fn seen_from_directory(&self, path: &Path) -> PathBuf {
+        let directory = Path::new(&self.directory);
+        let shared = directory.iter().zip(path).take_while(|(left, right)| left == right).count();
+        let up = directory.iter().skip(shared).map(|_| "..".as_ref());
+        let way: PathBuf = up.chain(path.iter().skip(shared)).collect();
+        if way.as_os_str().is_empty() { ".".into() } else { way }
     }
 }
 
@@ -134,6 +186,9 @@ pub struct RunRecord {
     pub versions: BTreeMap<String, MountedVersion>,
     /// The inputs whose contents Muster does not know, each as a phrase.
     pub unrecorded: Vec<String>,
+    /// What its node has seen, if it ran in place. Without this, `code` is what was submitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observation: Option<crate::observation::Observation>,
 }
 
 /// The identity of the files that a run has mounted.
@@ -144,8 +199,30 @@ pub struct MountedVersion {
     pub is_number_reused: bool,
 }
 
+impl RunRecord {
+    /// Returns the folder that the code was recorded from.
+    pub fn root(&self) -> Option<&Path> {
+        let directory = crate::annotations::JobOptions::of(&self.manifest).submit_dir?;
+        Path::new(directory).ancestors().nth(Path::new(&self.left_out.directory).iter().count())
+    }
+}
+
 /// Whether a Secret holds the variables of one job's `--secret`.
 pub fn is_own_secret(name: &str) -> bool {
     let id = name.strip_prefix(OWN_SECRET_PREFIX);
     id.is_some_and(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_named_from_the_directory_and_many_by_their_folder() {
+        let mut paths: Vec<String> = (0..6).map(|index| format!("lib/{index}.so")).collect();
+        paths.extend(["scripts/data", "ignored files"].map(String::from));
+        let left_out = LeftOut { paths, more: 0, directory: "scripts".into() };
+        let expected = "the project's 6 paths in ../lib, data, ignored files";
+        assert_eq!(left_out.describe(3).unwrap(), expected);
+    }
 }

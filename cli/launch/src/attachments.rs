@@ -5,7 +5,8 @@ use std::path::{Component, Path};
 
 use muster_model::annotations::MOUNTS;
 use muster_model::{
-    AddressMount, MountError, StorageUri, has_scheme, is_dns1035_label, is_dns1123_subdomain,
+    AddressMount, MountError, RELATIVE_TARGET, StorageUri, has_scheme, is_dns1035_label,
+    is_dns1123_subdomain,
 };
 use serde_json::{Value, json};
 
@@ -46,7 +47,7 @@ enum Source {
 pub enum VolumeError {
     #[error("write PATH:TARGET or CLAIM:TARGET, and add :ro for read-only")]
     Form,
-    #[error("the target must be an absolute path below /, such as /data")]
+    #[error("the target must be a path below / or below the working directory, such as /data")]
     Target,
     #[error("an address can only be mounted read-only")]
     WritableAddress,
@@ -63,12 +64,20 @@ pub enum VolumeError {
 }
 
 impl Attachments {
-    pub(crate) fn read(flags: &Program, problems: &mut Vec<String>) -> Self {
+    /// Relative targets are in `directory`, and are refused without one.
+    pub(crate) fn read(
+        flags: &Program,
+        directory: Option<&Path>,
+        problems: &mut Vec<String>,
+    ) -> Self {
         let own_secret = format!("run-{}", uuid::Uuid::new_v4().simple());
         let mut attachments = Self { own_secret, ..Self::default() };
         for text in &flags.volume {
-            match Volume::parse(text) {
-                Ok(volume) if attachments.volumes.iter().any(|v| v.target == volume.target) => {
+            let is_taken = |target: &str| {
+                attachments.volumes.iter().any(|it| Path::new(&it.target) == Path::new(target))
+            };
+            match Volume::parse(&with_absolute_target(text, directory)) {
+                Ok(volume) if is_taken(&volume.target) => {
                     problems.push(format!("--volume {text}: {} is mounted twice", volume.target));
                 }
                 Ok(volume) => attachments.volumes.push(volume),
@@ -223,6 +232,27 @@ impl Volume {
     }
 }
 
+/// Resolves a relative target of `SOURCE:TARGET[:ro|rw]`.
+fn with_absolute_target(text: &str, directory: Option<&Path>) -> String {
+    let without_mode = text.strip_suffix(":ro").or(text.strip_suffix(":rw")).unwrap_or(text);
+    let mode = &text[without_mode.len()..];
+    // In `checkpoint://train:best`, the last part belongs to the address.
+    let is_only_address = StorageUri::parse(without_mode).is_ok_and(|uri| {
+        matches!(uri, StorageUri::Checkpoint { .. } | StorageUri::HuggingFace { .. })
+    }) && without_mode.matches(':').count() == 2;
+    match without_mode.rsplit_once(':').zip(directory) {
+        Some(((source, target), directory))
+            if !target.starts_with(['/', '~'])
+                && Path::new(target).file_name().is_some()
+                && (!is_only_address || target.starts_with("./")) =>
+        {
+            let target = target.trim_start_matches("./");
+            format!("{source}:{}{RELATIVE_TARGET}{target}{mode}", directory.display())
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// Returns a `--volume` as an item of the annotation for mounts.
 ///
 /// # Errors
@@ -270,6 +300,21 @@ mod tests {
         assert!(Volume::parse("job://prep").is_err() && Volume::parse("job://a:/in:rw").is_err());
         for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {
             assert!(Volume::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_relative_target_is_in_the_working_directory() {
+        let target = |text| {
+            let volume = Volume::parse(&with_absolute_target(text, Some(Path::new("/p"))));
+            volume.ok().map(|volume| volume.target)
+        };
+        for text in ["sets@1:data", "/mnt/a:./data:ro", "job://a:data", "checkpoint://a:best:data"]
+        {
+            assert_eq!(target(text).as_deref(), Some("/p/./data"), "{text}");
+        }
+        for text in ["sets@1:.", "sets:../data", "checkpoint://a:best", "job://a", "sets:ro"] {
+            assert_eq!(target(text), None, "{text}");
         }
     }
 }

@@ -71,6 +71,9 @@ pub(crate) fn about_default_gpus(
     gpus: u64,
     notify: &dyn Fn(&str),
 ) {
+    if default == DefaultGpus::UnknownNodes && known.has_no_gpus {
+        return;
+    }
     if default == DefaultGpus::UnknownNodes && known.has_unused_gpus {
         notify(
             "warning: this job gets no GPU, although the nodes have some, because your queue has \

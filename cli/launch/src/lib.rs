@@ -27,7 +27,7 @@ pub mod search;
 pub mod selection;
 pub mod service;
 pub mod shell;
-mod shell_variables;
+pub mod shell_variables;
 mod size;
 pub mod threads;
 pub mod training;

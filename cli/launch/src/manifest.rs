@@ -3,7 +3,7 @@
 
 use muster_model::annotations::{
     FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
-    TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
+    TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
 use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -65,6 +65,16 @@ pub struct TrainingSpec {
 }
 
 impl TrainingSpec {
+    /// Lets a private `/tmp` show these entries of the machine's.
+    pub fn show_in_tmp(&mut self, names: &[String]) {
+        self.environment.annotations.push((TMP_INPUTS, names.join(",")));
+    }
+
+    /// Keeps the node from observing what the program reads and writes.
+    pub fn turn_observation_off(&mut self) {
+        self.environment.annotations.push((muster_model::annotations::OBSERVE, "false".into()));
+    }
+
     pub fn manifest(&self) -> Value {
         let mut annotations = Map::new();
         annotations.insert(RUN.to_owned(), self.run.as_str().into());

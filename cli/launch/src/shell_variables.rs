@@ -8,6 +8,7 @@ use std::path::Path;
 use muster_model::matches_any_pattern as matches_any;
 pub use muster_model::may_be_secret;
 
+use crate::manifest::TrainingSpec;
 use crate::options::Export;
 use crate::variables;
 
@@ -25,6 +26,10 @@ const SESSION: &str = "_ PATH HOME USER LOGNAME SHELL SHLVL PWD OLDPWD HOSTNAME 
     DISPLAY LS_COLORS PS1 SSH_* XDG_* DBUS_* TMUX* VIRTUAL_ENV* CONDA_* _CE_* PYTHONHOME MUSTER_* \
     SLURM_* TORCHELASTIC_* PET_* MASTER_ADDR MASTER_PORT RANK LOCAL_RANK WORLD_SIZE \
     LOCAL_WORLD_SIZE";
+/// Variables of the user's terminal and tools, which a program reads without depending on them.
+const PREFERENCES: &str = "LANG LANGUAGE LC_* TZ EDITOR VISUAL PAGER BROWSER COLUMNS LINES \
+    COLORTERM NO_COLOR TERM_* MAIL IFS CI GIT_* PIP_* UV_* PYTHONUNBUFFERED PYTHONIOENCODING \
+    PYTHONDONTWRITEBYTECODE *_PROXY *_proxy";
 /// Variables that choose GPUs, which the agent assigns.
 const GPU_CHOICE: &str = "*_VISIBLE_DEVICES CUDA_DEVICE_ORDER";
 /// Variables that name hardware or installed software.
@@ -62,10 +67,7 @@ impl Rules<'_> {
         is_given: impl Fn(&str) -> bool,
         notify: &dyn Fn(&str),
     ) -> Vec<(String, String)> {
-        let mut shell: Vec<(String, String)> = std::env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-            .filter(|(name, _)| variables::is_name(name) && !is_given(name))
-            .collect();
+        let mut shell = shell_variables(is_given);
         if let Some(socket) = std::env::var_os("MUSTER_SOCKET") {
             remove_module_path(&mut shell, Path::new(&socket));
         }
@@ -118,6 +120,27 @@ impl Rules<'_> {
             Treatment::Passed
         }
     }
+}
+
+/// Returns the variables of this shell that a training does not get, and that no message has named.
+pub fn unforwarded(export: Export, training: &TrainingSpec) -> Vec<(String, String)> {
+    let is_given = |name: &str| {
+        training.attachments.secret_variables.contains(name)
+            || training.env.iter().any(|(given, _)| given == name)
+    };
+    let mut shell = shell_variables(is_given);
+    shell.retain(|(name, _)| {
+        let is_known = [SESSION, PREFERENCES, GPU_CHOICE, FAMILIES, "LD_LIBRARY_PATH"];
+        export == Export::Training && !is_known.iter().any(|list| matches_any(list, name))
+    });
+    shell
+}
+
+fn shell_variables(is_given: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .filter(|(name, _)| variables::is_name(name) && !is_given(name))
+        .collect()
 }
 
 /// In a notebook or a job, Muster itself has added the folder of its socket to `PYTHONPATH`.

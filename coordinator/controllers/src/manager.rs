@@ -395,6 +395,7 @@ impl Manager {
 impl Manager {
     /// Returns the tasks that are due. `state` must be the last observed state.
     pub fn work(&mut self, state: &State, now: Timestamp) -> Vec<Task> {
+        self.jobs_with_copies.start(now);
         if std::mem::take(&mut self.is_retention_stale) && retention::may_have_work(state) {
             self.wakes.schedule(Concern::Retention, self.next_retention_pass);
         }

@@ -42,9 +42,23 @@ pub(crate) fn may_have_work(state: &State) -> bool {
 /// Remembers which expired jobs have run in copies of their folders, or have other outputs on their
 /// nodes. They may stay for long, and reading an archived one is expensive.
 #[derive(Debug, Default)]
-pub struct JobsWithCopies(BTreeSet<JobId>);
+pub struct JobsWithCopies {
+    jobs: BTreeSet<JobId>,
+    /// Until when the inventories may lack what a job has left just before Muster stopped.
+    unseen_until: Option<Timestamp>,
+}
 
 impl JobsWithCopies {
+    /// Notes that this member leads. Only the first call counts.
+    pub fn start(&mut self, now: Timestamp) {
+        self.unseen_until.get_or_insert(now.plus(INVENTORY_DELAY));
+    }
+
+    /// Returns when the inventories have the files of a job that expires at `expiry`.
+    fn seen_at(&self, expiry: Timestamp, policy: Retention) -> Timestamp {
+        prolonged(expiry, policy, INVENTORY_DELAY).max(self.unseen_until.unwrap_or(expiry))
+    }
+
     /// Returns the jobs that have expired, unless their nodes have files that they wrote. Only the
     /// nodes can tell.
     pub fn expired(&mut self, state: &State, now: Timestamp) -> Vec<JobId> {
@@ -59,7 +73,7 @@ impl JobsWithCopies {
             if let Owned::Job(job) = target
                 && expiry <= now
                 && !is_exempt(state, &target)
-                && (now < prolonged(expiry, policy, INVENTORY_DELAY) || self.contains(state, job))
+                && (now < self.seen_at(expiry, policy) || self.contains(state, job))
             {
                 jobs.push(job);
             }
@@ -68,7 +82,7 @@ impl JobsWithCopies {
     }
 
     fn contains(&mut self, state: &State, id: JobId) -> bool {
-        if self.0.contains(&id) {
+        if self.jobs.contains(&id) {
             return true;
         }
         // An archived job stays unpacked for as long as the copy of the state exists.
@@ -82,13 +96,13 @@ impl JobsWithCopies {
         };
         let has_copies = job.has_private_workspace() || state.copies_of(&outputs).next().is_some();
         if has_copies {
-            self.0.insert(id);
+            self.jobs.insert(id);
         }
         has_copies
     }
 
     fn forget_deleted(&mut self, state: &State) {
-        self.0.retain(|id| state.is_archived(*id) || state.tables().jobs.get(id).is_some());
+        self.jobs.retain(|id| state.is_archived(*id) || state.tables().jobs.get(id).is_some());
     }
 }
 
@@ -156,12 +170,13 @@ fn unconditional_expiries(
             && expiry <= now
             && !is_exempt(state, &target)
         {
-            let period = if with_copies.contains(state, job) {
-                policy.outputs?
+            let with_outputs = policy.outputs.map(|period| prolonged(expiry, policy, period));
+            expiry = if with_copies.contains(state, job) {
+                with_outputs?
             } else {
-                policy.outputs.map_or(INVENTORY_DELAY, |outputs| outputs.min(INVENTORY_DELAY))
+                let seen = with_copies.seen_at(expiry, policy);
+                with_outputs.map_or(seen, |latest| latest.min(seen))
             };
-            expiry = prolonged(expiry, policy, period);
         }
         Some((target, expiry))
     })

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use muster_kinds::models::Catalog;
 use muster_model::annotations::RESUME;
-use muster_model::run_record::{Code, MountedVersion, RunRecord, is_own_secret};
+use muster_model::run_record::{Code, MountedVersion, RunRecord, SoftwareSource, is_own_secret};
 use muster_model::{
     ContainerSpec, EnvSource, ModelLocation, ModelSource, ObjectKey, PodSpec, Projection, RoleSpec,
     SourceKind, SourceRef, StorageUri, VolumeSource, without_query,
@@ -44,6 +44,10 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
     if code_of(state, job).is_some() && state.left_out(job.id).is_none() {
         inputs.unrecorded.insert("the files that its project ignores, if any".into());
     }
+    inputs.unrecorded.extend(doubt_about_code(state, job));
+    if let Some(paths) = state.observation(job.id).and_then(|it| some_paths(&it.generated)) {
+        inputs.unrecorded.insert(format!("what earlier runs wrote in {paths}"));
+    }
     if let Some(runtime) = manifest["spec"]["runtimeRef"]["name"].as_str() {
         inputs.unrecorded.insert(format!("the definition of the runtime {runtime}"));
     }
@@ -55,7 +59,7 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
             && role.pod.options().environment() == pod.options().environment()
             && containers(&role.pod).all(|container| container.image == main.image)
     });
-    Ok(RunRecord {
+    let mut record = RunRecord {
         name: job.key.name.with_run(job.run_number()).to_string(),
         manifest,
         code: code_of(state, job).map_or(Code::NotRecorded, |digest| Code::Stored(digest.into())),
@@ -67,7 +71,19 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
         mounts: inputs.mounts,
         versions: inputs.versions,
         unrecorded: inputs.unrecorded.into_iter().collect(),
-    })
+        observation: state.observation(job.id),
+    };
+    record.unrecorded.extend(editable_elsewhere(&record));
+    Ok(record)
+}
+
+/// Names the editable installs of the user's environment whose files are not in the code.
+fn editable_elsewhere(record: &RunRecord) -> Option<String> {
+    let software = record.software.as_ref().filter(|it| it.source == SoftwareSource::Host)?;
+    let python = software.python.as_ref()?;
+    let mut names: Vec<&str> = python.editable.keys().map(String::as_str).collect();
+    names.retain(|name| !record.root().is_some_and(|root| python.imports_from(name, root)));
+    (!names.is_empty()).then(|| format!("the files of the editable installs {}", names.join(", ")))
 }
 
 /// Returns the role whose software is recorded.
@@ -78,8 +94,38 @@ pub fn measured_role(job: &Job) -> &RoleSpec {
 
 /// Returns the digest of the folder that a job runs in, or else of its recorded sources.
 pub fn code_of<'s>(state: &'s State, job: &'s Job) -> Option<&'s str> {
-    let recorded = || state.tables().provenances.get(&job.id)?.code.as_deref();
+    let recorded = || state.tables().provenances.get(&job.id)?.code_that_ran();
     measured_role(job).pod.options().folder().or_else(recorded)
+}
+
+/// Says as a phrase what is unknown if a job may have run other code than its record has.
+pub fn doubt_about_code(state: &State, job: &Job) -> Option<String> {
+    let record = state.tables().provenances.get(&job.id)?;
+    if job.has_private_workspace() || record.code.is_none() {
+        return None;
+    }
+    let name = job.key.name.with_run(job.run_number());
+    let observation = state.observation(job.id).filter(|_| record.observed_code.is_some());
+    let Some(observation) = observation else {
+        return Some(format!("any edits between the submission of {name} and its end"));
+    };
+    let is_latest = record.last_trained.is_none_or(|last| last <= observation.generation);
+    match some_paths(&observation.uncertain) {
+        Some(paths) => Some(format!("which version {name} read of {paths}, changed while it ran")),
+        None if observation.is_code_final && is_latest => None,
+        None => Some(format!("any edits between the start of {name} and its end")),
+    }
+}
+
+/// Names the first paths for a message. Returns `None` if there are none.
+pub fn some_paths(paths: &BTreeSet<String>) -> Option<String> {
+    const MAX_SHOWN: usize = 5;
+    let shown = Vec::from_iter(paths.iter().take(MAX_SHOWN).map(String::as_str)).join(", ");
+    match paths.len() {
+        0 => None,
+        1..=MAX_SHOWN => Some(shown),
+        all => Some(format!("{shown} and {} more", all - MAX_SHOWN)),
+    }
 }
 
 fn containers(pod: &PodSpec) -> impl Iterator<Item = &ContainerSpec> {

@@ -47,6 +47,7 @@ pub(crate) async fn expire_jobs_without_outputs(
         driver.leads().await?;
         let state = Arc::clone(&driver.states().borrow());
         let now = Clock.now();
+        with_copies.start(now);
         postponed.retain(|_, until| *until > now);
 
         for job in with_copies.expired(&state, now) {

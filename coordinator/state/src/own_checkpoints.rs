@@ -1,6 +1,7 @@
 //! Later starts of a program that keeps its own checkpoints. It gets the job's arguments for
 //! restarts. Without them it may start from the beginning, so its files are set aside first.
 
+use muster_model::annotations::RESUME;
 use muster_model::{Generation, JobOrigin, MergeOrder, RestartPolicy, RoleSpec, SetAside};
 
 use crate::level::Feature;
@@ -62,7 +63,10 @@ impl State {
             let resumed = self.status(job.id).and_then(|status| status.started);
             let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
             let is_required = !is_resumed && !job.asks_for_restarts();
-            SetAside { since: earlier.first, is_required }.add_to(&mut role.pod.annotations);
+            // `muster resume` after a suspension does not say that the program can continue.
+            let is_resumed = is_resumed && job.manifest.contains(RESUME);
+            let order = SetAside { since: earlier.first, is_required, is_resumed };
+            order.add_to(&mut role.pod.annotations);
         }
     }
 

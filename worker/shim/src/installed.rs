@@ -119,6 +119,9 @@ fn add_packages(folder: &Path, search: &SearchPath, python: &mut Python) -> io::
         let name = name.to_lowercase().replace(['_', '.'], "-");
         let Entry::Vacant(entry) = python.packages.entry(name.clone()) else { continue };
         entry.insert(version.to_owned());
+        if let Some(folders) = editable_folders(folder, &path) {
+            python.editable.insert(name.clone(), folders);
+        }
         if search.layer.as_ref().is_some_and(|layer| folder.starts_with(layer)) {
             python.origins.insert(name, PackageOrigin::Job);
         } else if is_direct(&path) || search.first.iter().any(|first| first == folder) {
@@ -126,6 +129,39 @@ fn add_packages(folder: &Path, search: &SearchPath, python: &mut Python) -> io::
         }
     }
     Ok(())
+}
+
+/// Returns the folders from which an editable install is imported, or `None` for another package.
+fn editable_folders(site: &Path, metadata: &Path) -> Option<Vec<String>> {
+    let origin: serde_json::Value = read(&metadata.join("direct_url.json"))?.parse().ok()?;
+    if origin["dir_info"]["editable"] != true {
+        return None;
+    }
+
+    let mut folders = Vec::new();
+    let record = read(&metadata.join("RECORD")).unwrap_or_default();
+    for file in record.lines().filter_map(|line| line.split(',').next()) {
+        let text = || read(&site.join(file)).unwrap_or_default();
+        if Path::new(file).extension().is_some_and(|it| it == "pth") {
+            folders.extend(text().lines().filter(|it| it.starts_with('/')).map(str::to_owned));
+        } else if file.starts_with("__editable__") && file.ends_with("_finder.py") {
+            folders.extend(mapped_folders(&text()).unwrap_or_default());
+        }
+    }
+    folders.dedup();
+    Some(folders)
+}
+
+/// Reads the import hook of setuptools, which has a line such as `MAPPING = {'a': '/project/a'}`.
+/// Returns `None` if a folder does not have the name of its package, and so needs the hook.
+fn mapped_folders(finder: &str) -> Option<Vec<String>> {
+    let line = finder.lines().find(|line| line.starts_with("MAPPING"))?;
+    let quoted: Vec<&str> = line.split('\'').skip(1).step_by(2).collect();
+    let (pairs, _) = quoted.as_chunks::<2>();
+    let folder_of = |[package, path]: &[&str; 2]| {
+        path.strip_suffix(&format!("/{}", package.replace('.', "/"))).map(str::to_owned)
+    };
+    pairs.iter().map(folder_of).collect()
 }
 
 /// Conda's packages name the folder in which they were built, although an index has them.
@@ -162,5 +198,22 @@ mod tests {
         assert_eq!(python.packages["six"], "1.17.0");
         assert_eq!(python.origins["six"], PackageOrigin::Job);
         assert_eq!(python.origins["my-tool"], PackageOrigin::Direct);
+    }
+
+    #[test]
+    fn editable_installs_have_the_folders_that_their_files_name() {
+        let site = tempfile::tempdir().unwrap();
+        let finder = "__editable___a_finder.py";
+        for (file, text, expected) in [
+            ("a.pth", "import os\n/p/src", &["/p/src"][..]),
+            (finder, "MAPPING: dict[str, str] = {'a': '/p/a', 'b.c': '/p/b/c'}", &["/p"]),
+            (finder, "MAPPING = {'a': '/p/lib'}", &[]),
+        ] {
+            let write = |name, text: &str| fs::write(site.path().join(name), text).unwrap();
+            write("direct_url.json", r#"{"dir_info": {"editable": true}}"#);
+            write("RECORD", &format!("{file},sha256=x,1"));
+            write(file, text);
+            assert_eq!(editable_folders(site.path(), site.path()).unwrap(), expected);
+        }
     }
 }

@@ -8,6 +8,7 @@ mod children;
 mod collector;
 mod control;
 mod curves;
+mod deletions;
 mod driver;
 pub mod engine_gpus;
 mod events;
@@ -19,6 +20,7 @@ pub mod frame;
 mod gpu_probe;
 mod hosts;
 mod image;
+mod imports;
 pub mod installed;
 mod keeper;
 mod lease;
@@ -61,7 +63,10 @@ pub mod watch;
 pub use curves::points::PointReader;
 pub use failure::Failure;
 pub use image::names_file_in;
-pub use mounts::{has_own_tmp, is_shared as is_shared_file_system, own_tmp, own_var_tmp};
+pub use mounts::{
+    has_own_tmp, is_shared as is_shared_file_system, named_below, named_entries, own_home,
+    own_project, own_tmp, own_var_tmp,
+};
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};

@@ -16,6 +16,7 @@ mod gpus;
 mod image;
 mod point;
 mod private;
+mod project;
 mod projected;
 mod relocation;
 mod scratch;
@@ -46,10 +47,13 @@ use crate::record::{
 use crate::spawn::PidNamespace;
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
+pub(super) use project::{Project, View};
 use relocation::Relocation;
 pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, names_shared_memory};
-pub use scratch::{has_own_tmp, own_tmp, own_var_tmp};
+pub use scratch::{
+    has_own_tmp, named_below, named_entries, own_home, own_project, own_tmp, own_var_tmp,
+};
 use table::MountTable;
 use volumes::Volumes;
 
@@ -73,6 +77,9 @@ pub(super) struct Namespaces {
     pub(super) files_error: Option<String>,
     /// Whether the job kind's files are mounted.
     has_files: bool,
+    pub(super) project: Option<Project>,
+    /// What the containers that are processes see at the path of the project.
+    pub(super) project_view: View,
     /// The PID namespace of the containers that have an image as their root, if it is not the
     /// host's.
     pub(super) pid_namespace: Option<PidNamespace>,
@@ -82,6 +89,7 @@ pub(super) struct Namespaces {
 #[derive(Debug, Default)]
 pub(super) struct CommonMounts {
     pub(super) scratch: Option<Scratch>,
+    pub(super) project: Option<Project>,
     pub(super) hosts: Option<HostsFile>,
     pub(super) files: Option<Folders>,
     /// Additional mounts for containers that have an image as their root.
@@ -117,6 +125,8 @@ struct NamespaceRequest<'a> {
     index: usize,
     container: &'a ContainerSpec,
     mounts: Vec<&'a VolumeMount>,
+    /// The paths of each of the `mounts`.
+    targets: Vec<Vec<PathBuf>>,
     image: Option<&'a ImagePlan>,
     /// Where the replica's keeper has mounted the image.
     mounted_image: Option<PathBuf>,
@@ -164,10 +174,20 @@ impl Namespaces {
             let mut mounts: Vec<_> = container.mounts.iter().collect();
             mounts.sort_by_key(|mount| Path::new(&mount.path).components().count());
             let image = launch.containers[index].image.as_ref();
-            if image.is_some() || strongest_need(&mounts, &volumes)? > Need::None {
+            let targets: Vec<_> =
+                mounts.iter().map(|mount| project::targets(launch, mount, &volumes)).collect();
+            let is_moved = targets.iter().any(|paths| paths.len() > 1);
+            if image.is_some() || is_moved || strongest_need(&mounts, &volumes)? > Need::None {
                 let mounted_image =
                     launch.isolation.as_ref().map(|_| keeper::root_of(directory, index));
-                requests.push(NamespaceRequest { index, container, mounts, image, mounted_image });
+                requests.push(NamespaceRequest {
+                    index,
+                    container,
+                    mounts,
+                    targets,
+                    image,
+                    mounted_image,
+                });
             }
         }
 
@@ -334,11 +354,29 @@ impl Namespaces {
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
             match scratch.mount(&backing.join(scratch::SCRATCH_DIR)) {
-                Ok(()) => has_scratch = true,
+                Ok(notices) => {
+                    self.notices.extend(notices);
+                    has_scratch = true;
+                }
                 Err(failure) => {
                     let text = "the replica shares the node's /tmp with others";
                     self.notices.push(format!("{text}: {}", failure.reason));
                 }
+            }
+        }
+
+        let mut has_project = false;
+        if let Some(project) = &common.project {
+            match project.mount(&backing.join("project")) {
+                Ok(view) => {
+                    self.project_view = view;
+                    has_project = true;
+                }
+                Err(failure) => self.notices.push(format!(
+                    "{} does not show the job's copy: {}",
+                    project.original.display(),
+                    failure.reason
+                )),
             }
         }
 
@@ -361,7 +399,7 @@ impl Namespaces {
             }
         }
 
-        has_scratch || self.has_hosts || self.has_files
+        has_scratch || has_project || self.has_hosts || self.has_files
     }
 
     /// Returns the mount namespace of a container, or `None` if it is the shim's.
@@ -509,9 +547,11 @@ fn mount_all(
         table.make_root_read_only();
     }
 
-    for (mount, (source, read_only)) in request.mounts.iter().zip(&sources) {
+    let mounts = request.mounts.iter().zip(&request.targets);
+    for ((mount, targets), (source, read_only)) in mounts.zip(&sources) {
         let bind = table::Bind { source, own: volumes.is_own(mount), read_only: *read_only };
-        table.bind(&PathBuf::from(&mount.path), &bind).map_err(|failure| Failure {
+        let bound = targets.iter().try_for_each(|target| table.bind(target, &bind));
+        bound.map_err(|failure| Failure {
             reason: format!(
                 "volume {} cannot be mounted at {} in container {}: {}",
                 mount.volume, mount.path, request.container.name, failure.reason

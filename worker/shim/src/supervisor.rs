@@ -130,6 +130,7 @@ pub(super) struct Supervisor {
     event_files: EventFiles,
     /// The first process of the main container, once it has started without an engine.
     main_program: Option<Program>,
+    deletions: Option<crate::deletions::Deletions>,
     execs: Execs,
     mpi_host: mpi::Host,
     /// The socket for the agent's requests about private ports, until they are served.
@@ -214,6 +215,7 @@ impl Supervisor {
             metrics_address: None,
             event_files: EventFiles::Ignored,
             main_program: None,
+            deletions: None,
             execs: parts.execs,
             mpi_host: mpi::Host::default(),
             port_requests: parts.port_requests,

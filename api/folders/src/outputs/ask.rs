@@ -57,7 +57,7 @@ impl Node {
         read: impl FnOnce(&mut ChunkReader) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let patience = match operation {
-            Operation::List => SEARCH_TIMEOUT,
+            Operation::List | Operation::Remove => SEARCH_TIMEOUT,
             Operation::Digest => DIGEST_TIMEOUT,
             Operation::Read => STALL_TIMEOUT,
         };

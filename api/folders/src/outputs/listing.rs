@@ -70,6 +70,8 @@ pub struct Listing {
     writers: Vec<(Location, String)>,
     /// For each node whose copy a move has joined with another, the entries that it never had.
     absent: BTreeMap<String, BTreeSet<Location>>,
+    /// What the nodes are in doubt about.
+    doubts: Vec<String>,
     /// The path that each node was asked for.
     pub(super) path: Option<PathBuf>,
 }
@@ -139,6 +141,23 @@ impl JobNodes {
         Err(Error::NotFound(path.display().to_string()))
     }
 
+    /// Removes a path on all nodes of a job that has ended.
+    ///
+    /// # Errors
+    /// If a node may still have it.
+    pub async fn remove(&self, path: &Path) -> Result<(), Error> {
+        let mut gaps = Vec::new();
+        for node in &self.nodes {
+            let read = |input: &mut ChunkReader| io::copy(input, &mut io::sink());
+            match node.ask(Operation::Remove, Some(path), &[], read).await {
+                Ok(_) => {}
+                Err(Failure::Node(gap)) => gaps.push(gap),
+                Err(Failure::Local(error)) => gaps.push(node.gap(error.to_string())),
+            }
+        }
+        if gaps.is_empty() { Ok(()) } else { Err(Error::Incomplete(gaps)) }
+    }
+
     /// Lists the versions that `writer` has written of the files in `listing`, where a move has set
     /// them aside in favour of another node's, and removes those files from `listing`.
     ///
@@ -205,6 +224,8 @@ impl JobNodes {
 
         let offsets = answers.iter().map(|answer| answer.as_ref().map_or(0, |it| it.clock_offset));
         let clock_offsets = offsets.collect();
+        let doubts = answers.iter().flatten().map(|answer| answer.header.warning.clone());
+        let doubts = doubts.filter(|warning| !warning.is_empty()).collect();
 
         let mut listings = Vec::new();
         let mut gaps = Vec::new();
@@ -265,6 +286,7 @@ impl JobNodes {
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
         let nodes = self.nodes.clone();
         Listing {
+            doubts,
             outputs,
             nodes,
             clock_offsets,
@@ -465,7 +487,7 @@ impl Listing {
 
     /// Returns what every reader must tell the user, although the listing counts as complete.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.doubts.clone();
         for gap in &self.superseded {
             warnings.push(format!(
                 "{gap}; a restart has taken over that node's files, but not its /tmp, its caches \

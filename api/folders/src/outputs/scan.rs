@@ -1,18 +1,21 @@
 //! The one search for what a job has written. It blocks, and runs with the job's rights.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use muster_outputs::Class;
-use muster_outputs::versions::{Absorbed, History, Kind, Version, Versions, is_within};
+use muster_outputs::versions::{Absorbed, History, Kind, Version, Versions, is_plain, is_within};
+use muster_outputs::{Class, DELETIONS_DIR, Deletion};
 
 use super::{join, with_path};
 use crate::list::List;
 use crate::unpacked::Unpacked;
+
+/// The job can write to the logs of its deletions.
+const MAX_LOG_BYTES: u64 = 16 << 20;
 
 /// What a node knows about its copy of a job's folder.
 #[derive(Debug, Clone, Default)]
@@ -69,7 +72,9 @@ impl Scan<'_> {
         let copy = self.root.join(name);
         let unpacked = sent.as_ref().map(|list| Unpacked::new(list, &copy, *verified));
 
-        let mut unseen = self.known_paths();
+        let known = self.known_paths();
+        let logged = self.logged_deletions();
+        let mut unseen: BTreeSet<&PathBuf> = known.iter().chain(logged.keys()).collect();
         let mut skipped = BTreeSet::new();
         let mut pending = vec![(self.top.to_owned(), Class::Ordinary)];
         while let Some((path, outer)) = pending.pop() {
@@ -121,10 +126,15 @@ impl Scan<'_> {
             return Ok(());
         }
         for path in unseen {
-            if !is_within(&path, |parent| skipped.contains(parent)) {
-                let version = history.version(&path, Kind::Deleted, 0);
+            if !is_within(path, |parent| skipped.contains(parent)) {
+                let mut version = history.version(path, Kind::Deleted, 0);
+                if let Some(Deletion { fence, time, .. }) = logged.get(path)
+                    && (!known.contains(path) || Some(*fence) >= version.fence)
+                {
+                    version = Version { fence: Some(*fence), modified: *time, ..version };
+                }
                 visit(Found {
-                    path,
+                    path: path.clone(),
                     version,
                     is_sent: false,
                     is_from_job: true,
@@ -143,6 +153,23 @@ impl Scan<'_> {
         let sent = sent.iter().map(|entry| self.records.name.join(&entry.path));
         let merged = self.records.history.merged.0.keys().cloned();
         sent.chain(merged).filter(|path| path.starts_with(self.top)).collect()
+    }
+
+    /// Returns the latest deletion of each folder. Without a log, other nodes keep their part.
+    fn logged_deletions(&self) -> BTreeMap<PathBuf, Deletion> {
+        let mut all: Vec<Deletion> = Vec::new();
+        if !self.records.name.as_os_str().is_empty() {
+            let logs = fs::read_dir(self.root.join(DELETIONS_DIR)).into_iter().flatten().flatten();
+            for log in logs.filter(|log| log.file_type().is_ok_and(|kind| kind.is_file())) {
+                let Ok(file) = fs::File::open(log.path()) else { continue };
+                let lines = BufReader::new(file.take(MAX_LOG_BYTES)).lines().map_while(Result::ok);
+                all.extend(lines.filter_map(|line| serde_json::from_str(&line).ok()));
+            }
+        }
+        all.retain(|it| it.path.starts_with(self.top) && it.path.file_name().is_some());
+        all.retain(|it| is_plain(&it.path));
+        all.sort_by_key(|it| (it.fence, it.time));
+        all.into_iter().map(|it| (it.path.clone(), it)).collect()
     }
 
     fn class_of(&self, path: &Path, absolute: &Path) -> Class {

@@ -24,6 +24,19 @@ pub fn answer(
     question: wire::OutputsQuestion,
     output: &mut impl Write,
 ) -> io::Result<()> {
+    answer_with_warning(workspace, question, String::new(), output)
+}
+
+/// Like [`answer`]. The reader of a listing shows the warning, unless it is empty.
+///
+/// # Errors
+/// As [`answer`].
+pub fn answer_with_warning(
+    workspace: &Workspace,
+    question: wire::OutputsQuestion,
+    warning: String,
+    output: &mut impl Write,
+) -> io::Result<()> {
     let operation = Operation::try_from(question.operation).map_err(|_| {
         io::Error::other("the agent of this node does not know this question; upgrade it")
     })?;
@@ -33,7 +46,7 @@ pub fn answer(
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {
         Operation::List => {
-            write_message(output, &header(workspace, &selection))?;
+            write_message(output, &wire::OutputsHeader { warning, ..header(workspace, &selection) })?;
             selection.scan(&mut |location, found| {
                 write_message(output, &encode_entry(&location, found))
             })?;
@@ -45,6 +58,7 @@ pub fn answer(
                 output.write_all(&digest.unwrap_or_else(|_| vec![0; DIGEST_BYTES]))?;
             }
         }
+        Operation::Remove => return Err(io::Error::other("these files can only be read")),
         Operation::Read => {
             for file in files {
                 tree::write_file(output, file)?;

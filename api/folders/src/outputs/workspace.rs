@@ -5,12 +5,16 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
 use std::path::{Component, Path, PathBuf};
 
-use muster_outputs::versions::Kind;
+use muster_outputs::versions::{Kind, is_plain};
 use muster_outputs::{Area, Class, Location, PARENT_FOLDER, TMP_FOLDER};
 
 use super::scan::{CopyRecords, Found, Scan};
 use super::{join, with_path};
-use crate::tree;
+use crate::{EntryKind, tree};
+
+/// A link in the folder of a repetition, to the directory in which it starts. Readers see its files
+/// from there, as they see those of the run that it repeats.
+pub const START_LINK: &str = ".muster-start";
 
 /// The places in which a node has the files of a job.
 #[derive(Debug)]
@@ -58,7 +62,7 @@ impl Workspace {
         }
 
         let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
-        let named = self.named(&path);
+        let named = self.stored(self.named(&path));
         let Some(directory) = self.directory_of(named.area) else {
             let missing =
                 SelectedPath { source: PathBuf::new(), is_found: false, location: Some(named) };
@@ -80,8 +84,38 @@ impl Workspace {
         Ok(Selection { workspace: self, path: Some(selected) })
     }
 
-    /// Reads a path as a listing shows it. An entry of the folder wins over the name of an area.
+    /// Removes a file, a link or a directory that the node keeps for the job, if it has it.
+    ///
+    /// # Errors
+    /// If the path is in a directory that the job shares with the user, or cannot be removed.
+    pub fn remove(&self, path: &Path) -> io::Result<()> {
+        let refused =
+            || io::Error::other(format!("{} is not an output of the job", path.display()));
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or_else(refused)?;
+        let Some(parent) = self.select(Some(parent))?.path.filter(|it| it.is_found) else {
+            return Ok(());
+        };
+        let target = parent.source.join(name);
+        if parent.location.is_none() || fs::canonicalize(&self.folder).is_ok_and(|it| it == target)
+        {
+            return Err(refused());
+        }
+        match fs::remove_file(&target) {
+            Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(&target),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Reads a path as a listing shows it. An entry of a copy wins over the name of an area. In the
+    /// user's folder, such an entry has been fetched from some run.
     fn named(&self, path: &Path) -> Location {
+        if let Ok(inside) = path.strip_prefix(TMP_FOLDER)
+            && self.copy.is_none()
+            && self.tmp.is_some()
+        {
+            return Location { area: Area::Tmp, path: inside.to_owned() };
+        }
         for (name, area) in [(PARENT_FOLDER, Area::Parent), (TMP_FOLDER, Area::Tmp)] {
             if let Ok(inside) = path.strip_prefix(name)
                 && self.folder.join(name).symlink_metadata().is_err()
@@ -90,6 +124,40 @@ impl Workspace {
             }
         }
         Location { area: Area::Folder, path: path.to_owned() }
+    }
+
+    fn start(&self) -> Option<&Path> {
+        match self.copy.as_ref()?.sent.as_ref()?.get(Path::new(START_LINK))? {
+            EntryKind::Link(target) => Some(Path::new(target)).filter(|start| is_plain(start)),
+            _ => None,
+        }
+    }
+
+    /// Returns where readers see an entry. With a [`START_LINK`], the rest of the folder is in the
+    /// parent area.
+    fn seen(&self, location: Location) -> Location {
+        match self.start().map(|start| location.path.strip_prefix(start)) {
+            Some(Ok(inside)) if location.area == Area::Folder => {
+                Location { area: Area::Folder, path: inside.to_owned() }
+            }
+            Some(_) if location.area == Area::Folder => Location { area: Area::Parent, ..location },
+            _ => location,
+        }
+    }
+
+    /// Reverses [`Self::seen`]. The coordinator names models and checkpoints from the top of the
+    /// folder, so such a path is accepted too.
+    fn stored(&self, location: Location) -> Location {
+        let Some(start) = self.start() else { return location };
+        let has = |path: &Path| self.folder.join(path).symlink_metadata().is_ok();
+        let path = &location.path;
+        match location.area {
+            Area::Folder if has(&start.join(path)) || !(path.starts_with(start) || has(path)) => {
+                Location { area: Area::Folder, path: join(start, path) }
+            }
+            Area::Parent if has(path) => Location { area: Area::Folder, ..location },
+            _ => location,
+        }
     }
 
     fn directory_of(&self, area: Area) -> Option<&Path> {
@@ -128,7 +196,7 @@ impl Selection<'_> {
 
     /// Returns the path under which other nodes may have more of the selected files.
     pub(super) fn resolved(&self) -> Option<PathBuf> {
-        Some(self.path.as_ref()?.location.as_ref()?.shown())
+        Some(self.workspace.seen(self.path.as_ref()?.location.clone()?).shown())
     }
 
     /// Visits the selected entries, each directory before its own.
@@ -174,6 +242,7 @@ impl Selection<'_> {
                     Ok(inside) => Location { area: Area::Folder, path: inside.to_owned() },
                     Err(_) => Location { area: Area::Parent, path: found.path.clone() },
                 };
+                let location = self.workspace.seen(location);
                 if !found.is_sent || found.is_closed {
                     return visit(location, found);
                 }
@@ -199,7 +268,12 @@ impl Selection<'_> {
     /// # Errors
     /// If the node does not have its area.
     pub fn absolute(&self, location: &Location) -> io::Result<PathBuf> {
+        let location = self.stored(location);
         Ok(join(self.base(location.area)?, &location.path))
+    }
+
+    fn stored(&self, location: &Location) -> Location {
+        if self.path.is_some() { location.clone() } else { self.workspace.stored(location.clone()) }
     }
 
     fn base(&self, area: Area) -> io::Result<&Path> {
@@ -214,6 +288,7 @@ impl Selection<'_> {
     /// # Errors
     /// If there is none.
     pub fn open(&self, location: &Location) -> io::Result<File> {
+        let location = self.stored(location);
         let base = self.base(location.area)?;
         let (directory, path) = match (base.parent(), base.file_name()) {
             (Some(parent), Some(name)) if location.path.as_os_str().is_empty() => {

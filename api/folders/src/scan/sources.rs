@@ -10,6 +10,7 @@ use std::time::SystemTime;
 use ignore::DirEntry;
 use muster_blobs::Digest;
 use muster_model::matches_any_pattern;
+use muster_model::observation::{PROGRAM_EXTENSIONS, SETTINGS_EXTENSIONS, TEXT_EXTENSIONS};
 
 use super::secrets::{REDACTED, file_without_secrets, has_secret_name};
 use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
@@ -18,14 +19,6 @@ use crate::digest_cache::DigestCache;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
 
-const PROGRAM_EXTENSIONS: [&str; 24] = [
-    "py", "pyi", "pyx", "pxd", "sh", "bash", "sbatch", "slurm", "c", "cc", "cpp", "h", "hpp", "cu",
-    "cuh", "rs", "go", "jl", "r", "R", "lua", "sql", "proto", "cmake",
-];
-const SETTINGS_EXTENSIONS: [&str; 11] =
-    ["yaml", "yml", "toml", "cfg", "ini", "conf", "gin", "jsonnet", "jinja", "j2", "lock"];
-/// These may also be data, so they have a lower limit.
-const TEXT_EXTENSIONS: [&str; 4] = ["json", "txt", "md", "in"];
 /// With the last two, rootutils and pyprojroot find the root of a project.
 const SOURCE_NAMES: [&str; 7] = [
     "Makefile",
@@ -99,20 +92,34 @@ impl Scan {
         Ok(left_out(root, &walk(root)?))
     }
 
-    /// Returns a stored folder in which these `paths` are links to those below `root`.
+    /// Calls `visit` with the relative path and the text of each program and configuration file.
+    ///
+    /// # Errors
+    /// If there are too many.
+    pub fn visit_sources(root: &Path, mut visit: impl FnMut(&Path, &str)) -> Result<(), Error> {
+        for file in sources(root)?.files {
+            let is_prose = has_extension(&file.path, &["txt", "md", "lock"]);
+            if !is_prose && let Ok(text) = fs::read_to_string(&file.source) {
+                visit(&file.path, &text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a stored folder with these `links`, each a path and its target.
     ///
     /// # Errors
     /// If a path leads out of the folder, or through a file.
-    pub fn with_links(list: &List, root: &Path, paths: &[PathBuf]) -> Result<Self, Error> {
+    pub fn with_links(list: &List, links: &[(PathBuf, PathBuf)]) -> Result<Self, Error> {
         let mut entries = list.entries().to_vec();
-        for path in paths {
+        for (path, target) in links {
             entries.retain(|entry| !entry.path.starts_with(path));
             for parent in path.ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
                 if entries.iter().all(|entry| entry.path != parent) {
                     entries.push(Entry { path: parent.to_owned(), kind: EntryKind::Directory });
                 }
             }
-            let kind = EntryKind::Link(root.join(path).into_os_string());
+            let kind = EntryKind::Link(target.into());
             entries.push(Entry { path: path.clone(), kind });
         }
 

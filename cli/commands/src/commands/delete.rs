@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod bulk;
+mod paths;
 
 use std::process::ExitCode;
 
@@ -26,6 +27,9 @@ use crate::runs::history::RunHistory;
 use crate::target::{Target, is_job, is_type};
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
+    if !args.path.is_empty() {
+        return Box::pin(paths::run(global, args)).await;
+    }
     let grace_seconds = args.grace_period.map(|grace| grace.as_secs()).or(args.force.then_some(0));
     let options = DeleteOptions { orphan: args.cascade == Cascade::Orphan, grace_seconds };
     if args.all || args.selector.is_some() || args.older_than.is_some() || args.phase.is_some() {

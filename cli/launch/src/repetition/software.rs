@@ -36,6 +36,8 @@ fn annotation(record: &RunRecord, key: &str) -> Option<String> {
 pub(super) struct Installation {
     pub(super) description: String,
     packages: Option<String>,
+    /// The folders of the code that replace the editable installs of the user's own environment.
+    pub(super) import_path: Option<String>,
     /// The image that replaces the user's own environment.
     image: Option<String>,
     own: Option<PathBuf>,
@@ -74,11 +76,12 @@ impl Installation {
                 unrecorded.push("the packages of containers with different images".into());
             }
             Some(Software { python: Some(python), .. }) => {
-                unrecorded.extend(unpinned(python));
+                unrecorded.extend(unpinned(python, is_host));
                 if has_own_environment && flags.packages.is_empty() {
                     installation.description = "that of the run, which has not changed".into();
                 } else {
                     installation.pin(record, python, flags, problems);
+                    installation.import_path = import_path(record, python);
                     let minor: Vec<&str> = python.version.split('.').take(2).collect();
                     installation.image = is_host.then(|| format!("python:{}", minor.join(".")));
                 }
@@ -158,13 +161,24 @@ impl Installation {
     }
 }
 
-fn unpinned(python: &Python) -> impl Iterator<Item = String> {
+fn import_path(record: &RunRecord, python: &Python) -> Option<String> {
+    let root = record.root()?;
+    let inside = python.editable.values().flatten().flat_map(|it| Path::new(it).strip_prefix(root));
+    let folders = inside.map(|path| record.left_out.seen_from_directory(path));
+    let folders: Vec<String> = folders.map(|path| path.display().to_string()).collect();
+    (!folders.is_empty()).then(|| folders.join(":"))
+}
+
+/// The record itself names the editable installs of a host that its code lacks.
+fn unpinned(python: &Python, is_host: bool) -> impl Iterator<Item = String> {
     let groups = [
         (PackageOrigin::Direct, "the files of packages that are from no index"),
         (PackageOrigin::Job, "packages that the job installs, unless its folder has them"),
     ];
-    groups.into_iter().filter_map(|(origin, text)| {
+    groups.into_iter().filter_map(move |(origin, text)| {
         let packages = python.origins.iter().filter(|(_, it)| **it == origin);
+        let packages =
+            packages.filter(|(name, _)| !is_host || !python.editable.contains_key(*name));
         let names: Vec<&str> = packages.map(|(name, _)| name.as_str()).collect();
         (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
     })

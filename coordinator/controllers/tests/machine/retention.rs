@@ -1,6 +1,6 @@
 //! Archiving, and deletion by the RetentionPolicy.
 
-use muster_controllers::{Answer, JobsWithCopies, Runs};
+use muster_controllers::{Answer, JobsWithCopies, Manager, Runs};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_model::annotations::FOLDER;
@@ -131,6 +131,24 @@ fn only_its_nodes_let_a_job_expire_that_no_inventory_has_seen_yet() {
     member.apply(&Retention::key(), &json!({"jobs": "1s"}));
     member.settle();
     assert_eq!(JobsWithCopies::default().expired(&member.state, member.state.meta().now), [job]);
+
+    wait_days(&mut member, 1);
+    assert!(member.state.job(job).is_none());
+}
+
+#[test]
+fn a_job_waits_for_an_inventory_after_muster_has_been_stopped() {
+    let (mut member, mut node, template) = with_finished_run();
+    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
+    submit(&mut member, &template, "last", None);
+    node.finish(&mut member, echo);
+    let job = member.state.job_by_uid(&Uid("last".into())).unwrap();
+
+    member.manager = Manager::new(Vec::new());
+    member.clock_offset += DAY;
+    member.apply(&Retention::key(), &json!({"jobs": "2h"}));
+    member.settle();
+    assert!(member.state.job(job).is_some());
 
     wait_days(&mut member, 1);
     assert!(member.state.job(job).is_none());

@@ -31,7 +31,7 @@ pub(super) async fn record_code(
     context: &ApiContext,
     store: Store,
     caller: Caller,
-    request: wire::RecordCodeRequest,
+    mut request: wire::RecordCodeRequest,
 ) -> Result<wire::RecordCodeReply, Status> {
     let namespace = namespace(&request.namespace)?;
     audit::object("jobs", namespace.as_str(), &request.job_uid);
@@ -48,7 +48,15 @@ pub(super) async fn record_code(
 
         let missing = || Status::failed_precondition("the coordinator has not received the code");
         let code = match measured_role(job).pod.options().folder() {
-            Some(sent) => sent.to_owned(),
+            Some(sent) => {
+                // A job that resumes keeps its copy, which has only its own directory.
+                let directory = std::mem::take(&mut request.directory);
+                let inside = |path: &String| {
+                    Some(Path::new(path).strip_prefix(&directory).ok()?.display().to_string())
+                };
+                request.left_out = request.left_out.iter().filter_map(inside).collect();
+                sent.to_owned()
+            }
             None if uploads.has(&request.code, namespace.as_str()) => request.code,
             None => return Err(missing()),
         };

@@ -202,10 +202,11 @@ fn files_must_be_set_aside_unless_somebody_asked_for_the_start() {
         world.advance(Millis(5000));
         world.end(id, ExitStatus::Signal(9));
         assert!(restart_message(&world, id.job).contains("Muster knows no checkpoint"));
-        assert_eq!(start(&mut world, id).set_aside, Some(SetAside { since, is_required }));
+        let order = SetAside { since, is_required, is_resumed: false };
+        assert_eq!(start(&mut world, id).set_aside, Some(order));
 
         suspend_and_resume(&mut world);
-        assert_eq!(start(&mut world, id).set_aside, Some(SetAside { since, is_required: false }));
+        assert_eq!(start(&mut world, id).set_aside, Some(SetAside { is_required: false, ..order }));
     }
 }
 

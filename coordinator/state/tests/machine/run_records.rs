@@ -10,7 +10,7 @@ use crate::world::{Shape, World};
 #[test]
 fn runs_share_a_value_until_the_last_of_them_is_deleted() {
     let mut world = World::with_scheduler(&[4], "0.5.0");
-    let left_out = LeftOut { paths: vec!["data".into()], more: 0 };
+    let left_out = LeftOut { paths: vec!["data".into()], ..LeftOut::default() };
     let jobs = ["a", "b"].map(|name| finish(&mut world, name, &Shape::ddp(0)));
     for job in [jobs[0], jobs[1], jobs[1]] {
         let job = world.state.job(job).unwrap().uid.clone();

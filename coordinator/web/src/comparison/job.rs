@@ -5,8 +5,8 @@ use muster_controllers::run_record::{self, measured_role};
 use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
 use muster_model::{
-    COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RoleSpec, VolumeSource,
-    without_query,
+    COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RELATIVE_TARGET, RoleSpec,
+    VolumeSource, without_query,
 };
 use muster_state::State;
 
@@ -118,6 +118,7 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
         facts.add(Section::Code, "commit", commit);
     }
     for (target, address) in &record.mounts {
+        let target = target.replace(RELATIVE_TARGET, "/");
         match address {
             Some(address) => facts.add(Section::Data, target, without_query(address)),
             None => {
@@ -129,6 +130,7 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
 
     // The number of a version is given again after `--forget`.
     for (target, version) in &record.versions {
+        let target = target.replace(RELATIVE_TARGET, "/");
         facts.add(Section::Data, format!("{target} digest"), format!("{:.19}", version.digest));
     }
 

@@ -10,14 +10,16 @@ use std::sync::Arc;
 
 use muster_folders::outputs::{self, Workspace};
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
-use muster_model::Namespace;
+use muster_model::{Namespace, Timestamp};
+use muster_outputs::TMP_FOLDER;
 use muster_proto::v1 as wire;
 use muster_proto::v1::call_output::Body as Output;
+use muster_proto::v1::outputs_question::Operation;
 use tokio::sync::mpsc;
 
 use super::logs;
 use super::step_folders::StepFolders;
-use crate::runtime::{LogError, LogQuery, Runtime, WorkingFolder, var_tmp_folder};
+use crate::runtime::{LogError, LogQuery, RunPath, Runtime, WorkingFolder, var_tmp_folder};
 
 const TMP_PATH: &str = "/tmp";
 const VAR_TMP_PATH: &str = "/var/tmp";
@@ -68,10 +70,32 @@ fn answer(
         }
     }
 
+    let mut warning = String::new();
+    if let Some(path) = &mut path
+        && is_workspace
+        && call.run_ended_ms > 0
+        && path.is_relative()
+        && !path.starts_with(TMP_FOLDER)
+    {
+        let ended = Timestamp(call.run_ended_ms);
+        let has_unseen_rival = call.has_unseen_rival;
+        let request = RunPath { job: &query.job, folder: &folder, path, ended, has_unseen_rival };
+        let files = runtime.files_of_run(&request)?;
+        workspace.folder = files.folder;
+        *path = files.path;
+        warning = files.warning.unwrap_or_default();
+    }
+
     muster_privileges::access_files(folder.rights.as_ref(), || match call.outputs {
+        // Only the coordinator may ask for this, after it has checked that the job has ended.
+        Some(question) if is_workspace && question.operation() == Operation::Remove => {
+            workspace.remove(&path.unwrap_or_default())?;
+            io::Write::flush(&mut writer)
+        }
         Some(question) => {
             let path = path.map(|path| path.into_os_string().into_encoded_bytes());
-            outputs::answer(&workspace, wire::OutputsQuestion { path, ..question }, &mut writer)
+            let question = wire::OutputsQuestion { path, ..question };
+            outputs::answer_with_warning(&workspace, question, warning, &mut writer)
         }
         None => archive::write(&workspace, &path.unwrap_or_default(), &wanted, &mut writer),
     })?

@@ -18,10 +18,13 @@ const MAX_COPY_BYTES: u64 = 4 << 30;
 /// changes in the new directory `scratch`.
 pub(super) fn view(source: &OwnedFd, scratch: &Path) -> io::Result<OwnedFd> {
     let path = fs::read_link(descriptor_path(source))?;
+    let upper = &scratch.join("upper");
     let by_overlay = || match (path.parent(), path.file_name()) {
-        (Some(parent), Some(name)) if !path.is_dir() => Ok(overlay(parent, scratch)?.join(name)),
+        (Some(parent), Some(name)) if !path.is_dir() => {
+            Ok(overlay(&[parent], upper, scratch)?.join(name))
+        }
         _ if has_mounts_below(&path)? => Err(io::Error::other("it contains mounts")),
-        _ => overlay(&path, scratch),
+        _ => overlay(&[&path], upper, scratch),
     };
     let by_copy = || copy(&path, &scratch.with_extension("copy"));
     let view = if is_shared_by_another_account(&path) {
@@ -46,7 +49,7 @@ fn descriptor_path(fd: &OwnedFd) -> String {
 }
 
 /// An overlay would hide what is mounted below its lower directory.
-fn has_mounts_below(directory: &Path) -> io::Result<bool> {
+pub(super) fn has_mounts_below(directory: &Path) -> io::Result<bool> {
     let table = fs::read("/proc/thread-self/mountinfo")?;
     let table = String::from_utf8_lossy(&table);
     let points = table.lines().filter_map(|line| line.split(' ').nth(4));
@@ -54,15 +57,17 @@ fn has_mounts_below(directory: &Path) -> io::Result<bool> {
     Ok(points.any(|point| point != directory && point.starts_with(directory)))
 }
 
-/// Mounts an overlay of a directory below `scratch`, and returns its path.
-fn overlay(lower: &Path, scratch: &Path) -> io::Result<PathBuf> {
-    let [upper, work, merged] = ["upper", "work", "merged"].map(|name| scratch.join(name));
+/// Mounts an overlay of directories, the topmost first, below `scratch`. Returns its path.
+pub(super) fn overlay(lower: &[&Path], upper: &Path, scratch: &Path) -> io::Result<PathBuf> {
+    let [work, merged] = ["work", "merged"].map(|name| scratch.join(name));
     let attempt = |more_options: &str| -> io::Result<()> {
-        [&upper, &work, &merged].into_iter().try_for_each(fs::create_dir_all)?;
+        [upper, &work, &merged].into_iter().try_for_each(fs::create_dir_all)?;
         // The container may run as any user.
-        fs::set_permissions(&upper, Permissions::from_mode(0o777))?;
-        let layers = [open_path(lower)?, open_path(&upper)?, open_path(&work)?];
-        let [lower, upper, work] = layers.each_ref().map(descriptor_path);
+        fs::set_permissions(upper, Permissions::from_mode(0o777))?;
+        let layers = lower.iter().map(|path| open_path(path)).collect::<Result<Vec<_>, _>>()?;
+        let lower = layers.iter().map(descriptor_path).collect::<Vec<_>>().join(":");
+        let own = [open_path(upper)?, open_path(&work)?];
+        let [upper, work] = own.each_ref().map(descriptor_path);
         let mut options = format!("lowerdir={lower},upperdir={upper},workdir={work}{more_options}");
         if !rustix::process::geteuid().is_root() {
             options += ",userxattr";

@@ -10,13 +10,14 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use muster_model::annotations::{WORKSPACE, Workspace};
 use muster_model::{JobOrigin, VolumeSource};
 use nix::mount::{MsFlags, mount};
 
 use super::Need;
+use super::private::overlay;
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
@@ -44,8 +45,10 @@ const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
 /// The private directories to mount for a replica.
 #[derive(Debug)]
 pub(crate) struct Scratch {
-    /// The replica's launch record as text, which is searched for paths that must stay visible.
-    launch_text: String,
+    /// The entries of the machine's temporary directories that the replica mentions.
+    visible: BTreeSet<PathBuf>,
+    /// The entries of the machine's `/tmp` that only the project's files name.
+    inputs: BTreeSet<PathBuf>,
     /// The machine's directories that are replaced.
     private: Vec<&'static str>,
     /// Those of [`IMAGE_DIRS`] that the replica mentions and the machine lacks.
@@ -75,15 +78,21 @@ impl Scratch {
         let is_required = !missing.is_empty() || workspace == Some(Workspace::Private);
 
         let directories = [TMP_DIR, VAR_TMP_DIR, SHARED_MEMORY].into_iter();
+        let visible: BTreeSet<_> =
+            directories.clone().flat_map(|it| mentioned_entries(it, &launch_text)).collect();
+        let inputs = pod.options().tmp_inputs().map(|name| Path::new(TMP_DIR).join(name));
+        let inputs = inputs.filter(|path| path.exists() && !visible.contains(path)).collect();
+
         Self {
             private: directories.filter(|directory| !is_shared(launch, directory)).collect(),
             missing,
+            inputs,
             need: if is_required { Need::Required } else { Need::Preferred },
             termination_log: launch_text
                 .contains(termination_log::DEFAULT_PATH)
                 .then(|| termination_log::create(directory).ok())
                 .flatten(),
-            launch_text,
+            visible,
         }
     }
 
@@ -94,9 +103,11 @@ impl Scratch {
     }
 
     /// Mounts the directories in this thread's namespace. `folder` holds their contents and new
-    /// mount points.
-    pub(super) fn mount(&self, folder: &Path) -> Result<(), Failure> {
+    /// mount points. Returns the notices.
+    pub(super) fn mount(&self, folder: &Path) -> Result<Vec<String>, Failure> {
         let mut table = MountTable::new(folder)?;
+        let mut notices = Vec::new();
+        let inputs = self.open_inputs(folder, &mut notices);
         // The empty mount point is created on the host, because no terminal could be opened in a
         // covered `/dev`.
         let log_path = Path::new(termination_log::DEFAULT_PATH);
@@ -112,6 +123,9 @@ impl Scratch {
                 self.cover(directory, &folder.join(name), &mut table)?;
             }
         }
+        for (source, path) in &inputs {
+            table.bind(path, &Bind { source, own: false, read_only: false })?;
+        }
         for (directory, name) in &self.missing {
             let own = create(&folder.join(name), 0o777)?;
             table
@@ -121,14 +135,57 @@ impl Scratch {
         // The notices are dropped: a private view of these directories is intended.
         table.finish()?;
         if self.private.contains(&SHARED_MEMORY)
-            && mentioned_entries(SHARED_MEMORY, &self.launch_text).is_empty()
+            && !self.visible.iter().any(|path| path.starts_with(SHARED_MEMORY))
         {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("muster"), SHARED_MEMORY, Some("tmpfs"), flags, Some("mode=1777"))
                 .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
         }
 
-        Ok(())
+        Ok(notices)
+    }
+
+    /// Returns views of the inputs, whose changes stay in the private `/tmp` below `folder`.
+    fn open_inputs(&self, folder: &Path, notices: &mut Vec<String>) -> Vec<(OwnedFd, &Path)> {
+        let mut views = Vec::new();
+        if !self.private.contains(&TMP_DIR) {
+            return views;
+        }
+        for (index, path) in self.inputs.iter().enumerate() {
+            let upper = folder.join(OWN_TMP_DIR).join(path.file_name().unwrap_or_default());
+            let scratch = folder.join(format!("input-{index}"));
+            let view = path.is_dir().then(|| open(&overlay(&[path], &upper, &scratch)?));
+            match view {
+                Some(Ok(view)) => views.push((view, &**path)),
+                _ => notices.push(format!(
+                    "the program has a private /tmp, and does not see the machine's {}; to read \
+                     it, name it in the command or with --env",
+                    path.display()
+                )),
+            }
+        }
+        views
+    }
+
+    /// Warns a program whose command names a temporary folder that a restart does not bring back.
+    pub(crate) fn restart_notice(&self, launch: &Launch, directory: &Path) -> Option<String> {
+        let pod = &launch.spec.role.pod;
+        let has_image = launch.containers[pod.init_containers.len() + pod.main].image.is_some();
+        if !has_image && (launch.spec.gang_size == 1 || !has_own_tmp(directory)) {
+            return None;
+        }
+        let mut private = self.private.iter().filter(|directory| **directory != SHARED_MEMORY);
+        let path = private.find_map(|directory| {
+            let names = named_entries(launch, directory).into_iter();
+            names
+                .map(|name| Path::new(directory).join(name))
+                .find(|path| !self.visible.contains(path))
+        })?;
+        Some(format!(
+            "each replica has its own {}, and finds it empty after a restart; to continue from \
+             checkpoints, write them to the working directory",
+            path.display()
+        ))
     }
 
     /// Warns a step or a trial that names a temporary path, if the directory of that path is the
@@ -171,8 +228,8 @@ impl Scratch {
         table: &mut MountTable,
     ) -> Result<(), Failure> {
         let mut visible = Vec::new();
-        for path in mentioned_entries(directory, &self.launch_text) {
-            visible.push((open(&path).map_err(|error| failed(&path, &error))?, path));
+        for path in self.visible.iter().filter(|path| path.starts_with(directory)) {
+            visible.push((open(path).map_err(|error| failed(path, &error))?, path));
         }
         let own = create(replacement, 0o1777)?;
         table.bind(Path::new(directory), &Bind { source: &own, own: true, read_only: false })?;
@@ -204,6 +261,36 @@ pub fn own_tmp(launch: &Launch) -> PathBuf {
 /// replica's directory.
 pub fn own_var_tmp() -> PathBuf {
     [MOUNTS_DIR, SCRATCH_DIR, OWN_VAR_TMP_DIR].iter().collect()
+}
+
+/// Like [`own_var_tmp`], for what a repetition writes to the path of its original folder.
+pub fn own_project() -> PathBuf {
+    [MOUNTS_DIR, SCRATCH_DIR, "project"].iter().collect()
+}
+
+/// Like [`own_var_tmp`], for the copies of what a program has written to its home.
+pub fn own_home() -> PathBuf {
+    [MOUNTS_DIR, SCRATCH_DIR, "home"].iter().collect()
+}
+
+/// Returns the paths below `directory` that a program of `muster run` gets as whole arguments, or
+/// as the values of options. They are relative to it.
+pub fn named_below<'l>(launch: &'l Launch, directory: &'l str) -> impl Iterator<Item = &'l Path> {
+    let pod = &launch.spec.role.pod;
+    let main = pod.main_container();
+    let is_program = pod.options().origin() == JobOrigin::CommandLine;
+    let words = is_program.then(|| main.command.iter().chain(&main.args)).into_iter().flatten();
+    words.filter_map(move |word| {
+        let value = word.split_once('=').map_or(&**word, |(_, value)| value);
+        let inside = Path::new(value).strip_prefix(directory).ok()?;
+        let is_plain = inside.components().all(|part| matches!(part, Component::Normal(_)));
+        (is_plain && inside.file_name().is_some() && !word.contains(' ')).then_some(inside)
+    })
+}
+
+/// Returns the entries of `directory` that hold the paths of [`named_below`].
+pub fn named_entries(launch: &Launch, directory: &str) -> BTreeSet<PathBuf> {
+    named_below(launch, directory).map(|path| path.iter().take(1).collect()).collect()
 }
 
 /// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.

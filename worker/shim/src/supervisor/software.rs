@@ -1,14 +1,11 @@
 //! Reports the Python, the packages and the number of threads that the main container has.
 
-use std::path::{Path, PathBuf};
-
 use muster_agent_core::launch::value_of;
 use muster_model::Rank;
-use muster_model::run_record::{Python, Software, SoftwareSource, THREADS_VARIABLE};
+use muster_model::run_record::{Software, SoftwareSource, THREADS_VARIABLE};
 
 use super::Supervisor;
-use crate::installed::{SearchPath, python_at};
-use crate::program::{Program, is_python};
+use crate::imports::python_of;
 use crate::protocol::Report;
 
 impl Supervisor {
@@ -51,28 +48,4 @@ impl Supervisor {
             threads: variable(THREADS_VARIABLE).and_then(|text| text.parse().ok()),
         })
     }
-}
-
-/// Describes the program itself if it is Python, or else the Python that it would start.
-fn python_of(program: &Program) -> Option<Python> {
-    let variable = |name| value_of(&program.environment, name).filter(|value| !value.is_empty());
-    let directory = Path::new(&program.directory);
-    let folders = |name| {
-        let items = variable(name).into_iter().flat_map(|list| list.split(':'));
-        items.map(|item| directory.join(item))
-    };
-
-    let own = directory.join(&program.file);
-    let own = is_python(&program.argv[0]).then_some(own);
-    let on_path = folders("PATH").map(|folder| folder.join("python3"));
-    let mut search = SearchPath {
-        first: folders("PYTHONPATH").collect(),
-        user_base: None,
-        layer: variable("MUSTER_LAYER").map(PathBuf::from),
-    };
-    if variable("PYTHONNOUSERSITE").is_none() {
-        let in_home = variable("HOME").map(|home| Path::new(home).join(".local"));
-        search.user_base = variable("PYTHONUSERBASE").map(PathBuf::from).or(in_home);
-    }
-    python_at(&own.into_iter().chain(on_path).find(|file| file.is_file())?, &search)
 }

@@ -9,6 +9,7 @@ use muster_model::{Generation, GenerationContext, GpuVendor, JobOrigin, Variable
 use super::{Phase, Supervisor};
 use crate::children::ChildKind;
 use crate::collector::Collector;
+use crate::deletions::Deletions;
 use crate::driver::{Driver, LIBRARY_PATH};
 use crate::events::Event;
 use crate::failure::Failure;
@@ -20,7 +21,7 @@ use crate::leases::CacheLeases;
 use crate::log_error;
 use crate::log_line::Tags;
 use crate::monitor::Bind;
-use crate::mounts::{self, CommonMounts, Namespaces, Scratch};
+use crate::mounts::{self, CommonMounts, Namespaces, Project, Scratch};
 use crate::nccl_config;
 use crate::output::Readers;
 use crate::ports::FreePort;
@@ -55,6 +56,8 @@ impl Supervisor {
                 "cannot create the socket for checkpoints: {error}"
             )));
         }
+
+        self.observe_files();
 
         let metrics_listener = self.start_metrics();
         self.output.last_output = self.launch.spec.role.pod.is_service().then(Default::default);
@@ -152,6 +155,7 @@ impl Supervisor {
 
         let common = CommonMounts {
             scratch: Some(Scratch::of(launch, directory)),
+            project: Project::of(launch, directory),
             hosts: hosts::prepare(launch, directory, self.metrics_address)?,
             for_images: tools.into_iter().chain(folders).collect(),
             files,
@@ -166,11 +170,16 @@ impl Supervisor {
         let files_error =
             files_error.and_then(|(reason, files)| files::missing_notice(files, launch, &reason));
 
+        let project_notice =
+            common.project.as_ref().and_then(|project| project.notice(namespaces.project_view));
+        namespaces.project = common.project;
         let scratch = common.scratch.as_ref();
         namespaces.notices.extend(
             hosts_error
                 .into_iter()
                 .chain(scratch.and_then(|scratch| scratch.sharing_notice(launch, directory)))
+                .chain(scratch.and_then(|scratch| scratch.restart_notice(launch, directory)))
+                .chain(project_notice)
                 .chain(files_error)
                 .chain(image::security_context_notice(launch)),
         );
@@ -314,6 +323,7 @@ impl Supervisor {
             ));
             return;
         }
+        self.deletions = Deletions::watch(&self.launch.spec);
         match self.start_all(context) {
             Ok(()) => {
                 self.opened = Some(context.clone());
@@ -367,6 +377,20 @@ impl Supervisor {
     ) -> Result<(), Failure> {
         self.write_job_files(context)?;
         hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)
+    }
+
+    /// A container cannot write the journal, because it has Muster's folder read-only.
+    fn observe_files(&self) {
+        let spec = &self.launch.spec;
+        let plan = &self.launch.containers[self.main_index()];
+        if let Some(submitted) = &spec.submit_dir
+            && spec.observes_run()
+            && plan.image.is_none()
+            && plan.engine.is_none()
+            && let Err(error) = crate::training::install_file_observer(&self.directory, submitted)
+        {
+            log_error(format_args!("cannot observe the files that the program opens: {error}"));
+        }
     }
 
     fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {

@@ -252,6 +252,8 @@ impl Supervisor {
         let message = message.or(if has_trained { unconnected } else { None });
 
         let exit = Exit { status, after_stop: self.stop_requested, message };
+        // This completes the log, which readers use as soon as the exit is reported.
+        self.deletions = None;
         let software = self.finish_software().map(Box::new);
         let record = ExitRecord { exit: exit.clone(), metrics, outputs, curves, software };
         let mut written = record::write_exit(&self.directory, &record);

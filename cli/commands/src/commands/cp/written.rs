@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::{
-    self, Area, Download, Downloaded, Gap, Listing, Rivals, TMP_FOLDER, some_paths, with_path,
+    self, Area, Download, Downloaded, Gap, Listing, RESTART_COPIES, Rivals, TMP_FOLDER, some_paths,
+    with_path,
 };
 use muster_model::{ErrorCode, SourceKind};
 use tempfile::TempDir;
@@ -92,6 +93,7 @@ pub(super) async fn download_outputs(
         }
     }
 
+    let copies = listing.files().filter(|it| it.location.path.starts_with(RESTART_COPIES)).count();
     let has_tmp = listing.files().any(|output| output.location.area == Area::Tmp);
     let downloaded = download_listing(job, listing, &directory(to)?, Rivals::Keep, None).await?;
     if let Some(first) = downloaded.contested.first() {
@@ -99,6 +101,13 @@ pub(super) async fn download_outputs(
             "several nodes have written different versions of {}; files with the same name are in \
              folders named after their ranks",
             some_paths(first, downloaded.contested.len())
+        ));
+    }
+    if copies > 0 {
+        print_message(format!(
+            "{} has copies of {} from before restarts; `--restart-args ''` turns them off",
+            to.join(RESTART_COPIES).display(),
+            counted(copies, "file")
         ));
     }
     if has_tmp {

@@ -41,6 +41,9 @@ pub(crate) struct Delete {
     /// Only list what --all or the filters select.
     #[arg(long, requires = "filter")]
     pub(crate) dry_run: bool,
+    /// Delete only this file or folder among the outputs of a job that has ended or is suspended.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["files", "filter"])]
+    pub(crate) path: Vec<PathBuf>,
     /// What to do with objects that the deleted ones own.
     #[arg(long, value_enum, default_value_t = Cascade::Background)]
     pub(crate) cascade: Cascade,

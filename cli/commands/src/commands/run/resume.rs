@@ -16,7 +16,7 @@ use muster_model::run_record::RunRecord;
 use serde_json::Value;
 
 use super::configuration::Configuration;
-use super::earlier_run::EarlierRun;
+use super::earlier_run::{EarlierRun, initial_checkpoints};
 use super::existing::jobs_of;
 use super::refusals::with_flags;
 use super::resume_target::{ResumeTarget, Search};
@@ -233,7 +233,10 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
 /// Warns if a resumed job has succeeded without asking for its checkpoint.
 pub(super) async fn warn_if_ignored(client: &Client, job: &api::Ref) {
     let Ok(Some(status)) = training::status(client, job).await else { return };
-    if status.has_ignored_checkpoints() {
+    let Ok(Some(run)) = EarlierRun::fetch(client, job.clone()).await else { return };
+    // A program with its own checkpoints has nothing to ask for.
+    let has_checkpoint = run.latest.is_some() || initial_checkpoints(&run.manifest).is_some();
+    if has_checkpoint && status.has_ignored_checkpoints() {
         print_message(format!(
             "warning: {} has not called muster.init(), which returns the checkpoint of --resume, \
              so it may have started from the beginning; a program with its own checkpoints resumes \

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_disk::{optional, read_text_optional};
+use muster_model::annotations::SUBMIT_DIR;
 use muster_model::{Generation, LaunchSpec, Uid};
 use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
@@ -142,7 +143,11 @@ pub(super) async fn materialize(
         })?;
     }
 
-    spec.submit_dir = Some(copy.to_string_lossy().into_owned());
+    let annotations = &mut spec.role.pod.annotations;
+    match spec.submit_dir.replace(copy.to_string_lossy().into_owned()) {
+        Some(original) => annotations.insert(SUBMIT_DIR.to_owned(), original),
+        None => annotations.remove(SUBMIT_DIR),
+    };
     Ok(spec)
 }
 

@@ -1,10 +1,14 @@
 //! Keeps what a program of `muster run` leaves in its private `/tmp`, or a manifest in its private
-//! `/var/tmp`, with the job's other files.
+//! `/var/tmp`, with the job's other files. The same goes for the [`named`] folders, and for what a
+//! repetition writes to the path of its original.
 //!
 //! The job's account controls the source, so it is read through descriptors and no link is
 //! followed. The agent creates every directory of the target itself, and adds files as hard links,
 //! which copy nothing and cannot bring a directory of the account along.
 
+pub(super) mod named;
+
+use std::collections::BTreeSet;
 use std::fs::{self, DirEntry, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -18,6 +22,7 @@ use rustix::fs::{Mode, OFlags, open};
 use tracing::warn;
 
 use super::directory::{self, DataDirectory};
+use crate::runtime::var_tmp_folder;
 
 /// How the names begin that libraries and tools give their own folders in `/tmp`.
 const CACHE_PREFIXES: [&str; 23] = [
@@ -52,59 +57,80 @@ const GENERATED_MODULE: &str = "_remote_module_non_scriptable.py";
 /// Each level needs two descriptors and a stack frame.
 const MAX_DEPTH: usize = 100;
 
-/// Moves the files out of the directory of a replica that has ended. Returns a notice if some are
+/// Moves the files out of the directory of a replica that has ended. Returns notices if some are
 /// lost, or are not where the program has put them.
-pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Option<String> {
-    let spec = &launch.spec;
+pub(super) async fn keep(data: &DataDirectory, launch: &Launch) -> Vec<String> {
     // A job without logs has been deleted, and nothing would remove its files again.
-    if !data.logs_of(&spec.job_uid).exists() {
-        return None;
+    if !data.logs_of(&launch.spec.job_uid).exists() {
+        return Vec::new();
     }
-
-    let name = &spec.short_name;
-    match spec.role.pod.options().origin() {
-        JobOrigin::CommandLine => {
-            let error = take(data, launch, muster_shim::own_tmp(launch), name).await.err()?;
-            Some(format!("not all files in the private /tmp of {name} are kept: {error}"))
-        }
-        // Services have no outputs, and isolated jobs have never had the machine's `/var/tmp`.
-        JobOrigin::Manifest if spec.role.pod.service.is_some() || launch.isolation.is_some() => {
-            None
-        }
-        JobOrigin::Manifest => {
-            let folder = crate::runtime::var_tmp_folder(name);
-            match take(data, launch, muster_shim::own_var_tmp(), &folder).await {
-                Ok(has_files) => has_files.then(|| {
-                    format!(
-                        "the files that it has left in its private /var/tmp are kept until the \
-                         job is deleted; `muster cp {}:{TMP_FOLDER}/{folder} .` copies them",
-                        spec.job.name
-                    )
-                }),
-                Err(error) => Some(format!(
-                    "not all files in the private /var/tmp of {name} are kept: {error}"
-                )),
-            }
-        }
-    }
+    let data = data.clone();
+    let launch = launch.clone();
+    let keeping = tokio::task::spawn_blocking(move || keep_all(&data, &launch));
+    keeping.await.unwrap_or_else(|panic| vec![format!("temporary files are not kept: {panic}")])
 }
 
-/// Moves the files from `source` in the replica's directory to `folder` among the job's kept files.
-/// Returns whether there were any.
-async fn take(
-    data: &DataDirectory,
-    launch: &Launch,
-    source: PathBuf,
-    folder: &str,
-) -> io::Result<bool> {
+fn keep_all(data: &DataDirectory, launch: &Launch) -> Vec<String> {
     let spec = &launch.spec;
+    let name = &spec.short_name;
+    let options = spec.role.pod.options();
     let replica = data.replica(&directory::name(spec));
-    let mut target = Target::new(data.kept_tmp_of(&spec.job_uid), folder);
-    let moving = tokio::task::spawn_blocking(move || {
+    let take = |source: PathBuf, folder: &str| {
+        let mut target = Target::new(data.kept_tmp_of(&spec.job_uid), folder);
         target.take(&replica, &source).map(|()| target.current.is_some())
-    });
-    let moved = moving.await.map_err(io::Error::other).flatten();
-    moved.inspect_err(|error| warn!(replica = %spec.name, %error, "temporary files are not kept"))
+    };
+
+    let mut notices = Vec::new();
+    // `shown` is the folder to tell the user about.
+    let mut report = |place: &str, shown: Option<&str>, taken: io::Result<bool>| match taken {
+        Ok(has_files) => notices.extend(has_files.then_some(shown).flatten().map(|folder| {
+            format!(
+                "the files that it has left in {place} are kept until the job is deleted; `muster \
+                 cp {}:{TMP_FOLDER}/{folder} .` copies them",
+                spec.job.name
+            )
+        })),
+        Err(error) => {
+            warn!(replica = %spec.name, %error, "temporary files are not kept");
+            notices
+                .push(format!("not all files that {name} has left in {place} are kept: {error}"));
+        }
+    };
+
+    report("its named folders", None, named::forget_restored(data, launch).map(|()| false));
+    let var_tmp = var_tmp_folder(name);
+    match options.origin() {
+        JobOrigin::CommandLine => {
+            report("its private /tmp", None, take(muster_shim::own_tmp(launch), name));
+            let only = Some(muster_shim::named_entries(launch, "/var/tmp"));
+            let mut target =
+                Target { only, ..Target::new(data.kept_tmp_of(&spec.job_uid), &var_tmp) };
+            let taken = target.take(&replica, &muster_shim::own_var_tmp());
+            report("its private /var/tmp", None, taken.map(|()| false));
+
+            let copied = named::copy_from_home(data, launch);
+            let taken = take(muster_shim::own_home(), &format!("{name}-home"));
+            report("its home", None, copied.and(taken));
+        }
+        // Services have no outputs, and isolated jobs have never had the machine's `/var/tmp`.
+        JobOrigin::Manifest if spec.role.pod.service.is_some() || launch.isolation.is_some() => {}
+        JobOrigin::Manifest => {
+            let taken = take(muster_shim::own_var_tmp(), &var_tmp);
+            report("its private /var/tmp", Some(&var_tmp), taken);
+        }
+    }
+    if let Some(original) = options.original_folder()
+        && options.protects_original()
+    {
+        let folder = project_folder(name);
+        let taken = take(muster_shim::own_project(), &folder);
+        report(&format!("its own view of {original}"), Some(&folder), taken);
+    }
+    notices
+}
+
+fn project_folder(replica: &str) -> String {
+    format!("{replica}-project")
 }
 
 /// The kept files of one replica, over all its generations.
@@ -114,11 +140,13 @@ struct Target {
     replica: PathBuf,
     /// The directory that received the last file, relative to the replica's.
     current: Option<PathBuf>,
+    /// The entries at the top to take, if not all.
+    only: Option<BTreeSet<PathBuf>>,
 }
 
 impl Target {
     fn new(root: PathBuf, replica: &str) -> Self {
-        Self { replica: root.join(replica), root, current: None }
+        Self { replica: root.join(replica), root, current: None, only: None }
     }
 
     /// Takes the files below `source`, which is relative to `parent`.
@@ -148,7 +176,9 @@ impl Target {
         let name = entry.file_name();
         let path = inside.join(&name);
         let metadata = entry.metadata()?;
-        if is_cache(&path, metadata.is_dir()) {
+        let is_wanted =
+            self.only.as_ref().is_none_or(|only| only.iter().any(|top| path.starts_with(top)));
+        if !is_wanted || is_cache(&path, metadata.is_dir()) {
             return Ok(());
         }
 

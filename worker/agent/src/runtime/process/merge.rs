@@ -26,8 +26,10 @@ use muster_disk::human_size;
 use muster_folders::outputs::CopyRecords;
 use muster_folders::tree;
 use muster_model::{
-    Fence, LaunchSpec, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, StartFailure, Uid,
+    Attempt, Fence, LaunchSpec, MergeCheckpoints, MergeOrder, MergePeer, MergeTask, StartFailure,
+    Uid,
 };
+use muster_outputs::DELETIONS_DIR;
 use muster_outputs::versions::{self, Absorbed, Choice, Kind, Versions, absorb};
 use muster_privileges::ownership;
 use muster_shim::Failure;
@@ -205,8 +207,15 @@ impl Merge<'_> {
         let nodes = self.gang.to_vec();
         let last = Some(Start { fence, node, nodes, is_merged, taken_over: Vec::new() });
         let starts = Starts { unpacked: Some(fence), last };
-        self.copy.blocking(move |copy| copy.write_starts(&starts)).await?;
-        Ok(())
+        let has_other_copies = self.gang.len() > 1 || fence.attempt > Attempt(1);
+        let finishing = self.copy.blocking(move |copy| {
+            if has_other_copies && copy.claim.is_none() {
+                // A full disk must not keep the job from starting, and from making room.
+                let _ = copy.as_job(|root| std::fs::create_dir_all(root.join(DELETIONS_DIR)));
+            }
+            copy.write_starts(&starts)
+        });
+        Ok(finishing.await?)
     }
 
     /// Lets other nodes read the copy.

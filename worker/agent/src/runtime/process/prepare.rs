@@ -34,6 +34,7 @@ use super::devices::Allocation;
 use super::directory;
 use super::gpu_access;
 use super::isolation;
+use super::kept_tmp;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
@@ -240,7 +241,7 @@ fn needs_its_script(
     // Only the first script counts; later words are its arguments.
     words.find(is_script).is_some_and(|script| {
         let path = match &container.working_dir {
-            Some(start) => Path::new(start).join(script),
+            Some(start) => Path::new(submit_dir.unwrap_or_default()).join(start).join(script),
             None if script.starts_with('/') => script.into(),
             None => return submit_dir.is_none(),
         };
@@ -427,6 +428,9 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
     if let Some(module) = &shared.module {
         module.provide(&path, &launch);
     }
+
+    kept_tmp::named::restore(&shared.data, &launch)
+        .map_err(|error| failed("the files that the job left in /tmp", &error))?;
 
     if let Some(confined) = &launch.isolation {
         isolation::hand_over(&shared.data, &path, &launch, confined)

@@ -6,7 +6,7 @@ mod lease;
 mod snapshots;
 #[cfg(test)]
 mod tests;
-mod written;
+pub(super) mod written;
 
 use std::convert::Infallible;
 use std::io;
@@ -39,7 +39,7 @@ const MAX_NAMES_SHOWN: usize = 3;
 
 /// Why a job's files were not set aside.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     #[error(
         "they take {} MB, which is more than half of the free space",
         .bytes.div_ceil(1_000_000)
@@ -122,6 +122,7 @@ pub(super) async fn protect_files(
     let result = run(shared, key, task, working.sent, rights).await?;
 
     let notices = match result {
+        Ok(outcome) if order.is_resumed && !outcome.is_partial => Vec::new(),
         Ok(outcome) => outcome.notices(&spec, &working.path),
         Err(error) if order.is_required => return Err(refusal(&spec, &error)),
         Err(error) => {
@@ -214,6 +215,7 @@ impl Task {
             since: self.since,
             sent: self.sent.as_ref(),
             excluded: &self.agent_data,
+            max_entries: written::MAX_ENTRIES,
         };
         let mut found = search.run()?;
         if found.files.is_empty() {

@@ -151,7 +151,7 @@ impl Merge<'_> {
             return;
         }
         let text = format!(
-            "another node has a different version of {}{}, which replaces this one; {place}. Ranks \
+            "another node has deleted or rewritten {}{}, which counts here too; {place}. Ranks \
              that need files of their own must put their rank into the name",
             some_names(kept),
             self.in_claim()

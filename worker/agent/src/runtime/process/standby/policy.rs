@@ -5,6 +5,7 @@ use muster_model::{Millis, RestartPolicy};
 use muster_shim::record::Launch;
 use tracing::warn;
 
+use crate::runtime::process::kept_tmp;
 use crate::runtime::process::warm::main_index;
 
 const DELAY_VARIABLE: &str = "MUSTER_STANDBY_AFTER";
@@ -43,6 +44,7 @@ pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis
         (pod.is_service() || pod.has_private_ports(), "it is a service"),
         (launch.spec.metrics.is_some(), "it is a trial or a pipeline step"),
         (plan.engine.is_some() || plan.image.is_some(), "it runs from an image"),
+        (kept_tmp::named::is_restored(launch), "it gets its temporary files back when it restarts"),
         (!pod.init_containers.is_empty(), "its init containers have to run before its imports"),
     ];
     if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {

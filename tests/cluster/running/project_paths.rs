@@ -1,0 +1,116 @@
+//! What a private run and a repetition find at the paths of their project.
+
+use std::fs;
+use std::process::Command;
+
+use muster_tests::{Outcome, has_programs, skip};
+
+use super::Project;
+
+/// Runs a script in the project's folder, with a function `muster` for the project's instance.
+fn shell(project: &Project, script: &str) -> Outcome {
+    let muster = project.instance.command(&[]);
+    let mut command = Command::new("sh");
+    command.arg("-ec").arg(format!("muster() {{ \"$0\" \"$@\"; }}; {script}"));
+    command.arg(muster.get_program()).current_dir(&project.folder);
+    for (name, value) in muster.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    Outcome::of(command.output().unwrap()).ok()
+}
+
+#[test]
+fn a_run_in_a_subfolder_records_and_repeats_its_repository() {
+    if !has_programs(&["git"]) {
+        return;
+    }
+    let project = Project::new("scale", "");
+    let run = "cd scripts; muster run --no-install -- sh fit.sh";
+    shell(
+        &project,
+        "git init -q; mkdir scripts images; echo 'scale: 1' >a.yaml; touch images/1.jpg images/2.jpg
+        echo 'cat ../a.yaml; ls ../images; echo $CASE_SEED | tee model >../log' >scripts/fit.sh",
+    );
+    let first = shell(&project, &format!("export CASE_SEED=hidden; {run}"));
+    assert!(first.stderr.contains("--env CASE_SEED") && !first.stderr.contains("hidden"));
+    shell(&project, &format!("echo 'scale: 2' >a.yaml; {run}"));
+
+    let compared = shell(&project, "muster diff fit@1 fit@2 -o json").json();
+    assert_eq!(compared["code"][0]["files"][0]["path"], "a.yaml");
+
+    let again = shell(&project, "cd scripts; muster run --from fit@1 --share ../images");
+    assert!(again.stdout.contains("scale: 1") && again.stdout.contains("2.jpg"), "{again:#?}");
+    assert!(again.stderr.contains("../images") && !again.stderr.contains("1.jpg"), "{again:#?}");
+    shell(&project, "muster cp job://fit-repeat all; cd all; cat model parent-folder/log
+        muster cp fit-repeat:model one; muster model add fitted job://fit-repeat/model; rm -r ../all");
+    let compared = shell(&project, "muster diff fit@1 fit-repeat -o json").json();
+    assert_eq!(compared["code"][0]["files"], serde_json::json!([]));
+
+    // A private run has recorded only its directory.
+    shell(&project, "cd scripts; rm model; muster run -d --workspace private --no-install -- true");
+    let compared = shell(&project, "muster diff fit@2 true -o json").json();
+    assert_eq!(compared["code"][0]["files"], serde_json::json!([]));
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_repetition_has_its_own_view_of_the_original_and_mounts_move_with_it() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root can always mount");
+    }
+    let outside = tempfile::tempdir().unwrap();
+    fs::write(outside.path().join("n"), "mounted\n").unwrap();
+    let project = Project::new("rows.bin", "rows\n");
+    let folder = project.folder.display();
+    project.write("a.yaml", "old\n");
+    project.write(
+        "fit.sh",
+        &format!(
+            "P={folder}; echo $(cat $P/a.yaml $P/rows.bin data/n); echo $MUSTER_JOB >$P/model"
+        ),
+    );
+    let options = format!("--no-install --volume {}:data", outside.path().display());
+    let model = || fs::read_to_string(project.folder.join("model")).unwrap();
+
+    for script in [
+        format!("muster run {options} -- sh fit.sh"),
+        format!(
+            "muster run -d --no-install --name gate -- sh -c 'until [ -e go ]; do sleep .1; done'
+            muster run -d --after gate --workspace private --name own {options} -- sh fit.sh
+            echo new >a.yaml; touch go; muster wait own; muster logs own"
+        ),
+        "muster run --from fit@1".to_owned(),
+    ] {
+        let outcome = shell(&project, &script);
+        assert!(outcome.stdout.contains("old rows mounted"), "{outcome:#?}");
+    }
+    assert_eq!(model(), "own\n");
+    shell(&project, "muster cp fit-repeat:private-tmp/worker-0-project/model .");
+    assert_eq!(model(), "fit-repeat\n");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_private_tmp_shows_what_the_project_names_and_keeps_what_the_command_names() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /tmp");
+    }
+    let input = tempfile::tempdir_in("/tmp").unwrap();
+    fs::write(input.path().join("rows"), "rows\n").unwrap();
+    let input = input.path().display().to_string();
+    let script = format!(
+        "cat {input}/rows; echo >{input}/cache
+        mkdir $1 && echo >$1/1 && exit 1; mv $1/1 $1/2"
+    );
+    let project = Project::new("fit.sh", &script);
+    let run = "muster run --no-install --max-restarts 1 -- sh fit.sh /tmp/muster-named-output";
+    assert_eq!(shell(&project, run).stdout.matches("rows").count(), 2);
+    assert!(!fs::exists(format!("{input}/cache")).unwrap());
+
+    let copy = "muster run --no-install --name fit -- true
+        muster cp fit@1:private-tmp/worker-0/muster-named-output got; ls got";
+    assert_eq!(shell(&project, copy).stdout, "2\n");
+}

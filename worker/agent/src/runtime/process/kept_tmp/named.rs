@@ -1,0 +1,178 @@
+//! The folders outside its workspace that a program is told to write to.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use muster_agent_core::launch::value_of;
+use muster_disk::human_size;
+use muster_model::annotations::WORKSPACE;
+use muster_privileges::{access_files, ownership};
+use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
+use muster_shim::{named_below, named_entries};
+
+use super::super::directory::{self, DataDirectory};
+use super::{project_folder, remove};
+use crate::runtime::var_tmp_folder;
+
+/// Marks the directory of a replica that has started with the kept files.
+const RESTORED_FILE: &str = "restored";
+/// The copies delay the report of the replica's exit.
+const MAX_HOME_BYTES: u64 = 4 << 30;
+const MAX_HOME_ENTRIES: usize = 100_000;
+
+/// Returns what a replica gets back at a restart: a path in its directory, and one among the job's
+/// kept files. The ranks of a gang get nothing, because they would resume from different states.
+fn resumed_paths(launch: &Launch) -> Vec<(PathBuf, PathBuf)> {
+    let pod = &launch.spec.role.pod;
+    let plan = &launch.containers[pod.init_containers.len() + pod.main];
+    let mut paths = Vec::new();
+    if launch.spec.gang_size > 1 || plan.image.is_some() || plan.engine.is_some() {
+        return paths;
+    }
+
+    let name = &launch.spec.short_name;
+    for (directory, own, kept) in [
+        ("/tmp", muster_shim::own_tmp(launch), name.clone()),
+        ("/var/tmp", muster_shim::own_var_tmp(), var_tmp_folder(name)),
+    ] {
+        for entry in named_entries(launch, directory) {
+            paths.push((own.join(&entry), Path::new(&kept).join(entry)));
+        }
+    }
+    if pod.options().protects_original() {
+        paths.push((muster_shim::own_project(), project_folder(name).into()));
+    }
+    paths
+}
+
+/// Returns the temporary folders that the command names, and that are not the machine's.
+pub(in crate::runtime::process) fn private_folders(launch: &Launch) -> Vec<PathBuf> {
+    let mut folders = Vec::new();
+    for directory in ["/tmp", "/var/tmp"] {
+        let entries = named_entries(launch, directory).into_iter();
+        folders.extend(entries.map(|entry| Path::new(directory).join(entry)));
+    }
+    folders.retain(|folder| !folder.exists());
+    folders
+}
+
+/// Whether a restart may have to [`restore`] files, which a standby would lack.
+pub(in crate::runtime::process) fn is_restored(launch: &Launch) -> bool {
+    let is_repetition = launch.spec.role.pod.options().protects_original();
+    launch.spec.gang_size == 1 && (is_repetition || !private_folders(launch).is_empty())
+}
+
+/// Gives a new replica the files that its predecessors have left in the named folders. They are
+/// hard links, so that a start that fails loses none. Blocks.
+pub(in crate::runtime::process) fn restore(
+    data: &DataDirectory,
+    launch: &Launch,
+) -> io::Result<()> {
+    let replica = data.replica(&directory::name(&launch.spec));
+    let root = data.kept_tmp_of(&launch.spec.job_uid);
+    let mut paths = resumed_paths(launch);
+    paths.retain(|(_, kept)| root.join(kept).symlink_metadata().is_ok());
+    if paths.is_empty() || launch.is_standby {
+        return Ok(());
+    }
+
+    for (own, kept) in paths {
+        let own = replica.join(own);
+        fs::create_dir_all(own.parent().unwrap_or(&replica))?;
+        link_tree(&root.join(kept), &own)?;
+    }
+    if let Some(isolation) = &launch.isolation {
+        ownership::give(&replica.join(MOUNTS_DIR), &isolation.confinement.account)?;
+    }
+    fs::write(replica.join(RESTORED_FILE), "")
+}
+
+fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.symlink_metadata()?.is_dir() {
+        return fs::hard_link(from, to);
+    }
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        link_tree(&entry.path(), &to.join(entry.file_name()))?;
+    }
+    Ok(())
+}
+
+/// Removes the kept files that a replica has started with, so that what it has deleted stays
+/// deleted. Its own take their place. Blocks.
+pub(super) fn forget_restored(data: &DataDirectory, launch: &Launch) -> io::Result<()> {
+    let replica = data.replica(&directory::name(&launch.spec));
+    // A shim removes its mounts if the disk is full.
+    if !replica.join(RESTORED_FILE).exists() || !replica.join(MOUNTS_DIR).exists() {
+        return Ok(());
+    }
+    let root = data.kept_tmp_of(&launch.spec.job_uid);
+    resumed_paths(launch).iter().try_for_each(|(_, kept)| remove(&root.join(kept)))?;
+    fs::remove_file(replica.join(RESTORED_FILE))
+}
+
+/// Copies what a job in a private workspace has written to the named folders of its home into the
+/// replica's directory. The files stay, because other jobs may read them there. Blocks.
+pub(super) fn copy_from_home(data: &DataDirectory, launch: &Launch) -> io::Result<()> {
+    let pod = &launch.spec.role.pod;
+    let Some(home) = pod.options().folder().and(value_of(&launch.node.portable, "HOME")) else {
+        return Ok(());
+    };
+    // Whoever has chosen the private workspace may be on this machine, and has the files already.
+    if pod.annotations.contains_key(WORKSPACE) && launch.isolation.is_none() {
+        return Ok(());
+    }
+    let mut named: Vec<&Path> = named_below(launch, "~").chain(named_below(launch, home)).collect();
+    named.retain(|path| !path.as_os_str().as_encoded_bytes().starts_with(b"."));
+    if named.is_empty() {
+        return Ok(());
+    }
+
+    let replica = data.replica(&directory::name(&launch.spec));
+    let time_of = |file| replica.join(file).symlink_metadata()?.modified();
+    let period = time_of(LAUNCH_FILE)?..=time_of(EXIT_FILE).unwrap_or_else(|_| SystemTime::now());
+    let rights = launch.isolation.as_ref().map(|isolation| &isolation.confinement);
+    access_files(rights, || {
+        let target = replica.join(muster_shim::own_home());
+        for path in written_files(Path::new(home), &named, |time| period.contains(&time))? {
+            let copy = target.join(&path);
+            fs::create_dir_all(copy.parent().unwrap_or(&target))?;
+            fs::copy(Path::new(home).join(path), copy)?;
+        }
+        Ok(())
+    })?
+}
+
+/// Returns the files at or below the `named` paths of a home that have been written in a period.
+fn written_files(
+    home: &Path,
+    named: &[&Path],
+    is_in_period: impl Fn(SystemTime) -> bool,
+) -> io::Result<Vec<PathBuf>> {
+    let mut pending: Vec<PathBuf> = named.iter().map(PathBuf::from).collect();
+    let mut files = Vec::new();
+    let mut bytes = 0;
+    // A larger folder is an input.
+    for _ in 0..MAX_HOME_ENTRIES {
+        let Some(path) = pending.pop() else { break };
+        let Ok(found) = home.join(&path).symlink_metadata() else { continue };
+        if found.is_dir() {
+            let entries = fs::read_dir(home.join(&path)).into_iter().flatten().flatten();
+            pending.extend(entries.map(|entry| path.join(entry.file_name())));
+        } else if found.is_file() && is_in_period(found.modified()?) {
+            bytes += found.len();
+            files.push(path);
+        }
+    }
+    if bytes > MAX_HOME_BYTES {
+        return Err(io::Error::other(format!(
+            "the {} that it wrote in {} stay only there; write results to the working directory",
+            human_size(bytes),
+            home.display()
+        )));
+    }
+    Ok(files)
+}
