@@ -1,6 +1,7 @@
 //! Scans and hashes a local folder, and sends its parts.
 
 mod ignored;
+pub(crate) mod observed;
 pub(crate) mod root;
 pub(crate) mod secrets;
 mod sources;

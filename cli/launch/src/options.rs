@@ -177,6 +177,7 @@ pub struct Search {
     /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
     /// command or in --env. Prefer `muster search`, whose trials never share their files.
     #[arg(
+        hide_short_help = true,
         long = "search",
         value_name = "NAME=VALUES",
         conflicts_with_all = ["array", "pty", "resume", "exit_code"],
@@ -184,16 +185,17 @@ pub struct Search {
     pub parameters: Vec<String>,
     /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its
     /// last value counts.
-    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    #[arg(hide_short_help = true, long, value_name = "METRIC", requires = "parameters")]
     pub minimize: Vec<String>,
     /// The metric to maximize.
-    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    #[arg(hide_short_help = true, long, value_name = "METRIC", requires = "parameters")]
     pub maximize: Vec<String>,
     /// An additional metric to record.
-    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    #[arg(hide_short_help = true, long, value_name = "METRIC", requires = "parameters")]
     pub metric: Vec<String>,
     /// The maximum number of trials. [default: 30]
     #[arg(
+        hide_short_help = true,
         long,
         value_name = "N",
         requires = "parameters",
@@ -202,6 +204,7 @@ pub struct Search {
     pub trials: Option<u32>,
     /// The number of parallel trials. [default: 3]
     #[arg(
+        hide_short_help = true,
         long,
         value_name = "N",
         requires = "parameters",
@@ -210,10 +213,10 @@ pub struct Search {
     pub parallel: Option<u32>,
     /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the
     /// trials suffice for all combinations, else multivariate-tpe]
-    #[arg(long, value_name = "NAME", requires = "parameters")]
+    #[arg(hide_short_help = true, long, value_name = "NAME", requires = "parameters")]
     pub algorithm: Option<String>,
     /// Stop trials that are worse than the median of the finished ones.
-    #[arg(long, requires = "parameters")]
+    #[arg(hide_short_help = true, long, requires = "parameters")]
     pub stop_early: bool,
     /// Whether these are the arguments of `muster search`, whose trials all keep their jobs.
     #[arg(skip)]

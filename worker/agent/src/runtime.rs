@@ -10,6 +10,7 @@ mod logs;
 mod process;
 
 pub use contract::{
+    RunFiles, RunPath,
     AdoptedReplica, EventKind, Events, LeaseDeadline, MovedOutputs, OpenedRuntime, ProcessUsage,
     ReplicaUsage, Runtime, RuntimeEvent, WorkingFolder,
 };

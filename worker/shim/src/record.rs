@@ -86,6 +86,9 @@ const EXIT_SPARE_BYTES: usize = 4096;
 
 /// Far more than a launch specification, which fits into one message of the coordinator.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
+/// In [`TRAINING_DIR`]: the journal of a run in place, and the changed sources that it has read.
+pub const OPENED_DIR: &str = "opened";
+pub const JOURNAL_FILE: &str = "journal";
 
 /// Everything that a shim needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -318,6 +321,16 @@ pub fn write<T: Serialize>(directory: &Path, name: &str, value: &T) -> io::Resul
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
     file.write_all(&bytes)?;
     fs::rename(&temporary, directory.join(name))
+}
+
+/// Returns when the replica in `directory` was created, by the kernel's clock for files.
+///
+/// # Errors
+/// If it has no launch file.
+pub fn launch_time_ns(directory: &Path) -> io::Result<i64> {
+    use std::os::unix::fs::MetadataExt as _;
+    let found = fs::metadata(directory.join(LAUNCH_FILE))?;
+    Ok(found.mtime() * 1_000_000_000 + found.mtime_nsec())
 }
 
 /// Allocates the space for [`write_exit`].

@@ -31,7 +31,7 @@ pub fn repository_of(directory: &Path) -> Option<&Path> {
 }
 
 /// A home, or a directory such as `/tmp`, has files that have nothing to do with the job.
-fn is_project(directory: &Path) -> bool {
+pub fn is_project(directory: &Path) -> bool {
     const STICKY_AND_WORLD_WRITABLE: u32 = 0o1002;
     let Ok(metadata) = directory.metadata() else { return !is_withheld_home(directory) };
     if metadata.mode() & STICKY_AND_WORLD_WRITABLE == STICKY_AND_WORLD_WRITABLE {

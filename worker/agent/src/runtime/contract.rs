@@ -153,6 +153,14 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Finds the files that a run in place had at a path when it ended. Blocks.
+    ///
+    /// # Errors
+    /// When neither its folder nor the node's copies have them.
+    fn files_of_run(&self, _request: &RunPath<'_>) -> io::Result<RunFiles> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Whether a replica is on this node, and has not ended.
     fn is_running(&self, _query: &LogQuery) -> bool {
         false
@@ -314,4 +322,25 @@ impl Events {
     pub async fn next(&mut self) -> Option<RuntimeEvent> {
         self.0.recv().await
     }
+}
+
+/// A path that is asked of a run in place that has ended.
+#[derive(Debug)]
+pub struct RunPath<'a> {
+    pub job: &'a Uid,
+    pub folder: &'a WorkingFolder,
+    pub path: &'a Path,
+    /// When its last replica has exited.
+    pub ended: muster_model::Timestamp,
+    /// Whether a job that this node has not observed ran in its folder at the same time.
+    pub has_unseen_rival: bool,
+}
+
+/// Where the files of a [`RunPath`] are.
+#[derive(Debug)]
+pub struct RunFiles {
+    pub folder: PathBuf,
+    /// Relative to `folder`.
+    pub path: PathBuf,
+    pub warning: Option<String>,
 }

@@ -20,6 +20,7 @@ mod kept_tmp;
 mod merge;
 mod models;
 mod mount_points;
+mod observed_run;
 mod orphans;
 mod prepare;
 mod refused_logins;
@@ -218,6 +219,10 @@ impl Runtime for ProcessRuntime {
     fn kept_tmp(&self, job: &Uid) -> io::Result<Option<PathBuf>> {
         let path = self.shared.data.kept_tmp_of(job);
         Ok((directory::is_safe_component(&job.0) && path.try_exists()?).then_some(path))
+    }
+
+    fn files_of_run(&self, request: &super::RunPath<'_>) -> io::Result<super::RunFiles> {
+        observed_run::find_files(&self.shared, request)
     }
 
     fn is_running(&self, query: &LogQuery) -> bool {

@@ -43,7 +43,7 @@ pub(super) fn stage(
 
     let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
     let mut bytes_left =
-        MAX_BYTES.min(muster_disk::FileSystem::of(shared.data.path())?.available / 4);
+        MAX_BYTES.min(muster_disk::FileSystem::of(&shared.data.logs_of(&run.job))?.available / 4);
     for name in names {
         let top = run.folder.join(name);
         let mut files = match fs::symlink_metadata(&top) {

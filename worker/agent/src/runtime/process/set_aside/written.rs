@@ -16,43 +16,44 @@ use rustix::io::Errno;
 use super::Error;
 
 /// Limit for the entries of one search, which delays a restart.
-const MAX_ENTRIES: usize = 500_000;
+pub(super) const MAX_ENTRIES: usize = 500_000;
 /// A directory with more entries than this, none of them new, is taken for a data set.
 pub(super) const DATA_SET_ENTRIES: usize = 500;
 /// The kernel's files always look new. A job may be submitted from `/`.
 const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
 
 #[derive(Debug)]
-pub(super) struct Search<'a> {
-    pub(super) folder: &'a Path,
-    pub(super) since: SystemTime,
+pub(crate) struct Search<'a> {
+    pub(crate) folder: &'a Path,
+    pub(crate) since: SystemTime,
     /// Files that are new on this node, but that the job did not write.
-    pub(super) sent: Option<&'a List>,
+    pub(crate) sent: Option<&'a List>,
     /// A directory that is not searched.
-    pub(super) excluded: &'a Path,
+    pub(crate) excluded: &'a Path,
+    pub(crate) max_entries: usize,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    pub(super) files: Vec<WrittenFile>,
+pub(crate) struct Found {
+    pub(crate) files: Vec<WrittenFile>,
     /// Whether the search has stopped at its limit.
-    pub(super) is_partial: bool,
+    pub(crate) is_partial: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct WrittenFile {
+pub(crate) struct WrittenFile {
     /// Relative to the folder.
-    pub(super) path: PathBuf,
-    pub(super) size: u64,
-    pub(super) modified: SystemTime,
+    pub(crate) path: PathBuf,
+    pub(crate) size: u64,
+    pub(crate) modified: SystemTime,
 }
 
 impl Search<'_> {
     /// Searches the shallowest directories first, without following links. Blocks.
-    pub(super) fn run(&self) -> Result<Found, Error> {
+    pub(crate) fn run(&self) -> Result<Found, Error> {
         let mut found = Found::default();
         let mut directories = VecDeque::from([PathBuf::new()]);
-        let mut entries_left = MAX_ENTRIES;
+        let mut entries_left = self.max_entries;
         while let Some(directory) = directories.pop_front() {
             if entries_left == 0 {
                 found.is_partial = true;
