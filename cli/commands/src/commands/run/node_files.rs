@@ -61,8 +61,10 @@ pub(super) async fn save_unless_kept(
     job: &api::Ref,
 ) -> Result<Option<api::Ref>, Failure> {
     let name = &job.name;
-    if let Some(number) = wait_for_ranks(client, job).await?.run_number {
-        return Ok(Some(api::Ref { name: format!("{name}@{number}"), ..job.clone() }));
+    let stopped = wait_for_ranks(client, job).await?;
+    if let Some(number) = stopped.summary.and_then(|summary| summary.run_number) {
+        let uid = stopped.r#ref.unwrap_or_default().uid;
+        return Ok(Some(api::Ref { name: format!("{name}@{number}"), uid, ..job.clone() }));
     }
     let Err(failure) = copy(client, global, job, Originals::AreDeleted).await else {
         return Ok(None);
@@ -109,13 +111,13 @@ pub(super) async fn copy(
 }
 
 /// Waits while ranks may still be writing, for example a checkpoint while they stop.
-async fn wait_for_ranks(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
+async fn wait_for_ranks(client: &Client, job: &api::Ref) -> Result<api::Object, Failure> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
-        let summary = summary(client, job).await?;
-        let stage = summary.gang_stage();
+        let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await?;
+        let stage = object.summary.as_ref().and_then(|summary| summary.gang_stage());
         if !matches!(stage, Some(GangStage::Running | GangStage::Draining | GangStage::Stopping)) {
-            return Ok(summary);
+            return Ok(object);
         }
         if Instant::now() > deadline {
             let message =
@@ -188,7 +190,8 @@ fn cloneable_original(
 ) -> Option<PathBuf> {
     let largest = listing.files().max_by_key(|output| output.size())?.location.shown();
     let top = data_dir(global).ok()?.join(AGENT_DIRECTORY).join("folders").join(&job.uid);
-    let mut folders = muster_disk::entries(&top).ok()?.into_iter().map(|entry| entry.path());
+    let mut folders =
+        muster_disk::entries(&top.join("copy")).ok()?.into_iter().map(|entry| entry.path());
     let folder = folders.find(|folder| folder.join(&largest).is_file())?;
 
     let original = fs::File::open(folder.join(largest)).ok()?;
