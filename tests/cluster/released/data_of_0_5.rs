@@ -42,7 +42,12 @@ fn changes(instance: &Instance, commands: &[(&str, &str)]) -> Vec<String> {
 fn it_opens_whole() {
     let instance = open();
     instance.wait_for_node();
-    let mut found = changed_output(&instance, VERSION, "disk list --cluster", "disk.json");
+    let mut disk = super::in_team(&instance, &["disk", "list", "--cluster", "-o", "json"]).json();
+    // Since 0.6, data sets are listed too.
+    disk[0]["data"].as_array_mut().unwrap().retain(|item| item["kind"] != "data-set");
+    let released = super::read_json(&super::released_file(VERSION, "disk.json"));
+    let mut found = Vec::new();
+    super::differences("disk.json", &released, &disk, &mut found);
     // Sizes depend on the file system.
     found.retain(|difference| difference.contains(".data") && !difference.contains(".size:"));
     found.extend(changes(
