@@ -65,8 +65,8 @@ pub struct TrainingSpec {
 }
 
 impl TrainingSpec {
-    /// Lets a private `/tmp` show these entries of the machine's.
-    pub fn show_in_tmp(&mut self, names: &[String]) {
+    /// Makes the node warn if a private `/tmp` hides these entries of the machine's.
+    pub fn note_tmp_inputs(&mut self, names: &[String]) {
         self.environment.annotations.push((TMP_INPUTS, names.join(",")));
     }
 

@@ -65,11 +65,13 @@ fn a_repetition_has_its_own_view_of_the_original_and_mounts_move_with_it() {
     fs::write(outside.path().join("n"), "mounted\n").unwrap();
     let project = Project::new("rows.bin", "rows\n");
     let folder = project.folder.display();
-    project.write("a.yaml", "old\n");
+    project.write("a.py", "old\n");
+    project.write("best.yaml", "stale\n");
     project.write(
         "fit.sh",
         &format!(
-            "P={folder}; echo $(cat $P/a.yaml $P/rows.bin data/n); echo $MUSTER_JOB >$P/model"
+            "P={folder}; echo $(cat $P/a.py $P/rows.bin data/n); echo $MUSTER_JOB >$P/model
+            [ $MUSTER_JOB != own ] || echo own >>$P/best.yaml"
         ),
     );
     let options = format!("--no-install --volume {}:data", outside.path().display());
@@ -80,7 +82,7 @@ fn a_repetition_has_its_own_view_of_the_original_and_mounts_move_with_it() {
         format!(
             "muster run -d --no-install --name gate -- sh -c 'until [ -e go ]; do sleep .1; done'
             muster run -d --after gate --workspace private --name own {options} -- sh fit.sh
-            echo new >a.yaml; touch go; muster wait own; muster logs own"
+            echo new | tee a.py >best.yaml; touch go; muster wait own; muster logs own"
         ),
         "muster run --from fit@1".to_owned(),
     ] {
@@ -88,28 +90,31 @@ fn a_repetition_has_its_own_view_of_the_original_and_mounts_move_with_it() {
         assert!(outcome.stdout.contains("old rows mounted"), "{outcome:#?}");
     }
     assert_eq!(model(), "own\n");
+    assert_eq!(fs::read_to_string(project.folder.join("best.yaml")).unwrap(), "new\nown\n");
     shell(&project, "muster cp fit-repeat:private-tmp/worker-0-project/model .");
     assert_eq!(model(), "fit-repeat\n");
 }
 
 #[test]
 #[ignore = "verify: needs root"]
-fn a_private_tmp_shows_what_the_project_names_and_keeps_what_the_command_names() {
+fn a_private_tmp_names_what_it_hides_and_is_restored_only_for_a_program_that_resumes() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "only root gives a replica its own /tmp");
     }
-    let input = tempfile::tempdir_in("/tmp").unwrap();
-    fs::write(input.path().join("rows"), "rows\n").unwrap();
-    let input = input.path().display().to_string();
-    let script = format!(
-        "cat {input}/rows; echo >{input}/cache
-        mkdir $1 && echo >$1/1 && exit 1; mv $1/1 $1/2"
+    let hidden = tempfile::tempdir_in("/tmp").unwrap();
+    let hidden = hidden.path().display().to_string();
+    let output = "/tmp/muster-named-output";
+    let project = Project::new("fit.sh", "mkdir $1 && echo >$1/1 && exit 1; mv $1/1 $1/2");
+    project.write(
+        "fresh.sh",
+        &format!("H={hidden}\nmkdir $H $1 && echo >$1/1 && [ $MUSTER_GENERATION = 2 ]"),
     );
-    let project = Project::new("fit.sh", &script);
-    let run = "muster run --no-install --max-restarts 1 -- sh fit.sh /tmp/muster-named-output";
-    assert_eq!(shell(&project, run).stdout.matches("rows").count(), 2);
-    assert!(!fs::exists(format!("{input}/cache")).unwrap());
+    let run = "muster run --no-install --max-restarts 1";
+    let fresh = shell(&project, &format!("{run} -- sh fresh.sh {output} 2>&1"));
+    assert!(fresh.stdout.contains(&hidden), "{fresh:#?}");
+    assert!(fresh.stdout.contains(&format!("its own {output}")), "{fresh:#?}");
 
+    shell(&project, &format!("{run} --restart-args '' -- sh fit.sh {output}"));
     let copy = "muster run --no-install --name fit -- true
         muster cp fit@1:private-tmp/worker-0/muster-named-output got; ls got";
     assert_eq!(shell(&project, copy).stdout, "2\n");

@@ -46,11 +46,13 @@ fn folders_that_a_rank_or_the_user_has_deleted_are_gone_on_all_nodes() {
         "for to in $1 $HOME/${2#?/}; do mkdir -p $to; echo >>$to/n; done
         [ $(wc -l <$1/n) = 2 ]",
     );
-    let save = "--max-restarts 1 --image python -- sh save.sh /var/tmp/out ~/runs/a";
+    let save =
+        "--max-restarts 1 --restart-args= --image python -- sh save.sh /var/tmp/out ~/runs/a";
     run(&cluster, &format!("run --fetch ../saved {save}"));
     for path in ["worker-0-var-tmp/out/n", "worker-0-home/runs/a/n"] {
         assert_eq!(cluster.read(&format!("../saved/private-tmp/{path}")), "\n\n");
     }
+    assert_ne!(cluster.muster(&["delete", "save", "--path", "private-tmp"]).code, 0);
 }
 
 /// Saves two checkpoints in each start, of which it keeps the last two.

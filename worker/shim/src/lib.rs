@@ -64,8 +64,8 @@ pub use curves::points::PointReader;
 pub use failure::Failure;
 pub use image::names_file_in;
 pub use mounts::{
-    has_own_tmp, is_shared as is_shared_file_system, named_below, named_entries, own_home,
-    own_project, own_tmp, own_var_tmp,
+    can_get_files_back, gets_named_folders_back, has_own_tmp, is_shared as is_shared_file_system,
+    named_below, named_entries, own_home, own_project, own_tmp, own_var_tmp,
 };
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};

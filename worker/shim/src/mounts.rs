@@ -52,7 +52,8 @@ use relocation::Relocation;
 pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, names_shared_memory};
 pub use scratch::{
-    has_own_tmp, named_below, named_entries, own_home, own_project, own_tmp, own_var_tmp,
+    can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
+    own_project, own_tmp, own_var_tmp,
 };
 use table::MountTable;
 use volumes::Volumes;
@@ -354,10 +355,7 @@ impl Namespaces {
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
             match scratch.mount(&backing.join(scratch::SCRATCH_DIR)) {
-                Ok(notices) => {
-                    self.notices.extend(notices);
-                    has_scratch = true;
-                }
+                Ok(()) => has_scratch = true,
                 Err(failure) => {
                     let text = "the replica shares the node's /tmp with others";
                     self.notices.push(format!("{text}: {}", failure.reason));

@@ -20,9 +20,8 @@ use super::{Need, Volumes};
 use crate::failure::Failure;
 use crate::record::Launch;
 
-/// Programs read these, and hardly ever write them.
-const CODE_EXTENSIONS: [&str; 9] =
-    ["py", "sh", "yaml", "yml", "toml", "cfg", "ini", "gin", "jsonnet"];
+/// Settings are not covered, because jobs also pass results to each other in such files.
+const CODE_EXTENSIONS: [&str; 2] = ["py", "sh"];
 const MAX_CODE_BYTES: u64 = 1_000_000;
 
 /// A job's copy of a folder that its node also has.

@@ -12,12 +12,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use muster_model::annotations::{WORKSPACE, Workspace};
+use muster_model::annotations::{RESTART_ARGS, WORKSPACE, Workspace};
 use muster_model::{JobOrigin, VolumeSource};
 use nix::mount::{MsFlags, mount};
 
 use super::Need;
-use super::private::overlay;
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
@@ -103,11 +102,9 @@ impl Scratch {
     }
 
     /// Mounts the directories in this thread's namespace. `folder` holds their contents and new
-    /// mount points. Returns the notices.
-    pub(super) fn mount(&self, folder: &Path) -> Result<Vec<String>, Failure> {
+    /// mount points.
+    pub(super) fn mount(&self, folder: &Path) -> Result<(), Failure> {
         let mut table = MountTable::new(folder)?;
-        let mut notices = Vec::new();
-        let inputs = self.open_inputs(folder, &mut notices);
         // The empty mount point is created on the host, because no terminal could be opened in a
         // covered `/dev`.
         let log_path = Path::new(termination_log::DEFAULT_PATH);
@@ -122,9 +119,6 @@ impl Scratch {
             if self.private.contains(&directory) {
                 self.cover(directory, &folder.join(name), &mut table)?;
             }
-        }
-        for (source, path) in &inputs {
-            table.bind(path, &Bind { source, own: false, read_only: false })?;
         }
         for (directory, name) in &self.missing {
             let own = create(&folder.join(name), 0o777)?;
@@ -142,36 +136,27 @@ impl Scratch {
                 .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
         }
 
-        Ok(notices)
+        Ok(())
     }
 
-    /// Returns views of the inputs, whose changes stay in the private `/tmp` below `folder`.
-    fn open_inputs(&self, folder: &Path, notices: &mut Vec<String>) -> Vec<(OwnedFd, &Path)> {
-        let mut views = Vec::new();
-        if !self.private.contains(&TMP_DIR) {
-            return views;
-        }
-        for (index, path) in self.inputs.iter().enumerate() {
-            let upper = folder.join(OWN_TMP_DIR).join(path.file_name().unwrap_or_default());
-            let scratch = folder.join(format!("input-{index}"));
-            let view = path.is_dir().then(|| open(&overlay(&[path], &upper, &scratch)?));
-            match view {
-                Some(Ok(view)) => views.push((view, &**path)),
-                _ => notices.push(format!(
-                    "the program has a private /tmp, and does not see the machine's {}; to read \
-                     it, name it in the command or with --env",
-                    path.display()
-                )),
-            }
-        }
-        views
+    /// Names what the private `/tmp` hides of the paths in the project's files. They are not shown,
+    /// because a program that creates such a path relies on its absence.
+    pub(crate) fn hiding_notice(&self, directory: &Path) -> Option<String> {
+        let paths: Vec<_> = self.inputs.iter().map(|path| path.to_string_lossy()).collect();
+        (!paths.is_empty() && has_own_tmp(directory)).then(|| {
+            format!(
+                "the program has its own /tmp, and does not see the machine's {}, which the \
+                 project's files name; to read such a path, name it in the command or with --env",
+                paths.join(", ")
+            )
+        })
     }
 
     /// Warns a program whose command names a temporary folder that a restart does not bring back.
     pub(crate) fn restart_notice(&self, launch: &Launch, directory: &Path) -> Option<String> {
         let pod = &launch.spec.role.pod;
         let has_image = launch.containers[pod.init_containers.len() + pod.main].image.is_some();
-        if !has_image && (launch.spec.gang_size == 1 || !has_own_tmp(directory)) {
+        if gets_named_folders_back(launch) || !has_image && !has_own_tmp(directory) {
             return None;
         }
         let mut private = self.private.iter().filter(|directory| **directory != SHARED_MEMORY);
@@ -181,10 +166,14 @@ impl Scratch {
                 .map(|name| Path::new(directory).join(name))
                 .find(|path| !self.visible.contains(path))
         })?;
+        let advice = if can_get_files_back(launch) {
+            "if the program resumes from it, add --restart-args ''"
+        } else {
+            "to continue from checkpoints, write them to the working directory"
+        };
+        let path = path.display();
         Some(format!(
-            "each replica has its own {}, and finds it empty after a restart; to continue from \
-             checkpoints, write them to the working directory",
-            path.display()
+            "each replica has its own {path}, and finds it empty after a restart; {advice}"
         ))
     }
 
@@ -271,6 +260,20 @@ pub fn own_project() -> PathBuf {
 /// Like [`own_var_tmp`], for the copies of what a program has written to its home.
 pub fn own_home() -> PathBuf {
     [MOUNTS_DIR, SCRATCH_DIR, "home"].iter().collect()
+}
+
+/// Whether a restart can bring back what a replica has written outside its folder. The ranks of a
+/// gang would resume from different states.
+pub fn can_get_files_back(launch: &Launch) -> bool {
+    let pod = &launch.spec.role.pod;
+    let plan = &launch.containers[pod.init_containers.len() + pod.main];
+    launch.spec.gang_size == 1 && plan.image.is_none() && plan.engine.is_none()
+}
+
+/// Whether a restart brings back the [`named_entries`] of the temporary directories. Only a program
+/// that is known to resume gets them, because others may refuse a folder that has files.
+pub fn gets_named_folders_back(launch: &Launch) -> bool {
+    can_get_files_back(launch) && launch.spec.role.pod.annotations.contains_key(RESTART_ARGS)
 }
 
 /// Returns the paths below `directory` that a program of `muster run` gets as whole arguments, or

@@ -179,6 +179,7 @@ impl Supervisor {
                 .into_iter()
                 .chain(scratch.and_then(|scratch| scratch.sharing_notice(launch, directory)))
                 .chain(scratch.and_then(|scratch| scratch.restart_notice(launch, directory)))
+                .chain(scratch.and_then(|scratch| scratch.hiding_notice(directory)))
                 .chain(project_notice)
                 .chain(files_error)
                 .chain(image::security_context_notice(launch)),

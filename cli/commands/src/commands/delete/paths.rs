@@ -52,6 +52,11 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     }
     for (path, listing) in listings {
         nodes.remove(path).await.map_err(failed)?;
+        // A name such as `private-tmp` can be listed, but is no entry on a node.
+        if nodes.list_path(path).await.is_ok_and(|left| left.files().next().is_some()) {
+            let path = path.display();
+            return Err(Failure::usage(format!("{name}:{path} is not deleted; name a path in it")));
+        }
         let files = counted(listing.files().count(), "file");
         let size = human_size(listing.files().map(Output::size).sum());
         line(format!("{name}:{} deleted ({files}, {size})", path.display()));

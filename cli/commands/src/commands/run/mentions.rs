@@ -22,13 +22,11 @@ struct Mentions {
     variables: BTreeMap<String, PathBuf>,
     /// The names of entries of `/tmp`.
     in_tmp: BTreeSet<String>,
-    /// Those that the program creates, which fails if it sees the machine's.
-    created_in_tmp: BTreeSet<String>,
     /// The files that have the absolute path of the working directory.
     with_directory: Vec<String>,
 }
 
-/// Warns of variables and paths, and lets the training read what its files name in `/tmp`.
+/// Warns of variables and paths. Only the node knows whether it hides those in `/tmp`.
 pub(super) fn check(training: &mut TrainingSpec, placement: &Placement<'_>, export: Export) {
     let Some(root) = source_root(&placement.directory) else { return };
     let shell = unforwarded(export, training);
@@ -54,17 +52,16 @@ pub(super) fn check(training: &mut TrainingSpec, placement: &Placement<'_>, expo
     }
     if placement.workspace == Workspace::Private && !found.with_directory.is_empty() {
         print_message(printable(&format!(
-            "warning: {} is named in {}; what the program writes there reaches your folder, and not \
+            "warning: {} is named in {}; there the program reads and writes your folder, and not \
              its copy. Use relative paths",
             training.directory,
             first_names(&found.with_directory)
         )));
     }
-    let read = found.in_tmp.difference(&found.created_in_tmp);
-    let existing = read.filter(|name| Path::new(TMP_PREFIX).join(name).exists());
+    let existing = found.in_tmp.iter().filter(|name| Path::new(TMP_PREFIX).join(name).exists());
     let inputs: Vec<String> = existing.take(MAX_TMP_INPUTS).cloned().collect();
     if !inputs.is_empty() {
-        training.show_in_tmp(&inputs);
+        training.note_tmp_inputs(&inputs);
     }
 }
 
@@ -86,11 +83,9 @@ impl Mentions {
         let is_in_name = |c: char| c.is_alphanumeric() || "._-".contains(c);
         for (at, _) in text.match_indices(TMP_PREFIX) {
             let name = text[at + TMP_PREFIX.len()..].split(|c| !is_in_name(c)).next();
-            let line = text[..at].rsplit('\n').next().unwrap_or_default();
-            let creates = line.contains("mkdir") || line.contains("makedirs");
-            let names = if creates { &mut self.created_in_tmp } else { &mut self.in_tmp };
-            if !line.ends_with(is_in_name) {
-                names.extend(name.filter(|it| !it.trim_matches('.').is_empty()).map(str::to_owned));
+            if !text[..at].ends_with(is_in_name) {
+                let name = name.filter(|it| !it.trim_matches('.').is_empty());
+                self.in_tmp.extend(name.map(str::to_owned));
             }
         }
 
@@ -108,8 +103,7 @@ mod tests {
     #[test]
     fn variables_count_where_they_are_read_and_paths_where_they_are_whole() {
         let text = r#"environ["A"] getenv('B') $C ${D:-1} ${oc.env:E} F = 1; "G is" $HH
-            /tmp/rows/a /var/tmp/b /tmp/ /project-2
-            mkdir /tmp/out"#;
+            /tmp/rows/a /var/tmp/b /tmp/ /project-2"#;
         let mut found = Mentions::default();
         let variables = ["A", "B", "C", "D", "E", "F", "G", "H"].into();
         found.add(Path::new("a.py"), text, &variables, "/project");

@@ -59,10 +59,11 @@ pub(super) async fn prepare(
 
     let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
     let mut training = training(args, &nodes, &known, placement.uses_local_files())?;
-    if placement.workspace == Workspace::Shared && recording::is_turned_off(&args.workspace) {
+    if !recording::is_turned_off(&args.workspace) {
+        mentions::check(&mut training, &placement, args.program.export);
+    } else if placement.workspace == Workspace::Shared {
         training.turn_observation_off();
     }
-    mentions::check(&mut training, &placement, args.program.export);
     if placement.workspace == Workspace::Private {
         training.folder = send(client, global, args, &mut training, &placement).await?;
         training.workspace = placement.request.chosen();

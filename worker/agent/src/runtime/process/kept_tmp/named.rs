@@ -1,5 +1,6 @@
 //! The folders outside its workspace that a program is told to write to.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use muster_disk::human_size;
 use muster_model::annotations::WORKSPACE;
 use muster_privileges::{access_files, ownership};
 use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
-use muster_shim::{named_below, named_entries};
+use muster_shim::{can_get_files_back, gets_named_folders_back, named_below, named_entries};
 
 use super::super::directory::{self, DataDirectory};
 use super::{project_folder, remove};
@@ -23,25 +24,21 @@ const MAX_HOME_BYTES: u64 = 4 << 30;
 const MAX_HOME_ENTRIES: usize = 100_000;
 
 /// Returns what a replica gets back at a restart: a path in its directory, and one among the job's
-/// kept files. The ranks of a gang get nothing, because they would resume from different states.
+/// kept files.
 fn resumed_paths(launch: &Launch) -> Vec<(PathBuf, PathBuf)> {
-    let pod = &launch.spec.role.pod;
-    let plan = &launch.containers[pod.init_containers.len() + pod.main];
-    let mut paths = Vec::new();
-    if launch.spec.gang_size > 1 || plan.image.is_some() || plan.engine.is_some() {
-        return paths;
-    }
-
     let name = &launch.spec.short_name;
-    for (directory, own, kept) in [
-        ("/tmp", muster_shim::own_tmp(launch), name.clone()),
-        ("/var/tmp", muster_shim::own_var_tmp(), var_tmp_folder(name)),
-    ] {
-        for entry in named_entries(launch, directory) {
-            paths.push((own.join(&entry), Path::new(&kept).join(entry)));
+    let mut paths = Vec::new();
+    if gets_named_folders_back(launch) {
+        for (directory, own, kept) in [
+            ("/tmp", muster_shim::own_tmp(launch), name.clone()),
+            ("/var/tmp", muster_shim::own_var_tmp(), var_tmp_folder(name)),
+        ] {
+            for entry in named_entries(launch, directory) {
+                paths.push((own.join(&entry), Path::new(&kept).join(entry)));
+            }
         }
     }
-    if pod.options().protects_original() {
+    if can_get_files_back(launch) && launch.spec.role.pod.options().protects_original() {
         paths.push((muster_shim::own_project(), project_folder(name).into()));
     }
     paths
@@ -60,8 +57,8 @@ pub(in crate::runtime::process) fn private_folders(launch: &Launch) -> Vec<PathB
 
 /// Whether a restart may have to [`restore`] files, which a standby would lack.
 pub(in crate::runtime::process) fn is_restored(launch: &Launch) -> bool {
-    let is_repetition = launch.spec.role.pod.options().protects_original();
-    launch.spec.gang_size == 1 && (is_repetition || !private_folders(launch).is_empty())
+    can_get_files_back(launch) && launch.spec.role.pod.options().protects_original()
+        || gets_named_folders_back(launch) && !private_folders(launch).is_empty()
 }
 
 /// Gives a new replica the files that its predecessors have left in the named folders. They are
@@ -152,21 +149,22 @@ fn written_files(
     named: &[&Path],
     is_in_period: impl Fn(SystemTime) -> bool,
 ) -> io::Result<Vec<PathBuf>> {
-    let mut pending: Vec<PathBuf> = named.iter().map(PathBuf::from).collect();
-    let mut files = Vec::new();
-    let mut bytes = 0;
-    // A larger folder is an input.
-    for _ in 0..MAX_HOME_ENTRIES {
-        let Some(path) = pending.pop() else { break };
-        let Ok(found) = home.join(&path).symlink_metadata() else { continue };
-        if found.is_dir() {
-            let entries = fs::read_dir(home.join(&path)).into_iter().flatten().flatten();
-            pending.extend(entries.map(|entry| path.join(entry.file_name())));
-        } else if found.is_file() && is_in_period(found.modified()?) {
-            bytes += found.len();
-            files.push(path);
+    let mut sizes = BTreeMap::new();
+    for top in named {
+        let mut pending = vec![top.to_path_buf()];
+        // A larger folder is an input.
+        for _ in 0..MAX_HOME_ENTRIES {
+            let Some(path) = pending.pop() else { break };
+            let Ok(found) = home.join(&path).symlink_metadata() else { continue };
+            if found.is_dir() {
+                let entries = fs::read_dir(home.join(&path)).into_iter().flatten().flatten();
+                pending.extend(entries.map(|entry| path.join(entry.file_name())));
+            } else if found.is_file() && is_in_period(found.modified()?) {
+                sizes.insert(path, found.len());
+            }
         }
     }
+    let bytes: u64 = sizes.values().sum();
     if bytes > MAX_HOME_BYTES {
         return Err(io::Error::other(format!(
             "the {} that it wrote in {} stay only there; write results to the working directory",
@@ -174,5 +172,5 @@ fn written_files(
             home.display()
         )));
     }
-    Ok(files)
+    Ok(sizes.into_keys().collect())
 }
