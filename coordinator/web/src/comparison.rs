@@ -75,6 +75,8 @@ pub enum Section {
 struct Facts {
     run: RunName,
     values: Vec<((Section, String), String)>,
+    /// The address and the digest of the version that is mounted at each path.
+    versions: BTreeMap<String, (Option<String>, String)>,
     /// The sections that were not recorded. Their rows would look like removals.
     unknown: Vec<Section>,
     /// `None` for a pipeline without code of a project.
@@ -97,6 +99,7 @@ impl Facts {
         Self {
             run,
             values: Vec::new(),
+            versions: BTreeMap::new(),
             unknown: Vec::new(),
             code: None,
             is_code_uncertain: false,
@@ -184,7 +187,27 @@ pub fn compare_with_folder(
     compare_facts(vec![run, own], Some(store))
 }
 
+/// Adds the digests at each path where one address stands for different files. The number of a
+/// version is given again after `--forget`.
+fn add_digests(all: &mut [Facts]) {
+    let mut first_digests = BTreeMap::new();
+    let mut targets = BTreeSet::new();
+    for (target, (address, digest)) in all.iter().flat_map(|run| &run.versions) {
+        if *first_digests.entry((target, address)).or_insert(digest) != digest {
+            targets.insert(target.clone());
+        }
+    }
+    for run in all {
+        for (target, (_, digest)) in std::mem::take(&mut run.versions) {
+            if targets.contains(&target) {
+                run.add(Section::Data, format!("{target} digest"), format!("{digest:.19}"));
+            }
+        }
+    }
+}
+
 fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
+    add_digests(&mut all);
     let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
     let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
     for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {

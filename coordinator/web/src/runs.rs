@@ -39,7 +39,7 @@ pub fn list(
         let state = state.clone();
         let Some(job) = state.job(*id) else { continue };
         runs.push(summary(&state, job)?);
-        sources.push(Source::of(&state, caller, job));
+        sources.extend(store.map(|_| Source::of(&state, caller, job)));
     }
 
     let settings = store.map(|store| settings::by_project(store, &sources)).unwrap_or_default();

@@ -12,6 +12,14 @@ use super::{
 
 const VERSION: &str = "0.5";
 const FAILED_COPY: &str = ".state: \"Complete\" is now \"Failed\"";
+/// 0.5 cut the end of an interrupted run to whole seconds, and did not say that the code of a run
+/// in place may have been edited.
+const CORRECTIONS: [&str; 3] = [
+    "runs.json.items[1].endedMs: 1798824125000 is now 1798824125493",
+    "runs.json.items[1].durationMs: 1956 is now 2449",
+    "diff.json.notes: [] is now [\"not recorded: any edits between the submission of train@2 and \
+     its end\"]",
+];
 
 fn open() -> Instance {
     open_data_of(VERSION, &["--node-name", "node-1", "--capacity", "cpu=8,nvidia.com/gpu=2"])
@@ -35,6 +43,7 @@ fn changes(instance: &Instance, commands: &[(&str, &str)]) -> Vec<String> {
         found.extend(changed_output(instance, VERSION, command, file));
     }
     found.retain(|difference| !is_of_another_place(instance, difference));
+    found.retain(|difference| !CORRECTIONS.contains(&difference.as_str()));
     found
 }
 

@@ -51,6 +51,20 @@ fn the_settings_in_files_are_listed_compared_and_fetched() {
 }
 
 #[test]
+fn a_script_gets_the_runs_of_a_name_from_all_folders() {
+    let project = Project::new("fit.sh", "");
+    let other = project.folder.join("other");
+    fs::create_dir(&other).unwrap();
+    fs::write(other.join("fit.sh"), "").unwrap();
+    for folder in [&project.folder, &other] {
+        let mut run = project.instance.command(&["run", "--no-install", "--", "sh", "fit.sh"]);
+        Outcome::of(run.current_dir(folder).output().unwrap()).ok();
+    }
+    assert_eq!(muster(&project, "get runs fit -o name").ok().stdout, "run/fit-2\nrun/fit\n");
+    assert_eq!(muster(&project, "get runs fit").ok().stdout.lines().count(), 3);
+}
+
+#[test]
 fn the_first_run_of_a_manifest_is_listed() {
     let project = Project::new("fit.sh", "");
     let manifest = Job::shell("once", 0, "true").write(&project.folder);
@@ -74,7 +88,8 @@ fn a_deleted_run_keeps_its_number_and_a_forgotten_data_set_is_noticed() {
 
     muster("delete fit").ok();
     add_data_and_fit("old");
-    assert_eq!(muster("run --from fit@1").code, 3);
+    let refused = muster("run --from fit@1");
+    assert!(refused.code == 3 && refused.stderr.contains("fit@2"), "{refused:#?}");
 
     assert!(muster("data rm set --all --forget").ok().stderr.contains("fit@2"));
     add_data_and_fit("new");

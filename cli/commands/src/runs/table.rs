@@ -2,6 +2,7 @@
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ const MAX_SETTINGS: usize = 4;
 pub(crate) struct Query<'a> {
     pub(crate) name: Option<&'a str>,
     pub(crate) sort: Option<&'a str>,
-    /// Whether the name selects the runs of all projects.
+    /// Whether a table on a terminal has the runs of all projects.
     pub(crate) all: bool,
     pub(crate) format: Format,
 }
@@ -50,14 +51,17 @@ pub(crate) async fn print(
 ) -> Result<(), Failure> {
     let Query { name, sort, format, .. } = query;
     let is_table = matches!(format, Format::Table | Format::Wide);
-    let max_ended = (is_table && name.is_none() && sort.is_none()).then_some(FIRST_ROWS);
+    // The first rows decide the columns, and a wide table has all of them.
+    let is_paged = format == Format::Table && name.is_none() && sort.is_none();
+    let max_ended = is_paged.then_some(FIRST_ROWS);
     let with_settings = format != Format::Name || sort.is_some();
     let listing = fetch(client, global, Filter { name, max_ended }, with_settings);
     let Listing { mut runs, is_partial } = Spinner::show_during("listing", listing).await?;
     if let Some(name) = name {
         // The runs of `train` include those that became `train-2` because it was still running.
         runs.retain(|run| run.record.name == name || run.record.program.as_deref() == Some(name));
-        if !query.all {
+        // What a script gets does not depend on its directory.
+        if !query.all && is_table && io::stdout().is_terminal() {
             retain_one_project(&mut runs, name)?;
         }
     }
@@ -71,6 +75,7 @@ pub(crate) async fn print(
         }
         Format::Table | Format::Wide => {
             let mut table = Table::new(&runs, format, sort);
+            table.has_metrics |= is_partial;
             table.print(&runs);
             if is_partial {
                 let key = |run: &Run| (run.record.created_ms, run.record.name.clone());
@@ -250,17 +255,18 @@ impl<'a> Table<'a> {
 
     fn row(&self, run: &Run) -> Vec<String> {
         let record = &run.record;
-        let name = match run.job {
-            Some(_) => record.id().unwrap_or_else(|| record.name.clone()),
-            None => format!("{} (deleted)", record.name),
-        };
+        let mut name = run.id().unwrap_or_else(|| record.name.clone());
+        // A script that splits rows into words would take the mark for the result.
+        if run.job.is_none() && io::stdout().is_terminal() {
+            name += " (deleted)";
+        }
         let duration = run.duration().map_or("-".to_owned(), format_duration);
         let command = self.shortened(shell_line(&record.command), MAX_COMMAND_WIDTH);
         let mut row =
             vec![name, record.phase.to_string(), duration, age(record.created_ms), command];
         if self.is_wide {
             let detail = record.detail.lines().next().unwrap_or_default();
-            row.extend([record.directory.clone(), detail.to_owned()]);
+            row.extend([record.directory.as_str(), detail].map(printable));
         }
 
         for name in &self.settings {

@@ -42,8 +42,16 @@ fn advice_for(state: &State, namespace: &str, name: &str) -> String {
         "it is a trial without a job: only the best trial and the first failed ones keep their \
          jobs and logs, unless the experiment sets trialTemplate.retain"
             .to_owned()
-    } else if RunNumber::split(name).1.is_some() {
-        "`muster get runs` lists the runs that are kept".to_owned()
+    } else if let (plain, Some(_)) = RunNumber::split(name) {
+        let jobs = muster_apiserver::jobs_behind_name(state, Some(namespace), plain);
+        let current = jobs.iter().filter_map(|id| state.job(*id)).find(|job| job.is_named(plain));
+        let current = current.map(|job| {
+            let run = job.key.name.with_run(job.run_number());
+            format!(
+                "the job {plain} is {run}, and the number of a deleted run is not given again; "
+            )
+        });
+        format!("{}`muster get runs` lists the runs that are kept", current.unwrap_or_default())
     } else {
         "`muster get -A` lists what there is".to_owned()
     }

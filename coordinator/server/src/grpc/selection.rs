@@ -170,7 +170,8 @@ pub(super) fn runs(
         ..wire::ListRequest::default()
     };
     let selection = Selection::new(&request, LabelSelector::default());
-    Selection { allows_suffix: true, ..selection }.jobs(state, None)
+    // The runs of other names would use up a limit.
+    Selection { allows_suffix: max_ended.is_none(), ..selection }.jobs(state, None)
 }
 
 /// Returns an object's phase: that of a pod or a run, or else its last condition, as in Katib.

@@ -128,10 +128,10 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
         }
     }
 
-    // The number of a version is given again after `--forget`.
     for (target, version) in &record.versions {
+        let address = record.mounts.get(target).cloned().flatten();
         let target = target.replace(RELATIVE_TARGET, "/");
-        facts.add(Section::Data, format!("{target} digest"), format!("{:.19}", version.digest));
+        facts.versions.insert(target, (address, version.digest.clone()));
     }
 
     // The names of files and of secrets are no more public than the code.

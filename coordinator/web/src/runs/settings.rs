@@ -23,8 +23,16 @@ const MAX_FILES: usize = 200;
 /// The limit for the settings of one run.
 const MAX_SETTINGS: usize = 100;
 const MAX_VALUE_CHARS: usize = 200;
-/// A cache that has this many files or values is emptied.
-const MAX_CACHED_ITEMS: usize = 100_000;
+/// Longer keys are left out, because every value below a key repeats it.
+const MAX_KEY_BYTES: usize = 200;
+/// The limit for a YAML file with its aliases expanded.
+const MAX_YAML_NODES: usize = 20_000;
+/// The TOML parser limits the parts of a key and the nesting of tables, but not their product,
+/// which can overflow the stack.
+const MAX_TOML_DOTS: usize = 1000;
+const MAX_TOML_DEPTH: usize = 32;
+/// A cache that has this many files or values is emptied. The files of the page's jobs must fit.
+const MAX_CACHED_ITEMS: usize = 2 * MAX_RECENT_JOBS * MAX_FILES;
 /// How many jobs the page reads the settings of.
 const MAX_RECENT_JOBS: usize = 500;
 
@@ -119,17 +127,20 @@ pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
         let read = |(content, runs)| Some((values_of(store, &path, content)?, runs));
         let versions: Vec<(Arc<Values>, Vec<usize>)> =
             versions.into_iter().filter_map(read).collect();
-        let mut keys: BTreeSet<&String> = versions.iter().flat_map(|it| it.0.keys()).collect();
-        keys.retain(|key| versions.iter().any(|it| it.0.get(*key) != versions[0].0.get(*key)));
+        let Some((first, _)) = versions.first() else { continue };
+        let mut same: BTreeSet<&String> = first.keys().collect();
+        for (values, _) in &versions {
+            same.retain(|key| values.get(*key) == first.get(*key));
+        }
 
         for (values, runs) in &versions {
+            let own: Vec<_> = values.iter().filter(|(key, _)| !same.contains(key)).collect();
             for run in runs {
                 let Source { place, uncertain, .. } = sources[*run];
                 let is_uncertain =
                     uncertain.iter().any(|it| place.seen_from_directory(it.as_ref()) == path);
                 let settings = &mut all[*run];
-                let own = values.iter().filter(|(key, _)| keys.contains(key));
-                for (key, value) in own.take(MAX_SETTINGS - settings.values.len()) {
+                for &(key, value) in own.iter().take(MAX_SETTINGS - settings.values.len()) {
                     let name = format!("{}:{key}", path.display());
                     settings.uncertain.extend(is_uncertain.then(|| name.clone()));
                     settings.values.insert(name, value.clone());
@@ -172,10 +183,12 @@ fn parse(format: Format, path: &Path, text: &str) -> Option<Values> {
     let text = file_without_secrets(path, text, |_| "REDACTED".to_owned())?;
     let document = match format {
         Format::Json => serde_json::from_str(&text).ok()?,
-        Format::Yaml => serde_saphyr::from_str(&text).ok()?,
-        Format::Toml => from_toml(
-            &text.parse::<toml_edit::DocumentMut>().ok()?.into_table().into_inline_table().into(),
-        ),
+        Format::Yaml => serde_saphyr::from_str_with_options(&text, yaml_options()).ok()?,
+        Format::Toml if text.matches('.').count() > MAX_TOML_DOTS => return None,
+        Format::Toml => {
+            let table = text.parse::<toml_edit::DocumentMut>().ok()?.into_table();
+            from_toml(&table.into_inline_table().into(), MAX_TOML_DEPTH)?
+        }
     };
     let mut values = Values::new();
     if let Value::Object(_) = document {
@@ -184,23 +197,42 @@ fn parse(format: Format, path: &Path, text: &str) -> Option<Values> {
     Some(values)
 }
 
-fn from_toml(value: &toml_edit::Value) -> Value {
+/// Values stay as they were written where parsers disagree, as in `target: y`.
+fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_nodes: MAX_YAML_NODES,
+            max_total_scalar_bytes: 4 * MAX_FILE_BYTES as usize,
+        },
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
+    }
+}
+
+/// Returns `None` if the value has more than `depth` levels.
+fn from_toml(value: &toml_edit::Value, depth: usize) -> Option<Value> {
     use toml_edit::Value as Toml;
-    match value {
+    let nested = |value| from_toml(value, depth.checked_sub(1)?);
+    Some(match value {
         Toml::String(text) => text.value().as_str().into(),
         Toml::Integer(number) => (*number.value()).into(),
-        Toml::Float(number) => (*number.value()).into(),
+        Toml::Float(number) if number.value().is_finite() => (*number.value()).into(),
+        Toml::Float(number) => number.value().to_string().to_lowercase().into(),
         Toml::Boolean(switch) => (*switch.value()).into(),
         Toml::Datetime(time) => time.value().to_string().into(),
-        Toml::Array(items) => items.iter().map(from_toml).collect(),
-        Toml::InlineTable(table) => table.iter().map(|(key, it)| (key, from_toml(it))).collect(),
-    }
+        Toml::Array(items) => items.iter().map(nested).collect::<Option<_>>()?,
+        Toml::InlineTable(table) => {
+            table.iter().map(|(key, it)| Some((key, nested(it)?))).collect::<Option<_>>()?
+        }
+    })
 }
 
 /// Joins nested keys with dots. A list of numbers or words is one value.
 fn flatten(key: String, value: Value, values: &mut Values) {
     let below = |name: &str| if key.is_empty() { name.to_owned() } else { format!("{key}.{name}") };
     match value {
+        _ if key.len() > MAX_KEY_BYTES => {}
         Value::Object(fields) => {
             for (name, field) in fields {
                 flatten(below(&name), field, values);
@@ -290,5 +322,37 @@ mod tests {
         }
         let secret = "kind: Secret\ndata: {a: b}";
         assert_eq!(parse(Format::Yaml, Path::new("a.yaml"), secret), None);
+    }
+
+    fn values(name: &str, text: &str) -> Value {
+        let path = Path::new(name);
+        json!(parse(Format::of(path).unwrap(), path, text))
+    }
+
+    #[test]
+    fn values_are_shown_as_they_were_written() {
+        let expected = json!({"target": "y", "clip": ".inf", "fold": "007", "amp": true});
+        assert_eq!(values("a.yaml", "target: y\nclip: .inf\nfold: 007\namp: true"), expected);
+        assert_eq!(values("a.toml", "clip = inf"), json!({"clip": "inf"}));
+    }
+
+    #[test]
+    fn a_small_file_cannot_take_much_memory_or_stack() {
+        let long = "a".repeat(30_000);
+        assert_eq!(
+            values("a.json", &json!({&long: {"b": 1}, "c": 2}).to_string()),
+            json!({"c": 2})
+        );
+
+        let ten = |name| format!("[{}]", [name; 10].join(","));
+        let copies = format!("a: &a {long}\nb: &b {}\nc: {}", ten("*a"), ten("*b"));
+        assert!(values("a.yaml", &copies).is_null());
+
+        let key = ["a"; 76].join(".");
+        for tables in [MAX_TOML_DOTS / 75, 75] {
+            let text =
+                format!("b = {}1{}", format!("{{{key} = ").repeat(tables), "}".repeat(tables));
+            assert!(values("a.toml", &text).is_null());
+        }
     }
 }
