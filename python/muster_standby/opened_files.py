@@ -144,7 +144,7 @@ class Observer:
         def write(*arguments: Any, **keywords: Any) -> Any:
             try:
                 self._note_write("write", arguments[position])
-            except Exception:
+            except (IndexError, OSError, TypeError, ValueError):
                 # It writes to a buffer.
                 pass
             return function(*arguments, **keywords)
@@ -184,7 +184,10 @@ def start(folder: str) -> None:
         if event == "open" or event == "os.rename":
             try:
                 observe(event, arguments)
-            except Exception:
+            except TimeoutError:
+                # The handler of a signal has raised it.
+                raise
+            except (OSError, RecursionError, TypeError, ValueError):
                 # The program opens a descriptor, or a path that it will not find.
                 pass
 

@@ -16,6 +16,8 @@ pub const MAX_JOURNAL_BYTES: usize = 4 << 20;
 pub struct Journal {
     /// Whether a Python was observed, and the journal has had room for all that it opened.
     pub is_complete: bool,
+    /// Whether the program is Python itself. A script may start another Python that is unobserved.
+    pub sees_all_imports: bool,
     /// The different versions that were read before the run wrote the file itself.
     reads: BTreeMap<PathBuf, Vec<Version>>,
     writes: BTreeMap<PathBuf, Write>,
@@ -109,6 +111,10 @@ impl Journal {
         path.ancestors().filter_map(|it| self.writes.get(it).copied()).max()
     }
 
+    pub fn has_written(&self, path: &Path) -> bool {
+        self.written(path).is_some()
+    }
+
     pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
         self.writes.keys().map(PathBuf::as_path)
     }
@@ -130,7 +136,7 @@ impl Journal {
             _ if self.written(path).is_some() => Role::OwnOutput,
             _ if is_earlier_output => Role::EarlierOutput,
             // Native code and other programs read files unobserved.
-            _ => code(Version::AtStart, !has_changed || is_module(path)),
+            _ => code(Version::AtStart, !has_changed || self.sees_all_imports && is_module(path)),
         }
     }
 
@@ -208,8 +214,11 @@ fn group(outputs: &[Output], folder_of: impl Fn(&Output) -> &str) -> Vec<Output>
 pub struct Finding<'a> {
     /// What the run has written there.
     pub written: Vec<&'a Output>,
-    /// Whether the folder still has those files.
-    pub is_intact: bool,
+    /// Those of them that the folder no longer has, or has in another version.
+    pub changed: Vec<&'a Output>,
+    /// Those of the changed ones that it has in another version.
+    pub replaced: Vec<&'a Output>,
+    pub is_directory: bool,
     /// Whether any file there was written after the run's end.
     pub has_later_files: bool,
     /// Another run that has written the present version of a file there.
@@ -232,6 +241,12 @@ pub enum Doubt {
     UnknownWriter,
     #[error("has files that were written after the run had ended")]
     LaterFiles,
+    #[error("has files of other runs")]
+    OtherRunsFiles,
+    #[error("has changed since the run ended, and the node has no copy of all of its files")]
+    Changed,
+    #[error("has changed since the run ended; these are only the files that its node has copied")]
+    OnlyCopies,
     #[error("is not among the files that the run is known to have written")]
     NotWritten,
 }
@@ -264,12 +279,22 @@ impl Finding<'_> {
 
         let is_own = self.written.iter().all(|it| it.writer.is_own());
         let writer = (!is_own).then_some(Doubt::UnknownWriter);
-        if self.is_intact && !self.has_later_files {
-            Ok((Source::Folder, writer))
-        } else if self.written.iter().all(|it| it.is_kept) {
-            Ok((Source::Copies, writer))
-        } else if self.is_intact {
-            Ok((Source::Folder, Some(Doubt::LaterFiles)))
+        let has_later_run = self.has_later_files && self.other_run.is_some();
+        let is_kept = self.written.iter().all(|it| it.is_kept);
+        if is_kept && (has_later_run || !self.changed.is_empty()) {
+            return Ok((Source::Copies, writer.or(self.is_directory.then_some(Doubt::OnlyCopies))));
+        }
+        if self.changed.is_empty() {
+            let has_others = self.is_directory && self.other_run.is_some();
+            let other = has_others.then_some(Doubt::OtherRunsFiles);
+            let later = self.has_later_files.then_some(Doubt::LaterFiles);
+            return Ok((Source::Folder, writer.or(other).or(later)));
+        }
+
+        // The user may have deleted old checkpoints, or a log may have grown.
+        let bytes = |outputs: &[&Output]| outputs.iter().map(|it| it.size).sum::<u64>();
+        if bytes(&self.written) - bytes(&self.changed) > bytes(&self.replaced) {
+            Ok((Source::Folder, Some(Doubt::Changed)))
         } else {
             Err(Refusal::Overwritten)
         }
@@ -299,6 +324,29 @@ mod tests {
         }
         assert!(!Journal::parse(b"start  /\0write x /d\0").is_complete);
         assert!(!Journal::parse(b"").is_complete);
+    }
+
+    #[test]
+    fn a_directory_without_copies_is_read_while_most_of_it_is_intact() {
+        let [model, log] = [100, 1].map(|size| Output {
+            path: size.to_string(),
+            files: None,
+            size,
+            modified_ns: 1,
+            writer: Writer::Observed,
+            is_kept: false,
+        });
+        let decide = |changed, replaced, other_run| {
+            let written = vec![&model, &log];
+            let rest = Finding { is_directory: true, ..Finding::default() };
+            Finding { written, changed, replaced, other_run, ..rest }.decide()
+        };
+        let folder = |doubt| Ok((Source::Folder, doubt));
+        assert_eq!(decide(vec![], vec![], None), folder(None));
+        assert_eq!(decide(vec![], vec![], Some("a")), folder(Some(Doubt::OtherRunsFiles)));
+        assert_eq!(decide(vec![&log], vec![&log], None), folder(Some(Doubt::Changed)));
+        assert_eq!(decide(vec![&model], vec![], None), folder(Some(Doubt::Changed)));
+        assert_eq!(decide(vec![&model], vec![&model], None), Err(Refusal::Overwritten));
     }
 
     #[test]

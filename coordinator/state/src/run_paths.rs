@@ -1,9 +1,10 @@
 //! Decides whether a path that was asked of a run can be read as that run's.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use muster_model::annotations::JobOptions;
+use muster_model::observation::Output;
 use muster_model::{JobId, JobName, RunNumber, Timestamp};
 use serde_json::Value;
 
@@ -26,6 +27,9 @@ pub enum SharedDirectory {
     )]
     Overwritten { run: JobName, path: String },
 }
+
+/// The paths of a run that later runs have written, each with the time in nanoseconds.
+pub(crate) type Overwritten = BTreeMap<String, i64>;
 
 /// A run in place that has ended, and whose node knows what it has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,19 +133,28 @@ impl State {
         Ok(())
     }
 
+    /// A directory stays readable while it has most of the run's bytes, because an evaluation often
+    /// rewrites a small file beside a model.
     fn check_not_overwritten(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
         let key = self.tables().provenances.get(&job.id).and_then(|it| it.overwritten.as_ref());
-        let paths: BTreeSet<String> =
-            key.and_then(|key| self.shared_value(key)).unwrap_or_default();
+        let marks: Overwritten = key.and_then(|key| self.shared_value(key)).unwrap_or_default();
         let wanted = in_folder(job, path);
-        let overlaps = |it: &String| Path::new(it).starts_with(&wanted) || wanted.starts_with(it);
-        match paths.into_iter().find(overlaps) {
-            Some(path) if !self.has_live_replicas(job.id) => {
-                let run = job.key.name.with_run(job.run_number());
-                Err(SharedDirectory::Overwritten { run, path })
+
+        let is_overwritten = match self.observation(job.id).and_then(|it| it.outputs) {
+            None => marks.keys().any(|it| Path::new(it) == wanted),
+            Some(outputs) => {
+                let written = outputs.iter().filter(|it| it.overlaps(&wanted));
+                let (lost, intact): (Vec<&Output>, Vec<&Output>) =
+                    written.partition(|it| marks.get(&it.path) > Some(&it.modified_ns));
+                let bytes = |outputs: &[&Output]| outputs.iter().map(|it| it.size).sum::<u64>();
+                !lost.is_empty() && bytes(&lost) >= bytes(&intact)
             }
-            _ => Ok(()),
+        };
+        if is_overwritten && !self.has_live_replicas(job.id) {
+            let run = job.key.name.with_run(job.run_number());
+            return Err(SharedDirectory::Overwritten { run, path: path.to_owned() });
         }
+        Ok(())
     }
 
     /// Checks a path that is read through the node of rank 0, which may have a copy of it.

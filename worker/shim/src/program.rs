@@ -232,7 +232,7 @@ fn replace_missing_python(
 }
 
 /// Whether a path names `python`, `python3`, `python3.11` or the like.
-pub(crate) fn is_python(path: &str) -> bool {
+pub fn is_python(path: &str) -> bool {
     let version = path.rsplit('/').next().and_then(|name| name.strip_prefix("python"));
     // A build without the global lock has a name such as `python3.13t`.
     let version = version.map(|version| version.strip_suffix('t').unwrap_or(version));

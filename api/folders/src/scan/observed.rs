@@ -121,18 +121,25 @@ pub struct StoredCode {
 }
 
 impl StoredCode {
-    /// Stores the result of [`SourcesAtStart::with`]. Blocks.
+    /// Stores the result of [`SourcesAtStart::with`], without the files in `left_out`. Blocks.
     ///
     /// # Errors
     /// If the list is invalid, or the store cannot be written.
-    pub fn new(store: &Store, list: &[u8], texts: &[Vec<u8>]) -> Result<Self, Error> {
+    pub fn new(
+        store: &Store,
+        list: &[u8],
+        texts: &[Vec<u8>],
+        left_out: &[String],
+    ) -> Result<Self, Error> {
         let writer = FolderWriter::new(store)?;
         for text in texts {
             writer.store_part(text)?;
         }
 
         let has_parts = |it: &Content| it.parts().all(|part| store.has(part.digest, part.size));
-        let entries = List::decode(list)?.entries().to_vec();
+        let mut entries = List::decode(list)?.entries().to_vec();
+        let is_left_out = |entry: &Entry| left_out.iter().any(|path| entry.path.starts_with(path));
+        entries.retain(|entry| content_of(entry).is_none() || !is_left_out(entry));
         let (entries, lacking): (Vec<Entry>, Vec<Entry>) =
             entries.into_iter().partition(|entry| content_of(entry).is_none_or(has_parts));
         let list = List::new(entries)?;

@@ -120,6 +120,13 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         );
     }
 
+    if args.detach && in_place.is_some() {
+        routine::print(
+            "the job runs the files as they are when it reads them; `--workspace private` runs a \
+             copy from the time of the submission",
+        );
+    }
+
     let name = args.program.name.as_deref();
     if args.program.pty {
         return pty::run(&client, global, training, name).await;

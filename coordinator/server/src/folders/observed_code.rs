@@ -68,7 +68,9 @@ impl SentCode {
         else {
             return Ok(None);
         };
-        let code = StoredCode::new(store, &self.list, &self.texts)?;
+        // The node may not have the user's global ignore file.
+        let left_out = state.left_out(job).unwrap_or_default().paths;
+        let code = StoredCode::new(store, &self.list, &self.texts, &left_out)?;
         let differences = |other: &Option<String>| {
             let list = other.as_ref().and_then(|it| it.parse().ok()).map(|it| store.list(it));
             list.transpose()

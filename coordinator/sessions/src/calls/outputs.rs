@@ -56,6 +56,13 @@ impl AgentCalls {
             }
         }
 
+        // The copies of a run in place move with its logs.
+        if state.ended_run(id).is_some() {
+            for holder in holders.nodes.iter_mut().filter(|holder| holder.rank == Rank(0)) {
+                holder.node = state.node_with_logs(job, holder.node);
+            }
+        }
+
         let mut found = JobNodes {
             nodes: Vec::new(),
             has_copies,

@@ -1,6 +1,5 @@
 //! Records what runs in place have read and written, and how they have affected each other.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use muster_model::observation::{MAX_LISTED, Output};
@@ -9,6 +8,7 @@ use muster_model::{JobId, Rank, ReplicaId};
 use super::Draft;
 use crate::level::Feature;
 use crate::record::Job;
+use crate::run_paths::Overwritten;
 use crate::run_records::{ObservedRun, Provenance};
 
 /// How many earlier runs of a folder learn that a new one has written their paths. Older ones
@@ -28,13 +28,8 @@ impl Draft<'_> {
         }
         self.provenances.set(id.job, Some(record));
 
-        if let Some(outputs) = &run.observation.outputs {
-            self.set_overwritten(id.job, |paths| {
-                paths.retain(|path| !outputs.iter().any(|it| it.path == *path && it.is_kept));
-            });
-            if !outputs.is_empty() {
-                self.notify_earlier_runs(id.job, outputs);
-            }
+        if let Some(outputs) = run.observation.outputs.as_ref().filter(|it| !it.is_empty()) {
+            self.notify_earlier_runs(id.job, outputs);
         }
     }
 
@@ -54,6 +49,11 @@ impl Draft<'_> {
             return;
         }
 
+        // Nothing tells which of its paths an unobserved run writes again.
+        if self.observing_node(&job).is_none() {
+            self.set_overwritten(id, Overwritten::clear);
+        }
+
         let base = self.base;
         for other in base.tables().jobs.iter().map(|(_, other)| other) {
             let is_related = |it: &Path| it.starts_with(folder) || folder.starts_with(it);
@@ -61,8 +61,8 @@ impl Draft<'_> {
                 continue;
             }
             let first = self.replica(ReplicaId { job: other.id, rank: Rank(0) });
-            let is_active = first.is_some_and(|it| !it.phase.is_exited())
-                || base.has_live_replicas(other.id);
+            let is_active =
+                first.is_some_and(|it| !it.phase.is_exited()) || base.has_live_replicas(other.id);
             let observer = self.observing_node(&job);
             if is_active && (observer.is_none() || observer != self.observing_node(other)) {
                 for id in [id, other.id] {
@@ -96,26 +96,36 @@ impl Draft<'_> {
 
         for other in others.take(MAX_NOTIFIED_RUNS) {
             let earlier = base.observation(other.id).and_then(|it| it.outputs);
-            let replaces = |new: &&Output| match &earlier {
-                Some(earlier) => earlier.iter().any(|old| {
-                    let is_same_path = old.path == new.path
-                        || old.files.is_none() != new.files.is_none()
-                            && (old.overlaps(new.path.as_ref()) || new.overlaps(old.path.as_ref()));
-                    is_same_path && old.modified_ns < new.modified_ns
-                }),
-                None => new.writer.is_own() && new.files.is_none(),
-            };
-            let replaced = outputs.iter().filter(replaces).map(|new| new.path.clone());
-            self.set_overwritten(other.id, |paths| {
-                paths.extend(replaced.take(MAX_LISTED.saturating_sub(paths.len())));
+            self.set_overwritten(other.id, |marks| {
+                let Some(earlier) = earlier else {
+                    for new in outputs.iter().filter(|it| it.writer.is_own() && it.files.is_none())
+                    {
+                        if marks.len() < MAX_LISTED {
+                            marks.entry(new.path.clone()).or_insert(new.modified_ns);
+                        }
+                    }
+                    return;
+                };
+                for old in earlier {
+                    let replaces = |new: &&Output| {
+                        old.path == new.path
+                            && !old.path.is_empty()
+                            && old.modified_ns < new.modified_ns
+                    };
+                    if marks.get(&old.path).is_none_or(|time| *time <= old.modified_ns)
+                        && let Some(new) = outputs.iter().find(replaces)
+                    {
+                        marks.insert(old.path, new.modified_ns);
+                    }
+                }
             });
         }
     }
 
-    fn set_overwritten(&mut self, job: JobId, change: impl FnOnce(&mut BTreeSet<String>)) {
+    fn set_overwritten(&mut self, job: JobId, change: impl FnOnce(&mut Overwritten)) {
         let mut record = self.provenance(job);
         let stored = record.overwritten.clone().and_then(|key| self.shared_values.get(key));
-        let before: BTreeSet<String> =
+        let before: Overwritten =
             stored.and_then(|it| serde_json::from_str(&it.json).ok()).unwrap_or_default();
         let mut paths = before.clone();
         change(&mut paths);

@@ -298,9 +298,11 @@ impl History {
         if let Some(output) = output.as_mut().filter(|_| ended.has_unseen_rival) {
             output.writer = output.writer.max(Writer::Unknown);
         }
+        let is_replaced = |it: &&Output| Some(it.modified_ns) != live.map(|live| live.1);
         let finding = Finding {
             written: output.iter().collect(),
-            is_intact: output.iter().all(|it| Some(it.modified_ns) == live.map(|live| live.1)),
+            changed: output.iter().filter(is_replaced).collect(),
+            replaced: output.iter().filter(is_replaced).collect(),
             has_later_files: live.map(|live| live.1) > run.ended,
             ..Finding::default()
         };
@@ -330,8 +332,20 @@ impl History {
                 }
             }
 
-            // A repetition runs this code, and a comparison calls two runs equal if it is.
+            // A mount reads the folder itself, and is refused once the run is known to have lost it.
             let state = &self.world.state;
+            let last_writer = self.models.get(&run.model).map(|(writer, _)| *writer);
+            if run.output.as_ref().is_some_and(|it| it.writer.is_own())
+                && last_writer.is_some_and(|it| it != index && self.runs[it].ended.is_some())
+                && self.runs[last_writer.unwrap()].output.is_some()
+                && self.lost.is_empty()
+                && !state.ended_run(job).is_some_and(|it| it.has_unseen_rival)
+                && state.check_path_of_run(state.job(job).unwrap(), "", &run.model).is_ok()
+            {
+                faults.insert(Fault::OtherRunsModel);
+            }
+
+            // A repetition runs this code, and a comparison calls two runs equal if it is.
             let code = state.tables().provenances.get(&job).and_then(|it| it.code_that_ran());
             let is_named = state.observation(job).is_some_and(|it| !it.uncertain.is_empty());
             assert!(!(is_named && run.is_python), "the settings of {} were observed", run.name);

@@ -218,12 +218,15 @@ impl NodeData {
         let directory = open_directory(&parent, Path::new(name))?;
 
         let account = self.layout.account_of(name);
-        if kind == DataKind::Outputs && account.exists() {
-            // Whatever has that name may be a link.
+        if matches!(kind, DataKind::Outputs | DataKind::Logs) {
+            // Whatever has that name may be a link, or the job's own file.
             let copy = path_in(&directory, ACCOUNT_FILE);
-            let _ = fs::remove_file(&copy);
-            let mut copy = File::options().write(true).create_new(true).mode(0o600).open(copy)?;
-            io::copy(&mut File::open(account)?, &mut copy)?;
+            muster_disk::optional(&copy, fs::remove_file(&copy))?;
+            if account.exists() {
+                let mut copy =
+                    File::options().write(true).create_new(true).mode(0o600).open(copy)?;
+                io::copy(&mut File::open(account)?, &mut copy)?;
+            }
         }
         if kind == DataKind::Outputs
             && let Some(folder) = muster_disk::read_text_optional(&path_in(&directory, "name"))?
@@ -363,7 +366,10 @@ impl Layout {
     }
 
     fn place_logs_and_account(&self, arrival: &Path, job: &str) -> io::Result<()> {
-        let account = arrival.join(DataKind::Outputs.as_str()).join(ACCOUNT_FILE);
+        // Logs that come with outputs may be from an agent of 0.5, which sends no account in them.
+        let outputs = arrival.join(DataKind::Outputs.as_str());
+        let sent = if outputs.exists() { outputs } else { arrival.join(DataKind::Logs.as_str()) };
+        let account = sent.join(ACCOUNT_FILE);
         let target = self.account_of(job);
         if account.exists() && !self.active_jobs()?.contains(job) {
             DirBuilder::new().recursive(true).mode(0o700).create(target.with_file_name(""))?;

@@ -8,6 +8,7 @@ mod ledger;
 mod originals;
 mod outputs;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,8 +34,10 @@ use super::directory;
 use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
 
-/// A file system that hangs must not keep a replica from starting or ending.
+/// A file system that hangs must not keep a replica from ending.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A start also waits for the copies of the previous run.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 /// How long the end of a successful run waits for its copies. Its user may move the files next.
 const COPY_PATIENCE: Duration = Duration::from_secs(1);
@@ -59,6 +62,8 @@ struct Run {
     rights: Option<Confinement>,
     started_ns: i64,
     has_one_replica: bool,
+    is_python: bool,
+    missing_at_start: BTreeSet<String>,
     /// What other runs need to know of it once it has ended.
     trace: Mutex<Option<Rival>>,
     rivals: Mutex<Vec<Arc<Run>>>,
@@ -86,9 +91,10 @@ impl Watch {
         if !launch.spec.observes_run() {
             return None;
         }
+        let reporter = shared;
         let shared = Arc::clone(shared);
         let launch = launch.clone();
-        let (watch, notice) = in_background(move || {
+        let begun = in_background(START_TIMEOUT, move || {
             let Some(run) = Run::new(&shared, &launch, is_adopted)? else { return Ok(None) };
             let ledger = Ledger::read(&shared.data, &run.folder)?;
             if is_adopted {
@@ -102,8 +108,14 @@ impl Watch {
                 ledger.warning_for(&run)
             })?;
             Ok(Some((Self { shared, key, run, sources }, notice)))
-        })
-        .await??;
+        });
+        let Some(begun) = begun.await else {
+            let text = "the node cannot observe this run, so its code is not checked and its \
+                outputs are not copied; the agent's log says why";
+            reporter.emit(key, EventKind::Notice { text: text.to_owned() }).await;
+            return None;
+        };
+        let (watch, notice) = begun?;
         watch.notify(notice).await;
         Some(watch)
     }
@@ -126,7 +138,8 @@ impl Watch {
 
             let run = Arc::clone(&watch.run);
             let sources = Arc::clone(sources);
-            let report = in_background(move || sources.report(&run, &run.journal(), false)).await;
+            let report =
+                in_background(TIMEOUT, move || sources.report(&run, &run.journal(), false)).await;
             if let Some(report) = report.filter(|report| last_report.as_ref() != Some(report)) {
                 last_report = Some(report.clone());
                 watch.send(report).await;
@@ -139,7 +152,7 @@ impl Watch {
         let shared = Arc::clone(&self.shared);
         let run = Arc::clone(&self.run);
         let sources = self.sources.clone();
-        let finished = in_background(move || {
+        let finished = in_background(TIMEOUT, move || {
             let journal = run.journal();
             let ended_ns = now_ns();
             let trace = Rival { started_ns: run.started_ns, ended_ns: Some(ended_ns), journal };
@@ -201,6 +214,9 @@ impl Run {
         runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
 
         let replica = shared.data.replica(&directory::name(spec));
+        let logs = shared.data.logs_of(&spec.job_uid);
+        let missing_at_start = access_files(rights.as_ref(), || outputs::missing(&logs, &folder))??;
+        let program = spec.role.pod.main_container().command.first();
         let run = Arc::new(Self {
             job: spec.job_uid.clone(),
             name: spec.job.name.to_string(),
@@ -210,6 +226,8 @@ impl Run {
             rights,
             started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { now_ns() },
             has_one_replica: spec.gang_size == 1,
+            is_python: program.is_some_and(|it| muster_shim::is_python(it)),
+            missing_at_start,
             trace: Mutex::default(),
             rivals: Mutex::default(),
             has_forgotten_rivals: is_adopted.into(),
@@ -261,7 +279,9 @@ impl Run {
     /// A journal that cannot be read is incomplete. Blocks.
     fn journal(&self) -> Journal {
         let read = || untrusted::read(&self.opened.join(JOURNAL_FILE), MAX_JOURNAL_BYTES as u64);
-        self.access(read).flatten().map(|bytes| Journal::parse(&bytes)).unwrap_or_default()
+        let mut journal = Journal::parse(&self.access(read).flatten().unwrap_or_default());
+        journal.sees_all_imports = self.is_python;
+        journal
     }
 
     fn empty_report(&self) -> RunReport {
@@ -285,9 +305,10 @@ fn now_ns() -> i64 {
 
 /// After a failure, the record says that the run was not observed.
 async fn in_background<T: Send + 'static>(
+    limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Option<T> {
-    let result = async { tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(work)).await?? };
+    let result = async { tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await?? };
     let result: io::Result<T> = result.await;
     result.inspect_err(|error| warn!(%error, "cannot observe a run in place")).ok()
 }

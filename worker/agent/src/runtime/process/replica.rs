@@ -354,7 +354,11 @@ impl Replica {
         let key = self.key;
         let mut eviction = None;
         let is_adopted = shim.child.is_none() && shim.start_permit.is_none();
-        let watch = Watch::begin(&shared, key, &shim.launch, is_adopted).await;
+        let watch = tokio::select! {
+            watch = Watch::begin(&shared, key, &shim.launch, is_adopted) => watch,
+            // The program has not started, and may be waiting for the copies of another run.
+            _ = self.orders.wait_for(|orders| orders.stop.is_some()), if !is_adopted => None,
+        };
 
         let evict = async {
             let reason = limits.exceeded().await;

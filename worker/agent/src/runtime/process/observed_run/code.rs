@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_folders::{SourcesAtStart, source_root};
@@ -13,7 +12,7 @@ use muster_privileges::untrusted;
 use tracing::debug;
 
 use super::ledger::{self, Ledger};
-use super::outputs::FILE_CLOCK_LAG_NS;
+use super::outputs::{FILE_CLOCK_LAG_NS, status_time};
 use super::{Run, Shared};
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
@@ -114,6 +113,6 @@ fn some_of(paths: BTreeSet<PathBuf>) -> BTreeSet<String> {
 }
 
 fn has_changed(path: &Path, since_ns: i64) -> bool {
-    let changed = fs::metadata(path).map(|it| it.ctime() * 1_000_000_000 + it.ctime_nsec());
+    let changed = fs::metadata(path).map(|it| status_time(&it));
     changed.ok().is_none_or(|changed| changed >= since_ns - FILE_CLOCK_LAG_NS)
 }

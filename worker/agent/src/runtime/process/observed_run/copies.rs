@@ -66,7 +66,9 @@ pub(super) fn choose(
     wanted.sort_by_key(|output| Reverse(output.modified_ns));
 
     let others = bytes_of_others(data, &run.job)?;
-    let free = FileSystem::of(data.path())?.available;
+    // The copies of earlier generations are taken over or replaced.
+    let own: u64 = wanted.iter().filter(|it| it.is_kept).map(|it| it.size).sum();
+    let free = FileSystem::of(data.path())?.available + own;
     let limit = ((free + others) / SHARE_OF_DISK).saturating_sub(others).min(MAX_BYTES_OF_RUN);
     let mut bytes = 0;
     let mut not_kept = Vec::new();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -61,21 +62,29 @@ pub(super) fn list(
     let rivals = run.rivals(&ledger);
     let found = run.access(|| {
         let mut outputs = BTreeMap::new();
-        for old in earlier.outputs.into_iter().filter(|it| run.folder.join(&it.path).exists()) {
-            outputs.insert(old.path.clone(), old);
+        for old in earlier.outputs {
+            // Otherwise this generation has deleted it.
+            if run.folder.join(&old.path).exists() || run.missing_at_start.contains(&old.path) {
+                outputs.insert(old.path.clone(), old);
+            }
         }
         for inside in modified_files(shared, run, journal)? {
             let path = run.folder.join(&inside);
             let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
             let modified_ns = modification_time(&metadata);
             let is_editable = sources.is_some_and(|sources| sources.is_editable(&path));
+            // A copy may have the time of its original.
+            let is_copy = metadata.is_file()
+                && modified_ns < run.started_ns - FILE_CLOCK_LAG_NS
+                && journal.has_written(&path);
+            let written_ns = if is_copy { status_time(&metadata) } else { modified_ns };
             // A run that has just ended may have written it within the same tick of the clock.
             let is_earlier =
-                modified_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
-            if modified_ns >= run.started_ns - FILE_CLOCK_LAG_NS
+                written_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
+            if written_ns >= run.started_ns - FILE_CLOCK_LAG_NS
                 && !is_earlier
                 && let Some(path_text) = inside.to_str()
-                && let Some(writer) = journal.writer_of(&path, modified_ns, is_editable, &rivals)
+                && let Some(writer) = journal.writer_of(&path, written_ns, is_editable, &rivals)
             {
                 let path = path_text.to_owned();
                 let size = metadata.len();
@@ -106,6 +115,18 @@ pub(super) fn list(
     let record = Record { outputs, ended_ns, has_one_replica: run.has_one_replica };
     run.access(|| record::write(&logs, RECORD_FILE, &record))??;
     Ok(Listed { outputs: record.outputs, notices })
+}
+
+/// Returns the outputs of a job's earlier generations that somebody else has deleted since. Blocks.
+pub(super) fn missing(logs: &Path, folder: &Path) -> io::Result<BTreeSet<String>> {
+    let record: Record = record::read(logs, RECORD_FILE)?.unwrap_or_default();
+    let paths = record.outputs.into_iter().map(|output| output.path);
+    Ok(paths.filter(|path| !folder.join(path).exists()).collect())
+}
+
+/// Returns when a file was last written, renamed or otherwise changed.
+pub(super) fn status_time(metadata: &fs::Metadata) -> i64 {
+    metadata.ctime() * 1_000_000_000 + metadata.ctime_nsec()
 }
 
 /// Returns the paths in a run's folder that may have been modified during the run.
@@ -214,9 +235,13 @@ fn locate(
         }
     };
     let is_whole_folder = path.as_os_str().is_empty();
+    let changed = Vec::from_iter(record.outputs.iter().filter(|it| !is_intact(it)));
+    let exists = |output: &&Output| folder.join(&output.path).exists();
     let finding = Finding {
         written: record.outputs.iter().collect(),
-        is_intact: record.outputs.iter().all(is_intact),
+        replaced: changed.iter().copied().filter(exists).collect(),
+        changed,
+        is_directory: live.is_dir() || kept.join(&path).is_dir(),
         has_later_files,
         other_run: ledger.other_run(request.job, folder, &path).filter(|_| !is_whole_folder),
         is_summarized,
@@ -225,11 +250,8 @@ fn locate(
     let shown = request.path.display();
     let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")))?;
     let warning = decided.1.map(|doubt| format!("{shown} {doubt}"));
-    if decided.0 == Source::Folder || is_whole_folder && finding.is_intact {
-        return Ok(RunFiles { folder: request.folder.path.clone(), path: asked, warning });
-    }
-    let may_lack = !record.has_one_replica && kept.join(&path).is_dir();
-    let late =
-        || format!("{shown} lacks any files that other replicas wrote after rank 0 had ended");
-    Ok(RunFiles { folder: kept, path, warning: warning.or_else(|| may_lack.then(late)) })
+    Ok(match decided.0 {
+        Source::Folder => RunFiles { folder: request.folder.path.clone(), path: asked, warning },
+        Source::Copies => RunFiles { folder: kept, path, warning },
+    })
 }
