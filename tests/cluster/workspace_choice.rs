@@ -276,8 +276,9 @@ fn the_cache_sees_edits_outside_the_copy_and_a_version_gets_the_modules_of_its_s
 @dsl.component(base_image='python')
 def train(model: dsl.Output[dsl.Model], folder: str = 'sql') -> int:
     import os, pickle, shop
+    from model.net import fit
     from common.rates import RATE
-    pickle.dump(shop.price, open(model.path, 'wb'))
+    pickle.dump([shop.price, fit], open(model.path, 'wb'))
     return RATE * len(os.listdir(folder))
 @dsl.component(base_image='python')
 def report(path: str, rate: int) -> str:
@@ -290,6 +291,8 @@ def own(path: str) -> str:
         ("pipeline.py", pipeline),
         ("pyproject.toml", ""),
         ("src/shop.py", "def price(): pass"),
+        // This package cannot lie beside the artifact of its name.
+        ("model/net.py", "def fit(): pass"),
         ("sql/q.sql", ""),
         ("../common/rates.py", "RATE = 1"),
         ("../rows.csv", "a"),

@@ -166,7 +166,7 @@ fn install(request: &Request) -> Result<Report, Error> {
         join(&own_program, &layout, &settings, &request.token)?;
     } else if is_new {
         manager.stop(&layout)?;
-        join_again(&own_program, &layout, &settings, &request.token)?;
+        join_again(&own_program, &layout, &settings, request)?;
     }
     let node = layout.node_name(&request.cluster)?;
     let node = node.ok_or_else(|| Error::Certificate(layout.data.clone()))?;
@@ -230,12 +230,17 @@ fn join_again(
     program: &Path,
     layout: &Layout,
     settings: &Settings,
-    token: &str,
+    request: &Request,
 ) -> Result<(), Error> {
     let certificate = layout.data.join(AGENT_DIRECTORY).join(IDENTITY_FILE);
     let earlier = certificate.with_extension("old");
     fs::rename(&certificate, &earlier)?;
-    if let Err(error) = join(program, layout, settings, token) {
+    // New options may give it the name of another node.
+    let check_name = |()| match layout.node_name(&request.cluster)? {
+        Some(name) if request.taken_names.contains(&name) => Err(Error::NameTaken(name)),
+        _ => Ok(()),
+    };
+    if let Err(error) = join(program, layout, settings, &request.token).and_then(check_name) {
         fs::rename(earlier, certificate)?;
         return Err(error);
     }

@@ -159,6 +159,11 @@ fn the_log_and_curves_of_a_job_without_outputs_follow_each_drain() {
         });
         assert_eq!(read(), before);
     }
+
+    // No node can take them now.
+    let node = admin(&cluster, "nodes drain node-1 --move-data --to node-2 -o json").ok().json();
+    assert_eq!(node["status"]["onlyCopies"][0]["kind"], "logs", "{node:#}");
+    assert_eq!(read(), before);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use muster_blobs::Digest;
-use muster_disk::{FileSystem, human_size};
+use muster_disk::human_size;
 use muster_outputs::versions::Kind;
 use muster_outputs::{Output, Rivals, is_bookkeeping};
 use muster_proto::v1::outputs_question::Operation;
@@ -24,6 +24,9 @@ use crate::tree::{self, Missed};
 
 /// How often a file is read if it changes meanwhile.
 const MAX_ATTEMPTS: usize = 3;
+
+/// The types of ext4, XFS and tmpfs. Others may compress, or only estimate their free space.
+const EXACT_FILE_SYSTEMS: [rustix::fs::FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 
 /// A download of a listing.
 pub struct Download {
@@ -197,25 +200,27 @@ impl Download {
     }
 }
 
-/// Fails if the file system of a destination has fewer free bytes than a copy needs.
+/// Fails if a copy certainly does not fit on the file system of its destination.
 ///
 /// # Errors
 /// Of the kind [`io::ErrorKind::StorageFull`].
 pub fn require_room(to: &Path, bytes: u64) -> io::Result<()> {
-    // Some file systems report no size.
-    match FileSystem::of(to) {
-        Ok(disk) if disk.capacity > 0 && disk.available < bytes => {
-            let message = format!(
-                "the copy needs {}, and the disk of {} has {} free; copy a part, or choose another \
-                 destination",
-                human_size(bytes),
-                to.display(),
-                human_size(disk.available)
-            );
-            Err(io::Error::new(io::ErrorKind::StorageFull, message))
-        }
-        _ => Ok(()),
+    let Some(disk) = to.ancestors().find_map(|path| rustix::fs::statfs(path).ok()) else {
+        return Ok(());
+    };
+    // This includes the blocks that are reserved for root. A tmpfs without a limit has no size.
+    let free = disk.f_bfree.saturating_mul(disk.f_bsize as u64);
+    if bytes <= free || disk.f_blocks == 0 || !EXACT_FILE_SYSTEMS.contains(&disk.f_type) {
+        return Ok(());
     }
+    let message = format!(
+        "the copy needs {}, and the disk of {} has {} free; copy a part, or choose another \
+         destination",
+        human_size(bytes),
+        to.display(),
+        human_size(free)
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
 /// Creates a directory or a link, or the directory of a file.
@@ -264,8 +269,9 @@ mod tests {
 
     #[test]
     fn a_copy_that_exceeds_the_disk_is_refused() {
-        let to = std::env::temp_dir().join("not/yet/there");
-        require_room(&to, 1).unwrap();
-        assert_eq!(require_room(&to, u64::MAX).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let to = Path::new("/dev/shm/not/yet/there");
+        require_room(to, 1).unwrap();
+        assert_eq!(require_room(to, u64::MAX).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        require_room(Path::new("/proc/other"), u64::MAX).unwrap();
     }
 }

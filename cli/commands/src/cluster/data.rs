@@ -16,6 +16,8 @@ use crate::output::{StatusBar, counted};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_CONCURRENT_MOVES: usize = 4;
+/// A node may have the logs of thousands of jobs, whose moves mostly wait for round trips.
+const MAX_CONCURRENT_MOVES_OF_LOGS: usize = 32;
 /// How often the progress is printed without a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of items that a message lists.
@@ -55,28 +57,30 @@ pub(crate) async fn move_all(
     status_bar: &StatusBar,
 ) -> Result<Vec<api::DataItem>, Failure> {
     let mut moves = Moves { waiting: items.into(), ..Moves::default() };
-    let mut next_log = Instant::now() + LOG_INTERVAL;
-    loop {
-        moves.start(client, targets, status_bar).await?;
-        if moves.running.is_empty() {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        moves.poll(client).await?;
-
-        let is_due = next_log <= Instant::now();
-        if is_due {
-            next_log = Instant::now() + LOG_INTERVAL;
-        }
-        status_bar.show(&moves.progress(), is_due);
-    }
-
+    moves.run(client, targets, status_bar).await?;
     if moves.failures.is_empty() {
         return Ok(moves.moved);
     }
     let failures = moves.failures.join("\n  ");
     let message = format!("this data stays where it is:\n  {failures}");
     Err(Failure::refused(ErrorCode::DATA_REFUSED, message))
+}
+
+/// Moves as many items as it can within `limit`. Returns those, and why others have stayed.
+pub(crate) async fn try_to_move(
+    client: &Client,
+    items: Vec<api::DataItem>,
+    targets: &[String],
+    limit: Duration,
+    status_bar: &StatusBar,
+) -> (Vec<api::DataItem>, Option<String>) {
+    let mut moves = Moves { waiting: items.into(), ..Moves::default() };
+    let problem = match tokio::time::timeout(limit, moves.run(client, targets, status_bar)).await {
+        Ok(Ok(())) => moves.failures.pop(),
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some("the timeout has passed".to_owned()),
+    };
+    (moves.moved, problem)
 }
 
 #[derive(Debug, Default)]
@@ -88,13 +92,38 @@ struct Moves {
 }
 
 impl Moves {
+    async fn run(
+        &mut self,
+        client: &Client,
+        targets: &[String],
+        status_bar: &StatusBar,
+    ) -> Result<(), Error> {
+        let mut next_log = Instant::now() + LOG_INTERVAL;
+        loop {
+            self.start(client, targets, status_bar).await?;
+            if self.running.is_empty() {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.poll(client).await?;
+
+            let is_due = next_log <= Instant::now();
+            if is_due {
+                next_log = Instant::now() + LOG_INTERVAL;
+            }
+            status_bar.show(&self.progress(), is_due);
+        }
+    }
+
     async fn start(
         &mut self,
         client: &Client,
         targets: &[String],
         status_bar: &StatusBar,
     ) -> Result<(), Error> {
-        while self.running.len() < MAX_CONCURRENT_MOVES {
+        let are_logs = self.waiting.iter().all(is_log);
+        let limit = if are_logs { MAX_CONCURRENT_MOVES_OF_LOGS } else { MAX_CONCURRENT_MOVES };
+        while self.running.len() < limit {
             // The copies of the same data take turns.
             let is_free =
                 |item: &api::DataItem| self.running.iter().all(|running| running.data != item.data);
@@ -124,7 +153,8 @@ impl Moves {
     }
 
     async fn poll(&mut self, client: &Client) -> Result<(), Error> {
-        let nodes: Vec<String> = self.running.iter().map(|item| item.node.clone()).collect();
+        let mut nodes: Vec<String> = self.running.iter().map(|item| item.node.clone()).collect();
+        nodes.dedup();
         let listing = list(client, &nodes, false).await?;
         for mut item in std::mem::take(&mut self.running) {
             let failure = match find(&listing, &item) {
@@ -157,6 +187,10 @@ impl Moves {
 
 pub(crate) fn kind(item: &api::DataItem) -> Option<DataKind> {
     DataKind::named(&item.data.as_ref()?.kind)
+}
+
+pub(crate) fn is_log(item: &api::DataItem) -> bool {
+    kind(item) == Some(DataKind::Logs)
 }
 
 pub(crate) fn namespace(item: &api::DataItem) -> &str {

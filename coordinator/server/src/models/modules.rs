@@ -46,7 +46,7 @@ impl StepProject {
         Some(Self { folder: pod.options().folder()?.parse().ok()?, source_folder })
     }
 
-    /// Puts the modules beside each pickle. Returns a warning if they are unknown. Blocks.
+    /// Puts the modules beside each pickle. Returns a warning if some are lacking. Blocks.
     pub(super) fn add_modules(
         &self,
         store: &Store,
@@ -80,15 +80,25 @@ impl StepProject {
         let is_in_copy = sources.keys().any(|path| path.starts_with(&self.source_folder));
         let beside = if is_in_copy { root.join(&self.source_folder) } else { root.clone() };
         let folders = [beside.as_path(), &root, &root.join("src")];
+        let mut warning = None;
         for (pickle, excerpt) in pickles {
             for (name, path) in Modules::of(&excerpt, &folders).own_files() {
                 if let Some(source) = path.strip_prefix(&root).ok().and_then(|it| sources.get(it)) {
                     let place = pickle.parent().unwrap_or(Path::new("")).join(name);
-                    files.entry(place).or_insert_with(|| source.clone());
+                    if let Some(file) = place.ancestors().skip(1).find(|it| files.contains_key(*it))
+                    {
+                        warning = Some(format!(
+                            "the version lacks the project's package {}, because a file of the \
+                             artifact has that name; rename the step's output",
+                            file.display()
+                        ));
+                    } else {
+                        files.entry(place).or_insert_with(|| source.clone());
+                    }
                 }
             }
         }
-        Ok(None)
+        Ok(warning)
     }
 }
 

@@ -63,7 +63,9 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
         let target = args.data.to.as_ref();
         OnlyCopies::relocate(client, &args.names, target, &status_bar).await.map(Some)
     };
-    let ended = match args.timeout.filter(|timeout| !timeout.is_zero()) {
+    let started = std::time::Instant::now();
+    let timeout = args.timeout.filter(|timeout| !timeout.is_zero());
+    let ended = match timeout {
         None => work.await,
         Some(timeout) => match tokio::time::timeout(timeout, work).await {
             Ok(ended) => ended,
@@ -71,7 +73,11 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
         },
     };
     let copies = match ended? {
-        Some(moved) => moved,
+        Some(mut copies) => {
+            let left = timeout.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
+            copies.move_logs(client, left, &status_bar).await;
+            copies
+        }
         None => OnlyCopies::find(client, &args.names).await,
     };
 
@@ -80,10 +86,12 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     }
 
     drop(status_bar);
-    copies.warn(
+    copies.warn(if args.data.move_data {
+        "only the drained nodes have the following logs and curves"
+    } else {
         "only the drained nodes have the following data, and jobs that mount these claims wait for \
-         them. --move-data moves it to other nodes",
-    );
+         them. --move-data moves it to other nodes"
+    });
 
     let mut drained = Vec::new();
     for name in &args.names {

@@ -1,10 +1,10 @@
 //! The data that exists only on nodes which are drained or removed.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
-use muster_model::data::DataKind;
 use serde_json::{Value, json};
 
 use super::args::Remove;
@@ -21,6 +21,10 @@ pub(super) struct OnlyCopies {
     moved: Vec<api::DataItem>,
     /// The logs that are listed only as sums, as all are until their node is cordoned.
     summed_logs: Vec<api::DataItem>,
+    /// Whether all nodes have listed their data.
+    is_complete: bool,
+    /// The nodes to which data is moved, the preferred one first.
+    targets: Vec<String>,
 }
 
 impl OnlyCopies {
@@ -35,12 +39,18 @@ impl OnlyCopies {
                     ));
                 }
                 let is_summed_log = |item: &&api::DataItem| {
-                    data::kind(item) == Some(DataKind::Logs)
+                    data::is_log(item)
                         && !data::namespace(item).is_empty()
                         && item.data.as_ref().is_some_and(|data| data.name == item.label)
                 };
                 let summed_logs = listing.items.iter().filter(is_summed_log).cloned().collect();
-                Self { remaining: select(listing, nodes), moved: Vec::new(), summed_logs }
+                let is_complete = listing.nodes.iter().all(|node| node.problem.is_empty());
+                Self {
+                    remaining: select(listing, nodes),
+                    summed_logs,
+                    is_complete,
+                    ..Self::default()
+                }
             }
             // A coordinator of an older version keeps no records.
             Err(error) if error.is_unimplemented() => Self::default(),
@@ -52,6 +62,7 @@ impl OnlyCopies {
     }
 
     /// Moves the only copies from cordoned nodes to `target`, or to those with the most free space.
+    /// It leaves the logs for [`Self::move_logs`].
     pub(super) async fn relocate(
         client: &Client,
         nodes: &[String],
@@ -67,8 +78,28 @@ impl OnlyCopies {
         }
 
         let targets = target.map_or_else(|| data::by_free_space(&listing), |to| vec![to.clone()]);
-        let moved = data::move_all(client, select(listing, nodes), &targets, status_bar).await?;
-        Ok(Self { moved, ..Self::default() })
+        let (logs, others) = select(listing, nodes).into_iter().partition(data::is_log);
+        let moved = data::move_all(client, others, &targets, status_bar).await?;
+        Ok(Self { remaining: logs, moved, summed_logs: Vec::new(), is_complete: true, targets })
+    }
+
+    /// Moves the logs that can be moved within `limit`. The others cause only a warning, because
+    /// nearly every node has logs, also in a cluster that cannot move anything.
+    pub(super) async fn move_logs(
+        &mut self,
+        client: &Client,
+        limit: Duration,
+        status_bar: &StatusBar,
+    ) {
+        let logs = self.remaining.clone();
+        let (moved, problem) =
+            data::try_to_move(client, logs, &self.targets, limit, status_bar).await;
+        self.remaining
+            .retain(|log| moved.iter().all(|it| it.data != log.data || it.node != log.node));
+        self.moved.extend(moved);
+        if let Some(problem) = problem {
+            status_bar.print_message(&format!("warning: not all logs were moved: {problem}"));
+        }
     }
 
     /// Lists the remaining copies below a heading, if there are any.
@@ -100,11 +131,16 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
     let name = &args.name;
     let nodes = std::slice::from_ref(name);
     let mut copies = OnlyCopies::find(client, nodes).await;
-    if args.data.move_data && (!copies.remaining.is_empty() || !copies.summed_logs.is_empty()) {
+    // Logs must not prevent the removal of a node that is lost.
+    let has_logs = copies.remaining.iter().any(data::is_log) || !copies.summed_logs.is_empty();
+    let has_others = !copies.remaining.iter().all(data::is_log);
+    if args.data.move_data && (has_others || has_logs && copies.is_complete) {
         client.cordon_node(name, true).await?;
-        let target = args.data.to.as_ref();
-        copies = OnlyCopies::relocate(client, nodes, target, &StatusBar::new()).await?;
-        print_message(format!("node/{name} is cordoned, and its data has been moved"));
+        let status_bar = StatusBar::new();
+        copies = OnlyCopies::relocate(client, nodes, args.data.to.as_ref(), &status_bar).await?;
+        copies.move_logs(client, Duration::MAX, &status_bar).await;
+        let moved = if copies.remaining.is_empty() { ", and its data has been moved" } else { "" };
+        status_bar.print_message(&format!("node/{name} is cordoned{moved}"));
     }
 
     // A coordinator that cannot list data sets is too old to have any, or fails the removal too.

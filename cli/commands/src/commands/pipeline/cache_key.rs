@@ -24,8 +24,8 @@ pub(super) fn absolute_paths(step: &Mentions) -> BTreeSet<PathBuf> {
     let is_input = |path: &PathBuf| {
         path.is_absolute()
             && !SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder))
-            && !SCRATCH_FOLDERS.iter().any(|folder| path == Path::new(folder))
-            && path.exists()
+            // The rest of `f"{folder}/.."` is the root.
+            && fs::canonicalize(path).is_ok_and(|path| !SCRATCH_FOLDERS.map(Path::new).contains(&&*path))
     };
     step.words.iter().map(PathBuf::from).filter(is_input).collect()
 }
@@ -170,6 +170,13 @@ mod tests {
             let unnamed = unnamed_files(&root, &list, Path::new("pipeline.py"), [].into_iter());
             assert_eq!(unnamed, expected.iter().map(PathBuf::from).collect(), "{helper}");
         }
+    }
+
+    #[test]
+    fn the_root_is_no_input_under_any_name() {
+        let mut step = Mentions::default();
+        step.add_python("listdir(f'{a}/..'); listdir('/tmp/')");
+        assert!(absolute_paths(&step).is_empty());
     }
 
     #[test]

@@ -99,7 +99,7 @@ pub(super) async fn attach(
             _ => key += &stamps.of(&in_place),
         }
         if !key.is_empty() {
-            set_files_key(spec, executor, &Digest::of(key.as_bytes()).to_string());
+            annotate(spec, executor, FILES_KEY, &Digest::of(key.as_bytes()).to_string());
         }
     }
 
@@ -468,22 +468,19 @@ fn give_snapshot(spec: &mut Value, executor: &str, digest: &str, source_folder: 
         variables.push(json!({"name": SOURCE_FOLDER_VARIABLE, "value": value}));
         container["env"] = variables.into();
     }
+
+    // A task's own key lacks its program, so the pipeline's file has to count too.
+    let pipeline = &mut spec["pipelineSpec"];
+    let components = fields(&pipeline["components"]);
+    let components = components.filter(|(_, component)| component["executorLabel"] == executor);
+    let components: Vec<String> = components.map(|(name, _)| name.clone()).collect();
+    extend_own_keys(pipeline, &components, digest);
 }
 
 fn annotate(spec: &mut Value, executor: &str, name: &str, value: &str) {
     let platform = &mut spec["platformSpec"]["platforms"]["kubernetes"];
     let settings = &mut platform["deploymentSpec"]["executors"][executor];
     settings["podMetadata"]["annotations"][name] = value.into();
-}
-
-/// Makes the cache keys of an executor's steps depend on the digest of their files.
-fn set_files_key(spec: &mut Value, executor: &str, digest: &str) {
-    annotate(spec, executor, FILES_KEY, digest);
-    let pipeline = &mut spec["pipelineSpec"];
-    let components = fields(&pipeline["components"]);
-    let components = components.filter(|(_, component)| component["executorLabel"] == executor);
-    let components: Vec<String> = components.map(|(name, _)| name.clone()).collect();
-    extend_own_keys(pipeline, &components, digest);
 }
 
 /// Adds the digest to the cache keys that tasks of these components set themselves, because such a
@@ -567,7 +564,7 @@ mod tests {
         }});
         assert!(mentions_by_executor(&spec)["exec-a"].has_name("a.yaml"));
 
-        set_files_key(&mut spec, "exec-a", "sha256:1");
+        give_snapshot(&mut spec, "exec-a", "sha256:1", Path::new(""));
         let options = &spec["pipelineSpec"]["root"]["dag"]["tasks"]["a"]["cachingOptions"];
         assert_eq!(options["cacheKey"], "minesha256:1");
     }
