@@ -593,7 +593,8 @@ pub struct CompareRunsReply {
 pub struct ListRunsRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
-    /// Only the runs that were submitted under this name, also with a suffix such as -2, or only one such as train@2.
+    /// Only the runs of this name, or only one such as train@2. Without max_ended, also those with a
+    /// suffix such as -2.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// Of the runs that have ended, return only this many: those that ended last.

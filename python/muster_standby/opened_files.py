@@ -137,12 +137,13 @@ class Observer:
     def _wrap_native_writers(self) -> None:
         for name, (function, position) in list(self._unwrapped.items()):
             members = getattr(sys.modules.get(name), "__dict__", {})
-            if function in members and self._unwrapped.pop(name, None):
+            if function in members:
+                self._unwrapped.pop(name, None)
                 members[function] = self._noting_writes(members[function], position)
 
     def _noting_writes(self, function: Any, position: int) -> Any:
         def write(*arguments: Any, **keywords: Any) -> Any:
-            try:
+            try:  # noqa: SIM105 (contextlib is not loaded yet)
                 self._note_write("write", arguments[position])
             except (IndexError, OSError, TypeError, ValueError):
                 # It writes to a buffer.

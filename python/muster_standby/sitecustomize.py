@@ -23,7 +23,7 @@ def _run_hidden_module() -> bool:
 
 def _observe_files(own_folder: str) -> None:
     earlier_modules = set(sys.modules)
-    try:
+    try:  # noqa: SIM105 (contextlib is not loaded yet)
         __import__("_muster_opened_files").start(f"{own_folder}/opened")
     except Exception:
         # The run is not observed, or this Python is too old.

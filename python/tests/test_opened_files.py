@@ -36,7 +36,8 @@ class Run:
         )
         records = (self.opened / "journal").read_text().split("\0")[1:-1]
         fields = [record.split(" ", 2) for record in records]
-        return output, {(kind, os.path.relpath(path, self.project)): it for kind, it, path in fields}
+        details = {(kind, os.path.relpath(path, self.project)): it for kind, it, path in fields}
+        return output, details
 
 
 @pytest.fixture

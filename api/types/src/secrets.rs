@@ -273,7 +273,7 @@ impl Scanner<'_> {
         let range = self.extent(word.start, separator, start, syntax)?;
         let value = &self.text[range.clone()];
         let is_unset = UNSET_VALUES.iter().any(|unset| value.eq_ignore_ascii_case(unset));
-        let may_be_amount = name == Name::Doubtful || self.text[word.clone()].ends_with("secret");
+        let may_be_amount = name == Name::Doubtful || self.text[word].ends_with("secret");
         let is_amount =
             may_be_amount && value.parse::<f64>().is_ok_and(|number| number.abs() < 1e7);
         // In a text, an option may be followed by a sentence about it.
@@ -282,12 +282,7 @@ impl Scanner<'_> {
             && !value.contains(|c: char| c.is_ascii_digit());
         let is_variable =
             value.contains('_') && value.chars().all(|c| c == '_' || c.is_ascii_uppercase());
-        // As in `sample(secret="gaussian")`.
-        let is_choice = syntax == Syntax::Python
-            && separator == Separator::Equals
-            && &self.text[word] == "secret"
-            && value.chars().all(|c| c.is_ascii_lowercase());
-        let is_harmless = is_unset || is_amount || is_prose || is_variable || is_choice;
+        let is_harmless = is_unset || is_amount || is_prose || is_variable;
         (value.contains(char::is_alphanumeric) && !is_harmless).then_some(range)
     }
 
@@ -448,7 +443,7 @@ mod tests {
             "pad_token = '<pad>'; token = 'word'; api_key=args.key; hf_hub_download(task-1); é=",
             "input(\"Password: \") + \"x\"; f'db://a:{password}@c'; secret = '/run/secrets/a'",
             "muster.run('fit', secret='HF_TOKEN')",
-            "sample(secret=\"gaussian\"); f(secret='«s3cret»', client_secret='«abc»')",
+            "Client(secret='«changeme»', client_secret='«abc»')",
             "load(name, token=token, revision='HEX')\nfor key in ['HEX']: password == 'a'",
         ];
         check(&cases, |text| text_without_secrets(text, Syntax::Python, marked));

@@ -105,8 +105,7 @@ pub fn doubt_about_code(state: &State, job: &Job) -> Option<String> {
         return None;
     }
     let name = job.key.name.with_run(job.run_number());
-    let observation = state.observation(job.id).filter(|_| record.observed_code.is_some());
-    let Some(observation) = observation else {
+    let (Some(observation), Some(_)) = (state.observation(job.id), &record.observed_code) else {
         return Some(format!("any edits between the submission of {name} and its end"));
     };
     let is_latest = record.last_trained.is_none_or(|last| last <= observation.generation);

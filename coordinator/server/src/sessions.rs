@@ -33,9 +33,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
-use crate::folders::observed_code;
 use crate::backup::{check_epoch, skip_used_accounts};
 use crate::data_sets::relay;
+use crate::folders::observed_code;
 use crate::grpc::{Chunks, exec_in_peer, parent_folder};
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};

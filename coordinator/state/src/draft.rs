@@ -6,9 +6,9 @@
 
 mod accounting;
 mod archive;
+mod observations;
 mod people;
 mod run_numbers;
-mod observations;
 mod run_records;
 
 use std::collections::{BTreeMap, BTreeSet};

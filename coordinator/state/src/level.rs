@@ -342,7 +342,8 @@ impl Feature {
             | Self::Downloads => Level::V0_5,
             Self::CudaNeeds
             | Self::DataDetails
-            | Self::Observations | Self::ClaimMerges
+            | Self::Observations
+            | Self::ClaimMerges
             | Self::RunNumbers
             | Self::NameReuse => Level::V0_6,
         }

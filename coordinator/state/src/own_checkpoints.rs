@@ -26,6 +26,11 @@ impl Job {
         variables.any(|variable| variable.name == RESUME_FROM_VARIABLE)
     }
 
+    fn was_submitted_to_resume(&self) -> bool {
+        let manifest = serde_json::from_str::<serde_json::Value>(&self.manifest);
+        manifest.is_ok_and(|manifest| manifest["metadata"]["annotations"][RESUME].is_string())
+    }
+
     /// Whether any role has arguments for restarts. Even an empty list says that the program
     /// resumes by itself.
     pub(crate) fn has_restart_arguments(&self) -> bool {
@@ -64,7 +69,7 @@ impl State {
             let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
             let is_required = !is_resumed && !job.asks_for_restarts();
             // `muster resume` after a suspension does not say that the program can continue.
-            let is_resumed = is_resumed && job.manifest.contains(RESUME);
+            let is_resumed = is_resumed && job.was_submitted_to_resume();
             let order = SetAside { since: earlier.first, is_required, is_resumed };
             order.add_to(&mut role.pod.annotations);
         }

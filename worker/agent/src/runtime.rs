@@ -10,9 +10,8 @@ mod logs;
 mod process;
 
 pub use contract::{
-    RunFiles, RunPath,
     AdoptedReplica, EventKind, Events, LeaseDeadline, MovedOutputs, OpenedRuntime, ProcessUsage,
-    ReplicaUsage, Runtime, RuntimeEvent, WorkingFolder,
+    ReplicaUsage, RunFiles, RunPath, Runtime, RuntimeEvent, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use inputs::{InputCopy, Inputs};

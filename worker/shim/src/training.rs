@@ -25,7 +25,9 @@ use serde::Deserialize;
 pub(crate) use connection::Connection;
 use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
-pub(crate) use module::{announce, bind, install_file_observer, install_observer, install_standby_code, is_notebook};
+pub(crate) use module::{
+    announce, bind, install_file_observer, install_observer, install_standby_code, is_notebook,
+};
 
 /// Four for each process.
 const MAX_CONNECTIONS: usize = 2048;

@@ -46,7 +46,10 @@ pub fn answer_with_warning(
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {
         Operation::List => {
-            write_message(output, &wire::OutputsHeader { warning, ..header(workspace, &selection) })?;
+            write_message(
+                output,
+                &wire::OutputsHeader { warning, ..header(workspace, &selection) },
+            )?;
             selection.scan(&mut |location, found| {
                 write_message(output, &encode_entry(&location, found))
             })?;

@@ -345,7 +345,7 @@ keys! {
         value_type: ValueType::List("names"),
         default: "",
         description: "Set by `muster run`: the folders of the machine's `/tmp` that the project's \
-            files name. A private `/tmp` shows them, and keeps the changes.",
+            files name. The node warns if a private `/tmp` hides them.",
     }
     RUN = "muster.dev/run" {
         scopes: SUBMITTED,

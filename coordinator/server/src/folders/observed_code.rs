@@ -79,7 +79,9 @@ impl SentCode {
 
         let observation = &mut run.observation;
         observation.edited = differences(&record.code)?.into_iter().take(MAX_LISTED).collect();
-        if let Some(earlier) = state.observation(job).filter(|_| record.observed_code.is_some()) {
+        if record.observed_code.is_some()
+            && let Some(earlier) = state.observation(job)
+        {
             let mut paths = earlier.restarted_with;
             if earlier.generation < observation.generation {
                 paths.extend(earlier.uncertain);

@@ -159,7 +159,7 @@ impl Agent {
         let replica = state.replica(ReplicaId { job: job.id, rank: holder.rank });
         let replica = replica.filter(|replica| replica.node == holder.node);
         let directory = job.submit_dir.clone().unwrap_or_default();
-        let ended_run = state.ended_run(job.id).filter(|_| holder.rank == Rank(0));
+        let ended_run = if holder.rank == Rank(0) { state.ended_run(job.id) } else { None };
         let call = wire::FilesCall {
             run_ended_ms: ended_run.map_or(0, |run| run.ended.0),
             has_unseen_rival: ended_run.is_some_and(|run| run.has_unseen_rival),

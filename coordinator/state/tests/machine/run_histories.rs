@@ -295,7 +295,9 @@ impl History {
         let Some(ended) = state.ended_run(run.job) else { return Some(live?.0) };
 
         let mut output = run.output.clone();
-        if let Some(output) = output.as_mut().filter(|_| ended.has_unseen_rival) {
+        if ended.has_unseen_rival
+            && let Some(output) = &mut output
+        {
             output.writer = output.writer.max(Writer::Unknown);
         }
         let is_replaced = |it: &&Output| Some(it.modified_ns) != live.map(|live| live.1);
@@ -332,7 +334,7 @@ impl History {
                 }
             }
 
-            // A mount reads the folder itself, and is refused once the run is known to have lost it.
+            // A mount reads the folder itself, so it is refused once the model is overwritten.
             let state = &self.world.state;
             let last_writer = self.models.get(&run.model).map(|(writer, _)| *writer);
             if run.output.as_ref().is_some_and(|it| it.writer.is_own())

@@ -83,7 +83,9 @@ pub(super) fn batches(reports: Vec<wire::Report>) -> Vec<wire::Reports> {
         let length = prost::Message::encoded_len(&report);
         bytes += length;
         match batches.last_mut() {
-            Some(batch) if bytes <= muster_proto::MAX_MESSAGE_BYTES / 2 => batch.reports.push(report),
+            Some(batch) if bytes <= muster_proto::MAX_MESSAGE_BYTES / 2 => {
+                batch.reports.push(report)
+            }
             _ => {
                 batches.push(wire::Reports { reports: vec![report] });
                 bytes = length;

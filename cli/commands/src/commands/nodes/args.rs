@@ -80,8 +80,8 @@ pub(crate) struct Remove {
 /// The flags of `muster nodes drain` and `remove` for the data that only the node has.
 #[derive(Debug, Args)]
 pub(crate) struct MoveData {
-    /// Move the claims, homes, outputs, logs and artifacts that only this node has to other nodes. Its
-    /// agent must be running.
+    /// Move the claims, homes, outputs, logs and artifacts that only this node has to other nodes.
+    /// Its agent must be running.
     #[arg(long)]
     pub(crate) move_data: bool,
     /// The node to move them to. [default: the one with the most free space]

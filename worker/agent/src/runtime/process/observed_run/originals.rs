@@ -93,7 +93,7 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
     )))
 }
 
-/// Copies a file to the same place below `to`. An earlier copy is nearer to the original, and stays.
+/// Copies a file to the same place below `to`. An earlier copy stays.
 fn copy_below(from: &Path, file: &Path, to: &Path) -> io::Result<()> {
     let target = to.join(file.strip_prefix(from).map_err(io::Error::other)?);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(to))?;

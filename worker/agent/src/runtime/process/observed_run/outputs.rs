@@ -207,7 +207,11 @@ fn locate(
     let asked: PathBuf = request.path.components().filter(|it| *it != Component::CurDir).collect();
     let live = folder.join(&asked).canonicalize().unwrap_or_else(|_| folder.join(&asked));
     let is_listed = record.outputs.iter().any(|it| Path::new(&it.path).starts_with(&asked));
-    let path = live.strip_prefix(folder).ok().filter(|_| !is_listed).unwrap_or(&asked).to_owned();
+    // A link such as `latest.pt` stands for its target.
+    let path = match live.strip_prefix(folder) {
+        Ok(target) if !is_listed => target.to_owned(),
+        _ => asked.clone(),
+    };
 
     let kept = logs.join(KEPT_DIR);
     let is_summarized = record.outputs.len() > MAX_LISTED;
@@ -243,7 +247,11 @@ fn locate(
         changed,
         is_directory: live.is_dir() || kept.join(&path).is_dir(),
         has_later_files,
-        other_run: ledger.other_run(request.job, folder, &path).filter(|_| !is_whole_folder),
+        other_run: if is_whole_folder {
+            None
+        } else {
+            ledger.other_run(request.job, folder, &path)
+        },
         is_summarized,
     };
 
