@@ -111,6 +111,10 @@ impl Journal {
         path.ancestors().filter_map(|it| self.writes.get(it).copied()).max()
     }
 
+    pub fn has_read(&self, path: &Path) -> bool {
+        self.reads.contains_key(path)
+    }
+
     pub fn has_written(&self, path: &Path) -> bool {
         self.written(path).is_some()
     }
@@ -162,9 +166,7 @@ impl Journal {
             }
             (Some(_), None) if rivals.iter().all(|it| it.is_complete) => Some(Writer::Observed),
             (None, Some(_)) if self.is_complete => None,
-            (None, None) if is_editable && (is_module(path) || self.reads.contains_key(path)) => {
-                None
-            }
+            (None, None) if is_editable && (is_module(path) || self.has_read(path)) => None,
             (None, None) if rivals.is_empty() && !is_editable => Some(Writer::OnlyRun),
             _ => Some(Writer::Unknown),
         }

@@ -40,6 +40,9 @@ pub struct Observation {
     pub restarted_with: BTreeSet<String>,
     /// The outputs of earlier runs that are left out of the code, by their first component.
     pub generated: BTreeSet<String>,
+    /// The JSON, YAML and TOML files of the code that it has opened. Empty if that is unknown.
+    #[serde(default)]
+    pub settings_read: BTreeSet<String>,
     /// `None` until the program has ended.
     pub outputs: Option<Vec<Output>>,
 }

@@ -259,12 +259,18 @@ impl Inputs<'_> {
         let mut known: Vec<&str> = container.mounts.iter().map(|mount| &*mount.path).collect();
         known.extend(SYSTEM_FOLDERS);
         known.extend(self.job.submit_dir.as_deref());
+        // The record covers the repository.
+        let directory = self.state.left_out(self.job.id).unwrap_or_default().directory;
+        let depth = Path::new(&directory).iter().count();
 
         for word in texts.flat_map(|text| text.split([' ', '\n', '=', ',', ';', '"', '\''])) {
             let is_absolute =
                 word.strip_prefix('/').is_some_and(|it| it.starts_with(char::is_alphabetic));
             let is_known = known.iter().any(|folder| Path::new(word).starts_with(folder));
-            if word.starts_with("../") || is_absolute && (!is_known || word.contains("/../")) {
+            let steps_up = word.split('/').take_while(|part| *part == "..").count();
+            if word.starts_with("../") && steps_up > depth
+                || is_absolute && (!is_known || word.contains("/../"))
+            {
                 self.unrecorded.insert(format!("the contents of {word}, if the program reads it"));
             }
         }

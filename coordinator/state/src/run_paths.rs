@@ -26,6 +26,12 @@ pub enum SharedDirectory {
          mounted and served"
     )]
     Overwritten { run: JobName, path: String },
+    #[error(
+        "another run was in the folder of {run} at the same time, and may have written {path:?}; \
+         until a later run takes the name, `muster cp {}:{path} .` copies it anyway",
+        .run.without_run()
+    )]
+    UnknownWriter { run: JobName, path: String },
 }
 
 /// The paths of a run that later runs have written, each with the time in nanoseconds.
@@ -171,8 +177,13 @@ impl State {
         if !written.is_empty() && (is_plain || written.iter().all(|it| it.writer.is_own())) {
             return Ok(());
         }
-        self.check_own_path(job, path)?;
-        self.check_path_of_run(job, name, path)
+        let checked = self.check_own_path(job, path);
+        let checked = checked.and_then(|()| self.check_path_of_run(job, name, path));
+        if checked.is_err() && !written.is_empty() {
+            let run = job.key.name.with_run(job.run_number());
+            return Err(SharedDirectory::UnknownWriter { run, path: path.to_owned() });
+        }
+        checked
     }
 
     /// Returns a run in place that has ended, if its node has listed its outputs.

@@ -183,6 +183,7 @@ pub fn compare_with_folder(
         code: Some(folder),
         place: run.left_out.clone(),
         uncertain: BTreeSet::new(),
+        read: BTreeSet::new(),
     });
     compare_facts(vec![run, own], Some(store))
 }

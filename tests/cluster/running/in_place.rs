@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Job, Outcome, has_programs, until};
+use muster_tests::{Job, Outcome, Role, has_programs, until};
 use serde_json::{Value, json};
 
 use super::Project;
@@ -16,7 +16,7 @@ def wait(step):
     while os.path.exists(f".hold-{step}-{name}"):
         time.sleep(0.01)
 wait("read")
-rate = json.load(open("config.json"))["lr"]
+rate = json.load(open(sys.argv[3] if sys.argv[3:] else "config.json"))["lr"]
 os.makedirs("out", exist_ok=True)
 open(f"out/{sys.argv[2]}", "w").write(f"{name} {rate}")
 json.dump({"loss": rate}, open("metrics.json", "w"))
@@ -111,6 +111,39 @@ fn the_record_has_the_settings_that_were_read() {
     assert_eq!(fetch(&project, "early@1:out/b.pt").unwrap(), "early 2");
     muster(&project, "run --from late").ok();
     assert_eq!(fetch(&project, "late-repeat:out/a.pt").unwrap(), "late 2");
+}
+
+#[test]
+fn the_table_has_the_file_that_each_run_chose() {
+    let Some(project) = project() else { return };
+    project.write("other.json", &json!({"lr": 7}).to_string());
+    train(&project, "a", "a a.pt config.json");
+    train(&project, "b", "b b.pt other.json");
+    muster(&project, "run --from b").ok();
+    set_rate(&project, 2);
+
+    let runs = muster(&project, "get runs -o json").ok().json();
+    let rates = runs["items"].as_array().unwrap().iter().map(|run| run["settings"].clone());
+    assert_eq!(Vec::from_iter(rates), [7, 7, 1].map(|rate| json!({"*:lr": rate})), "{runs:#}");
+    assert_eq!(fetch(&project, "a@1:config.json").unwrap(), r#"{"lr":1}"#);
+}
+
+#[test]
+fn a_run_that_ends_while_muster_is_down_keeps_its_model() {
+    let Some(mut project) = project() else { return };
+    start_until(&project, "night", "best.pt", "read");
+    project.instance.kill(Role::Up);
+    fs::remove_file(project.folder.join(".hold-read-night")).unwrap();
+    let replicas = project.instance.data().join("agent/replicas");
+    let has_exited = |entry: fs::DirEntry| entry.path().join("exit.json").exists();
+    until("it has ended", || {
+        fs::read_dir(&replicas).unwrap().flatten().any(has_exited).then_some(())
+    });
+
+    project.instance.start(Role::Up);
+    muster(&project, "wait night").ok();
+    train(&project, "day", "day best.pt");
+    assert_eq!(fetch(&project, "night@1:out/best.pt").unwrap(), "night 1");
 }
 
 #[test]

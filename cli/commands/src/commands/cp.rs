@@ -295,12 +295,11 @@ async fn download(
     // The nodes themselves read a job's files, also when the job has ended.
     let (job, replica) = job_of(target);
     until_interrupted(async {
-        match Box::pin(written::download_path(&client, &job, &replica, path, to)).await {
-            Err(failure) if RunNumber::split(&source.job).1.is_some() => {
-                code::download_instead(&client, global, &job, path, to, failure).await
-            }
-            copied => copied,
+        let download = Box::pin(written::download_path(&client, &job, &replica, path, to));
+        if RunNumber::split(&source.job).1.is_none() {
+            return download.await;
         }
+        code::download_input_or(&client, global, &job, path, to, download).await
     })
     .await
 }
@@ -315,8 +314,7 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
-            "{0} {1}; until a later run replaces it, `muster cp {0}:PATH` copies from a shared \
-             folder",
+            "{0} {1}; `muster cp {0}:PATH` copies what it wrote in a shared folder",
             job.name,
             written::NO_OUTPUTS
         ))

@@ -7,9 +7,11 @@ use std::sync::{Arc, LazyLock};
 
 use muster_apiserver::Caller;
 use muster_folders::{Content, Digest, EntryKind, Store, file_without_secrets, has_secret_name};
+use muster_model::observation::Observation;
 use muster_model::run_record::{Code, LeftOut};
+use muster_model::run_summary::REPEATS;
 use muster_model::secrets::{asterisks, value_without_secrets};
-use muster_model::{JobId, Namespace};
+use muster_model::{JobId, JobKey, JobName, Namespace};
 use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -53,6 +55,8 @@ pub(crate) struct Source {
     pub(crate) place: LeftOut,
     /// The files of which the run may have read another version.
     pub(crate) uncertain: BTreeSet<String>,
+    /// The files that the run has opened. If that is unknown, it is empty, and all files count.
+    pub(crate) read: BTreeSet<String>,
 }
 
 /// The settings of one run, by `PATH:KEY`.
@@ -69,9 +73,25 @@ impl Source {
             _ => None,
         };
         let project = (job.key.namespace.clone(), job.submit_dir.clone());
-        let uncertain = state.observation(job.id).map(|it| it.uncertain).unwrap_or_default();
-        Self { project, code, place: state.left_out(job.id).unwrap_or_default(), uncertain }
+        let observation = state.observation(job.id).or_else(|| observation_of_original(state, job));
+        let Observation { uncertain, settings_read: read, .. } = observation.unwrap_or_default();
+        Self { project, code, place: state.left_out(job.id).unwrap_or_default(), uncertain, read }
     }
+
+    fn has_read(&self, path: &Path) -> bool {
+        path.to_str().is_some_and(|path| self.read.contains(path))
+    }
+}
+
+/// A repetition is not observed, and reads the files that its original has read.
+fn observation_of_original(state: &State, job: &Job) -> Option<Observation> {
+    if !job.has_private_workspace() {
+        return None;
+    }
+    let manifest: Value = job.manifest.parse().ok()?;
+    let name = JobName::for_lookup(manifest["metadata"]["annotations"][REPEATS].as_str()?).ok()?;
+    let original = state.job_id(&JobKey { name, ..job.key.clone() })?;
+    Some(Observation { uncertain: BTreeSet::new(), ..state.observation(original)? })
 }
 
 impl Settings {
@@ -110,38 +130,40 @@ pub(crate) fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
     all
 }
 
+/// The runs that have each version of a file, by its path from their directory and its content.
+type Versions<'f> = HashMap<(PathBuf, &'f Content), Vec<usize>>;
+
 /// Returns each run's values of the keys that differ among the runs that have their file. A run
 /// whose code has expired has none. Blocks.
 pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
     let files: Vec<_> = sources.iter().map(|source| files_of(store, source.code?)).collect();
-    let mut versions: BTreeMap<PathBuf, HashMap<&Content, Vec<usize>>> = BTreeMap::new();
-    for (run, files) in files.iter().enumerate() {
-        for (path, content) in files.iter().flat_map(|files| files.iter()) {
-            let path = sources[run].place.seen_from_directory(path);
-            versions.entry(path).or_default().entry(content).or_default().push(run);
-        }
-    }
-
     let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
-    for (path, versions) in versions.into_iter().filter(|(_, versions)| versions.len() > 1) {
-        let read = |(content, runs)| Some((values_of(store, &path, content)?, runs));
-        let versions: Vec<(Arc<Values>, Vec<usize>)> =
+    for (label, versions) in group(sources, &files).into_iter().filter(|(_, it)| it.len() > 1) {
+        let read = |((path, content), runs): ((PathBuf, &Content), _)| {
+            Some((values_of(store, &path, content)?, path, runs))
+        };
+        let versions: Vec<(Arc<Values>, PathBuf, Vec<usize>)> =
             versions.into_iter().filter_map(read).collect();
-        let Some((first, _)) = versions.first() else { continue };
-        let mut same: BTreeSet<&String> = first.keys().collect();
-        for (values, _) in &versions {
-            same.retain(|key| values.get(*key) == first.get(*key));
-        }
+        let Some((first, first_path, _)) = versions.first() else { continue };
+        let is_one_file = versions.iter().all(|(_, path, _)| path == first_path);
+        let label = if is_one_file { first_path } else { &label };
+        let same = if is_one_file {
+            let mut same: BTreeSet<&String> = first.keys().collect();
+            same.retain(|key| versions.iter().all(|it| it.0.get(*key) == first.get(*key)));
+            same
+        } else {
+            undisputed_keys(versions.iter().map(|(values, ..)| &**values))
+        };
 
-        for (values, runs) in &versions {
+        for (values, path, runs) in &versions {
             let own: Vec<_> = values.iter().filter(|(key, _)| !same.contains(key)).collect();
             for run in runs {
                 let Source { place, uncertain, .. } = sources[*run];
                 let is_uncertain =
-                    uncertain.iter().any(|it| place.seen_from_directory(it.as_ref()) == path);
+                    uncertain.iter().any(|it| place.seen_from_directory(it.as_ref()) == *path);
                 let settings = &mut all[*run];
                 for &(key, value) in own.iter().take(MAX_SETTINGS - settings.values.len()) {
-                    let name = format!("{}:{key}", path.display());
+                    let name = format!("{}:{key}", label.display());
                     settings.uncertain.extend(is_uncertain.then(|| name.clone()));
                     settings.values.insert(name, value.clone());
                 }
@@ -149,6 +171,50 @@ pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
         }
     }
     all
+}
+
+/// Groups the files that runs have read by their paths. Where each run has chosen one of several
+/// files, as with `--config a.yaml`, those are one group, such as `*` or `model/*`.
+fn group<'f>(
+    sources: &[&Source],
+    files: &'f [Option<Arc<Files>>],
+) -> BTreeMap<PathBuf, Versions<'f>> {
+    let mut readers: HashMap<&Path, usize> = HashMap::new();
+    for path in sources.iter().flat_map(|source| &source.read) {
+        *readers.entry(path.as_ref()).or_default() += 1;
+    }
+    let observed = sources.iter().filter(|source| !source.read.is_empty()).count();
+    let is_chosen = |path: &&Path| readers.get(path).is_some_and(|count| *count < observed);
+
+    let mut groups: BTreeMap<PathBuf, Versions<'f>> = BTreeMap::new();
+    for (run, (source, files)) in sources.iter().zip(files).enumerate() {
+        let chosen = Vec::from_iter(source.read.iter().map(Path::new).filter(is_chosen));
+        for (path, content) in files.iter().flat_map(|files| files.iter()) {
+            if !source.read.is_empty() && !source.has_read(path) {
+                continue;
+            }
+            let shown = source.place.seen_from_directory(path);
+            let mut beside =
+                chosen.iter().filter(|it| chosen.len() == 1 || it.parent() == path.parent());
+            let label = match (beside.next(), beside.next()) {
+                (Some(only), None) if only == path && chosen.len() == 1 => PathBuf::from("*"),
+                (Some(only), None) if only == path => shown.with_file_name("*"),
+                _ => shown.clone(),
+            };
+            groups.entry(label).or_default().entry((shown, content)).or_default().push(run);
+        }
+    }
+    groups
+}
+
+/// Returns the keys that have one value in all files that have them. The files of two programs
+/// have little in common.
+fn undisputed_keys<'v>(files: impl Iterator<Item = &'v Values>) -> BTreeSet<&'v String> {
+    let mut found: BTreeMap<&String, Option<&Value>> = BTreeMap::new();
+    for (key, value) in files.flatten() {
+        found.entry(key).or_insert(Some(value)).take_if(|first| *first != value);
+    }
+    found.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect()
 }
 
 fn files_of(store: &Store, code: Digest) -> Option<Arc<Files>> {

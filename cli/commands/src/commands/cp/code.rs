@@ -48,24 +48,24 @@ pub(super) async fn download(
     Ok(copied)
 }
 
-/// Copies a file of a run's directory from its record, after the `failure` to read it on its node.
-/// The record has the file as the run found it, so the run must be known not to have written it.
-pub(super) async fn download_instead(
+/// Copies a file of a run's directory from its record, which has it as the run found it. Unless
+/// the run is known not to have written it, `from_node` reads it instead.
+pub(super) async fn download_input_or(
     client: &Client,
     global: &Global,
     job: &api::Ref,
     path: &Path,
     to: &Path,
-    failure: Failure,
+    from_node: impl Future<Output = Result<Copied, Failure>>,
 ) -> Result<Copied, Failure> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else {
-        return Err(failure);
+        return from_node.await;
     };
     let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
     let is_file = |list: List| matches!(list.get(&path), Some(EntryKind::File { .. }));
     if !List::decode(&reply.list).is_ok_and(is_file) {
-        return Err(failure);
+        return from_node.await;
     }
 
     let RunRecord { name, left_out, observation, .. } = decode(&reply.json)?;
@@ -75,8 +75,9 @@ pub(super) async fn download_instead(
         !seen.uncertain.contains(&in_code)
             && seen.outputs.is_some_and(|outputs| outputs.iter().all(|it| !it.overlaps(&path)))
     });
-    if !is_input {
-        return Err(failure.map(|text| format!("{text}; {address} is the file in its record")));
+    if !is_input || left_out.paths.contains(&format!("secrets in {in_code}")) {
+        let add_address = |text| format!("{text}; {address} is the file in its record");
+        return from_node.await.map_err(|failure| failure.map(add_address));
     }
     print_message(format!("copying the recorded file, {address}"));
     download(global, &name, &in_code, to).await

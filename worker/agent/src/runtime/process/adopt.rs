@@ -10,7 +10,7 @@
 //! | no listener and no shim record | preparation was interrupted | remove the directory |
 //! | no listener, but a shim record | the shim was killed, or the machine restarted | kill the remaining processes and report the replica as lost |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::{Observation, Update};
+use muster_model::ExitStatus;
+use muster_model::observation::RunReport;
 use muster_shim::protocol::{Report, Stage};
 use muster_shim::record::{EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
 use thiserror::Error;
@@ -27,7 +29,7 @@ use tracing::{info, warn};
 use super::directory;
 use super::gpu_access;
 use super::replica::{self, Origin};
-use super::shared::Shared;
+use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
 use super::torn::{self, Record};
@@ -92,6 +94,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     let mut directories = scan(shared)?;
     // An adopted replica prepares a standby of the same name at once.
     directories.sort_by_key(|(_, found)| !matches!(found, DirectoryState::Standby(_)));
+    let mut run_reports = end_observed_runs(shared, &directories).await;
     for (path, found) in directories {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         match found {
@@ -121,6 +124,8 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
                 let outputs = record.outputs.map(Update::Outputs);
                 let others = outputs.into_iter().chain(record.curves.map(Update::Curves));
                 let others = others.chain(record.software.map(Update::Software));
+                let run = run_reports.remove(&(launch.spec.id, launch.spec.fence));
+                let others = others.chain(run.map(|report| Update::Run(Box::new(report))));
                 let updates = [Update::Metrics(record.metrics)].into_iter().chain(others).collect();
                 adopted
                     .push(AdoptedReplica { updates, ..adopt_exited(shared, launch, state).await });
@@ -228,6 +233,28 @@ fn examine_torn(shared: &Shared, path: &Path) -> io::Result<DirectoryState> {
 /// Whether a connection error means that no process is listening.
 fn is_not_listening(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)
+}
+
+async fn end_observed_runs(
+    shared: &Arc<Shared>,
+    directories: &[(PathBuf, DirectoryState)],
+) -> BTreeMap<Key, RunReport> {
+    let mut exited = Vec::new();
+    let mut others = Vec::new();
+    for (_, found) in directories {
+        match found {
+            DirectoryState::Ended(launch, record)
+                if record.exit.status != ExitStatus::NeverStarted =>
+            {
+                exited.push(Launch::clone(launch));
+            }
+            DirectoryState::Listening(launch, _) | DirectoryState::Lost(launch) => {
+                others.push(Launch::clone(launch));
+            }
+            _ => {}
+        }
+    }
+    super::observed_run::end_unseen(shared, exited, others).await
 }
 
 async fn adopt_exited(

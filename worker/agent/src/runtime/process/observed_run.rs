@@ -8,7 +8,7 @@ mod ledger;
 mod originals;
 mod outputs;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,18 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_agent_core::Update;
+use muster_folders::outputs::modification_time;
 use muster_model::observation::{MAX_LISTED, Observation, RunReport};
 use muster_model::{Generation, Uid};
 use muster_outputs::in_place::{Journal, MAX_JOURNAL_BYTES, Rival, summarize};
 use muster_privileges::{Confinement, access_files, untrusted};
 use muster_service::Backoff;
-use muster_shim::record::{self, JOURNAL_FILE, Launch, OPENED_DIR, TRAINING_DIR};
+use muster_shim::record::{self, EXIT_FILE, JOURNAL_FILE, Launch, OPENED_DIR, TRAINING_DIR};
 use parking_lot::Mutex;
 use tracing::warn;
 
 use self::code::Sources;
-use self::copies::Copying;
+use self::copies::{Copies, Copying};
 use self::ledger::Ledger;
 pub(super) use self::outputs::find_files;
 use super::directory;
@@ -63,6 +64,10 @@ struct Run {
     started_ns: i64,
     has_one_replica: bool,
     is_python: bool,
+    /// Whether an earlier agent has started it.
+    is_adopted: bool,
+    /// When it ended, if no agent ran then.
+    unseen_exit_ns: Option<i64>,
     missing_at_start: BTreeSet<String>,
     /// What other runs need to know of it once it has ended.
     trace: Mutex<Option<Rival>>,
@@ -95,7 +100,7 @@ impl Watch {
         let shared = Arc::clone(shared);
         let launch = launch.clone();
         let begun = in_background(START_TIMEOUT, move || {
-            let Some(run) = Run::new(&shared, &launch, is_adopted)? else { return Ok(None) };
+            let Some(run) = Run::new(&shared, &launch, is_adopted, None)? else { return Ok(None) };
             let ledger = Ledger::read(&shared.data, &run.folder)?;
             if is_adopted {
                 return Ok(Some((Self { shared, key, run, sources: None }, None)));
@@ -105,7 +110,8 @@ impl Watch {
                 if let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger) {
                     warn!(%error, "cannot copy the files that a manifest names");
                 }
-                ledger.warning_for(&run)
+                outputs::replaced_warning(&shared, &run, &ledger)
+                    .or_else(|| ledger.warning_for(&run))
             })?;
             Ok(Some((Self { shared, key, run, sources }, notice)))
         });
@@ -152,25 +158,8 @@ impl Watch {
         let shared = Arc::clone(&self.shared);
         let run = Arc::clone(&self.run);
         let sources = self.sources.clone();
-        let finished = in_background(TIMEOUT, move || {
-            let journal = run.journal();
-            let ended_ns = now_ns();
-            let trace = Rival { started_ns: run.started_ns, ended_ns: Some(ended_ns), journal };
-            *run.trace.lock() = Some(trace.clone());
-
-            let mut report = match &sources {
-                Some(sources) => sources.report(&run, &trace.journal, true)?,
-                None => run.empty_report(),
-            };
-            let search = has_run.then_some(&trace.journal);
-            let mut listed = outputs::list(&shared, &run, search, sources.as_deref(), ended_ns)?;
-            let replaced = run.access(|| originals::give_back(&shared, &run)).flatten();
-            listed.notices.extend(replaced.unwrap_or_else(|error| {
-                Some(format!("the earlier versions of the files that it changed are lost: {error}"))
-            }));
-            report.observation.outputs = Some(summarize(listed.outputs.clone(), MAX_LISTED));
-            Ok((report, listed.notices, copies::prepare(&shared, run, listed.outputs)))
-        });
+        let finished =
+            in_background(TIMEOUT, move || run.end(&shared, sources.as_deref(), has_run));
         let Some((report, notices, copies)) = finished.await else { return };
 
         let copied = copies.start(&self.shared);
@@ -192,18 +181,61 @@ impl Watch {
     }
 }
 
+/// Lists and copies the outputs of the replicas that have exited while no agent ran, and returns
+/// their reports. `others` are the replicas that have not.
+pub(super) async fn end_unseen(
+    shared: &Arc<Shared>,
+    exited: Vec<Launch>,
+    others: Vec<Launch>,
+) -> BTreeMap<Key, RunReport> {
+    if !exited.iter().any(|launch| launch.spec.observes_run()) {
+        return BTreeMap::new();
+    }
+    let shared = Arc::clone(shared);
+    let ending = in_background(TIMEOUT, move || {
+        // All runs are registered first, so that each knows its rivals.
+        let mut runs = Vec::new();
+        for launch in exited.iter().filter(|it| it.spec.observes_run()) {
+            let replica = shared.data.replica(&directory::name(&launch.spec));
+            let exit_ns = modification_time(&std::fs::metadata(replica.join(EXIT_FILE))?);
+            let run = Run::new(&shared, launch, true, Some(exit_ns))?;
+            runs.extend(run.map(|run| (Some((launch.spec.id, launch.spec.fence)), run)));
+        }
+        for launch in others.iter().filter(|it| it.spec.observes_run()) {
+            runs.extend(Run::new(&shared, launch, true, None)?.map(|run| (None, run)));
+        }
+
+        let mut reports = BTreeMap::new();
+        for (key, run) in &runs {
+            if let Some(key) = key {
+                let (report, _, copies) = Arc::clone(run).end(&shared, None, true)?;
+                drop(copies.start(&shared));
+                reports.insert(*key, report);
+            }
+        }
+        for (_, run) in runs {
+            run.unregister(&shared);
+        }
+        Ok(reports)
+    });
+    ending.await.unwrap_or_default()
+}
+
 impl Drop for Watch {
-    /// Two runs at the same time refer to each other.
     fn drop(&mut self) {
-        self.shared.observed_runs.running.lock().retain(|it| it.as_ptr() != Arc::as_ptr(&self.run));
-        self.run.rivals.lock().clear();
+        self.run.unregister(&self.shared);
     }
 }
 
 impl Run {
     /// Waits for the copies of earlier runs, and registers the run. Returns `None` if this node
     /// does not have its folder. Blocks.
-    fn new(shared: &Shared, launch: &Launch, is_adopted: bool) -> io::Result<Option<Arc<Self>>> {
+    fn new(
+        shared: &Shared,
+        launch: &Launch,
+        is_adopted: bool,
+        unseen_exit_ns: Option<i64>,
+    ) -> io::Result<Option<Arc<Self>>> {
         let spec = &launch.spec;
         let rights = launch.isolation.as_ref().map(|it| it.confinement.clone());
         let submitted = Path::new(spec.submit_dir.as_deref().unwrap_or_default());
@@ -211,7 +243,9 @@ impl Run {
             return Ok(None);
         };
         let runs = &shared.observed_runs;
-        runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
+        if !is_adopted {
+            runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
+        }
 
         let replica = shared.data.replica(&directory::name(spec));
         let logs = shared.data.logs_of(&spec.job_uid);
@@ -227,6 +261,8 @@ impl Run {
             started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { now_ns() },
             has_one_replica: spec.gang_size == 1,
             is_python: program.is_some_and(|it| muster_shim::is_python(it)),
+            is_adopted,
+            unseen_exit_ns,
             missing_at_start,
             trace: Mutex::default(),
             rivals: Mutex::default(),
@@ -245,6 +281,38 @@ impl Run {
         Ok(Some(run))
     }
 
+    /// Returns the last report, notices for the user, and the copies to make. Blocks.
+    fn end(
+        self: Arc<Self>,
+        shared: &Shared,
+        sources: Option<&Sources>,
+        has_run: bool,
+    ) -> io::Result<(RunReport, Vec<String>, Copies)> {
+        let journal = self.journal();
+        let ended_ns = self.unseen_exit_ns.unwrap_or_else(now_ns);
+        let trace = Rival { started_ns: self.started_ns, ended_ns: Some(ended_ns), journal };
+        *self.trace.lock() = Some(trace.clone());
+
+        let mut report = match sources {
+            Some(sources) => sources.report(&self, &trace.journal, true)?,
+            None => self.empty_report(),
+        };
+        let journal = has_run.then_some(&trace.journal);
+        let mut listed = outputs::list(shared, &self, journal, sources, ended_ns)?;
+        let replaced = self.access(|| originals::give_back(shared, &self)).flatten();
+        listed.notices.extend(replaced.unwrap_or_else(|error| {
+            Some(format!("the earlier versions of the files that it changed are lost: {error}"))
+        }));
+        report.observation.outputs = Some(summarize(listed.outputs.clone(), MAX_LISTED));
+        Ok((report, listed.notices, copies::prepare(shared, self, listed.outputs)))
+    }
+
+    fn unregister(&self, shared: &Shared) {
+        shared.observed_runs.running.lock().retain(|it| !std::ptr::eq(it.as_ptr(), self));
+        // Two runs at the same time refer to each other.
+        self.rivals.lock().clear();
+    }
+
     fn add_rival(&self, rival: &Arc<Self>) {
         let mut rivals = self.rivals.lock();
         if rivals.len() >= MAX_RIVALS {
@@ -259,8 +327,11 @@ impl Run {
         let mut rivals = Vec::new();
         let runs = self.rivals.lock().clone();
         for run in runs {
-            let running =
-                || Rival { started_ns: run.started_ns, ended_ns: None, journal: run.journal() };
+            let running = || Rival {
+                started_ns: run.started_ns,
+                ended_ns: run.unseen_exit_ns,
+                journal: run.journal(),
+            };
             let trace = run.trace.lock().clone();
             rivals.push(trace.unwrap_or_else(running));
         }

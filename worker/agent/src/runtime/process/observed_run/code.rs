@@ -101,11 +101,23 @@ impl Sources {
         let is_new = |path: &&Path| path.extension().is_some() && !self.at_start.has(path);
         uncertain.extend(read.filter(is_new).map(Path::to_owned));
 
+        let is_read = |it: &&Path| is_settings(it) && journal.has_read(&self.root.join(it));
+        let settings: BTreeSet<PathBuf> =
+            self.at_start.files().filter(is_read).map(Path::to_owned).collect();
+        if journal.is_complete && settings.len() <= MAX_LISTED {
+            report.observation.settings_read = some_of(settings);
+        }
+
         report.observation.is_code_final = is_final && uncertain.len() <= MAX_LISTED;
         report.observation.uncertain = some_of(uncertain);
         report.observation.generated = some_of(generated);
         Ok(report)
     }
+}
+
+fn is_settings(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|it| ["json", "yaml", "yml", "toml"].iter().any(|known| it == *known))
 }
 
 fn some_of(paths: BTreeSet<PathBuf>) -> BTreeSet<String> {

@@ -8,7 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use muster_folders::outputs::modification_time;
-use muster_model::observation::{MAX_LISTED, Output, Writer};
+use muster_model::Generation;
+use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
 use muster_outputs::in_place::{Finding, Journal, Source, summarize};
 use muster_privileges::access_files;
 use muster_shim::record;
@@ -32,6 +33,7 @@ const MAX_RECORDED: usize = 5000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Record {
+    generation: Generation,
     outputs: Vec<Output>,
     ended_ns: i64,
     /// Otherwise other replicas may have written more after that.
@@ -54,7 +56,9 @@ pub(super) fn list(
 ) -> io::Result<Listed> {
     let logs = shared.data.logs_of(&run.job);
     let earlier: Record = run.access(|| record::read(&logs, RECORD_FILE))??.unwrap_or_default();
-    let Some(journal) = journal else {
+    // An earlier agent may have listed this generation.
+    let is_listed = earlier.generation == run.generation && earlier.ended_ns >= run.started_ns;
+    let (Some(journal), false) = (journal, is_listed) else {
         return Ok(Listed { outputs: earlier.outputs, notices: Vec::new() });
     };
 
@@ -72,7 +76,13 @@ pub(super) fn list(
             let path = run.folder.join(&inside);
             let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
             let modified_ns = modification_time(&metadata);
-            let is_editable = sources.is_some_and(|sources| sources.is_editable(&path));
+            let is_editable = match sources {
+                Some(sources) => sources.is_editable(&path),
+                None => {
+                    run.is_adopted
+                        && source_extensions().any(|it| path.extension() == Some(it.as_ref()))
+                }
+            };
             // A copy may have the time of its original.
             let is_copy = metadata.is_file()
                 && modified_ns < run.started_ns - FILE_CLOCK_LAG_NS
@@ -82,6 +92,7 @@ pub(super) fn list(
             let is_earlier =
                 written_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
             if written_ns >= run.started_ns - FILE_CLOCK_LAG_NS
+                && run.unseen_exit_ns.is_none_or(|exit| written_ns <= exit)
                 && !is_earlier
                 && let Some(path_text) = inside.to_str()
                 && let Some(writer) = journal.writer_of(&path, written_ns, is_editable, &rivals)
@@ -112,7 +123,12 @@ pub(super) fn list(
     }
 
     Ledger::add(&shared.data, run, &outputs, summarize(not_kept, MAX_LISTED), ended_ns)?;
-    let record = Record { outputs, ended_ns, has_one_replica: run.has_one_replica };
+    let record = Record {
+        generation: run.generation,
+        outputs,
+        ended_ns,
+        has_one_replica: run.has_one_replica,
+    };
     run.access(|| record::write(&logs, RECORD_FILE, &record))??;
     Ok(Listed { outputs: record.outputs, notices })
 }
@@ -122,6 +138,22 @@ pub(super) fn missing(logs: &Path, folder: &Path) -> io::Result<BTreeSet<String>
     let record: Record = record::read(logs, RECORD_FILE)?.unwrap_or_default();
     let paths = record.outputs.into_iter().map(|output| output.path);
     Ok(paths.filter(|path| !folder.join(path).exists()).collect())
+}
+
+/// Warns a job that starts again if other runs have replaced the files that it wrote. Blocks.
+pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> Option<String> {
+    let record: Record = record::read(&shared.data.logs_of(&run.job), RECORD_FILE).ok()??;
+    let other_run = |it: &Output| ledger.other_run(&run.job, &run.folder, it.path.as_ref());
+    let replaced = Vec::from_iter(
+        record.outputs.iter().filter(|it| it.files.is_none() && other_run(it).is_some()),
+    );
+    let other = other_run(replaced.first()?)?;
+    Some(format!(
+        "a run of {other} has overwritten {} since this job last ran, so the program may continue \
+         from that run's files; to get its own back, suspend it and use `muster cp {}:PATH PATH`",
+        names_of(replaced)?,
+        run.name
+    ))
 }
 
 /// Returns when a file was last written, renamed or otherwise changed.
