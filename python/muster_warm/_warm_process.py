@@ -169,7 +169,9 @@ def check_imports_are_current(request: Any, imported: set[str]) -> None:
     for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
-            is_imported = module in imported or (module == "sitecustomize" and not observes(folder))
+            if module == "sitecustomize" and observes(folder):
+                continue
+            is_imported = module in imported or module == "sitecustomize"
             if is_imported and (
                 name.endswith((".py", ".so")) or os.path.exists(f"{path}/__init__.py")
             ):

@@ -258,7 +258,7 @@ pub enum Doubt {
 pub enum Refusal {
     #[error("was not written by this run, but by {0}")]
     OtherRun(String),
-    #[error("was overwritten by another run while this one was still running")]
+    #[error("was overwritten before the run's node could copy it")]
     Contested,
     #[error("was overwritten or deleted after the run had ended, and no copy was kept")]
     Overwritten,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Project;
 
-/// Waits for the file `go-NAME` before it reads its settings, and for `end-NAME` before it ends.
+/// Waits while `.hold-read-NAME` exists before it reads, and likewise before it ends.
 const TRAIN: &str = r#"
 import json, os, sys, time
 name = sys.argv[1]
@@ -61,6 +61,7 @@ fn fetch(project: &Project, address: &str) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     let outcome = muster(project, &format!("cp {address} {}", file.display()));
+    assert!([0, 3].contains(&outcome.code), "{outcome:#?}");
     (outcome.code == 0).then(|| fs::read_to_string(file).unwrap())
 }
 
@@ -175,8 +176,8 @@ fn an_edit_during_a_program_that_is_not_observed_makes_its_code_uncertain() {
 }
 
 #[test]
-fn a_model_beyond_the_limit_is_named_before_the_next_run_and_then_refused() {
-    let project = Project::new("fit.sh", "echo started >&2; rm -f big.pt; truncate -s $1 big.pt");
+fn a_model_beyond_the_limit_is_named_by_the_next_run_and_then_refused() {
+    let project = Project::new("fit.sh", "rm -f big.pt; truncate -s $1 big.pt");
     muster(&project, "run --no-install --name big -- sh fit.sh 5G").ok();
     muster(&project, "run --no-install --name small -- sh fit.sh 1").ok();
     let events = muster(&project, "describe small").ok().stdout;

@@ -14,8 +14,8 @@ fn save_model(cluster: &TeamCluster, node: usize, weights: &str) {
 }
 
 fn revision(cluster: &TeamCluster) -> Value {
-    let mut service = run(cluster, "get isvc model -o json").json();
-    service["status"]["components"]["predictor"]["revisions"][0].take()
+    let service = run(cluster, "get isvc model -o json").json();
+    service["status"]["components"]["predictor"]["revisions"][0].clone()
 }
 
 /// Returns what each replica prints for its weights, once both are ready.

@@ -214,8 +214,8 @@ pub fn require_room(to: &Path, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let message = format!(
-        "the copy needs {}, and the disk of {} has {} free; copy a part, or choose another \
-         destination",
+        "No space left: the copy needs {}, and the disk of {} has {} free; copy a part, or choose \
+         another destination",
         human_size(bytes),
         to.display(),
         human_size(free)

@@ -113,7 +113,7 @@ pub(crate) async fn upload(
 ) -> Result<Replies, Status> {
     let found = survey(calls, state, upload.id.as_ref()).await;
     if upload.planned_bytes > 0 {
-        let most = found.iter().map(|(_, answer)| most_room(answer)).max();
+        let most = found.values().map(most_room).max();
         let refusal = most.filter(|most| *most < upload.planned_bytes).map(|most| {
             let reason = format!(
                 "it needs {}, and no node has room for more than {}; remove versions with `muster \

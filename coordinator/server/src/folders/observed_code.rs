@@ -4,7 +4,7 @@ use muster_controllers::run_record::some_paths;
 use muster_driver::Driver;
 use muster_folders::{Store, StoredCode};
 use muster_model::NodeId;
-use muster_model::observation::MAX_LISTED;
+use muster_model::observation::{MAX_LISTED, Observation};
 use muster_proto::v1 as wire;
 use muster_state::{ObservedRun, ReplicaReport, Reported, State};
 use tokio::task::spawn_blocking;
@@ -36,19 +36,25 @@ impl SentCode {
         let id = *id;
         let state = driver.applied();
         let sent = ObservedRun::clone(run);
-        run.observation.is_code_final = false;
+        // What is known of the code stays, unless this report has code.
+        let known = state.observation(id.job).unwrap_or_default();
+        run.observation = Observation {
+            generation: sent.observation.generation,
+            is_code_final: false,
+            outputs: run.observation.outputs.take(),
+            ..known.clone()
+        };
         if self.list.is_empty() || state.replica(id)?.node != node {
             return None;
         }
 
-        let known = state.observation(id.job).unwrap_or_default().edited;
         let store = store.clone();
         let stored =
             spawn_blocking(move || self.add_to(sent, &state, id.job, &store)).await.ok()?;
         **run =
             stored.inspect_err(|error| warn!(%error, "cannot store the code of a run")).ok()??;
 
-        let paths = some_paths(&(&run.observation.edited - &known))?;
+        let paths = some_paths(&(&run.observation.edited - &known.edited))?;
         let text = format!(
             "the job runs the edits that were made to {paths} after its submission, and its record \
              has them; `--workspace private` runs what was submitted"

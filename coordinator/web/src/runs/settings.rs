@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use muster_apiserver::Caller;
+use muster_controllers::run_record::measured_role;
 use muster_folders::{Content, Digest, EntryKind, Store, file_without_secrets, has_secret_name};
 use muster_model::observation::Observation;
-use muster_model::run_record::{Code, LeftOut};
+use muster_model::run_record::{Code, LeftOut, THREADS_VARIABLE};
 use muster_model::run_summary::REPEATS;
 use muster_model::secrets::{asterisks, value_without_secrets};
-use muster_model::{JobId, JobKey, JobName, Namespace};
+use muster_model::{EnvVar, JobId, JobKey, JobName, Namespace};
 use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -73,9 +74,25 @@ impl Source {
             _ => None,
         };
         let project = (job.key.namespace.clone(), job.submit_dir.clone());
-        let observation = state.observation(job.id).or_else(|| observation_of_original(state, job));
-        let Observation { uncertain, settings_read: read, .. } = observation.unwrap_or_default();
-        Self { project, code, place: state.left_out(job.id).unwrap_or_default(), uncertain, read }
+        let mut place = state.left_out(job.id).unwrap_or_default();
+        let mut observation = state.observation(job.id).unwrap_or_default();
+        if let Some(original) = original_of(state, job) {
+            // A repetition is not observed. Its code is the repository, and it starts below that.
+            let container = |job| measured_role(job).pod.main_container();
+            let directory = state.left_out(original.id).unwrap_or_default().directory;
+            if container(job).working_dir.as_ref() == Some(&directory) {
+                place.directory = directory;
+            }
+            let is_unchanged = |variable: &EnvVar| {
+                variable.name == THREADS_VARIABLE || container(original).env.contains(variable)
+            };
+            if container(job).env.iter().all(is_unchanged) {
+                observation.settings_read =
+                    state.observation(original.id).unwrap_or_default().settings_read;
+            }
+        }
+        let Observation { uncertain, settings_read: read, .. } = observation;
+        Self { project, code, place, uncertain, read }
     }
 
     fn has_read(&self, path: &Path) -> bool {
@@ -83,15 +100,14 @@ impl Source {
     }
 }
 
-/// A repetition is not observed, and reads the files that its original has read.
-fn observation_of_original(state: &State, job: &Job) -> Option<Observation> {
+/// Returns the run that a job repeats.
+fn original_of<'s>(state: &'s State, job: &Job) -> Option<&'s Job> {
     if !job.has_private_workspace() {
         return None;
     }
     let manifest: Value = job.manifest.parse().ok()?;
     let name = JobName::for_lookup(manifest["metadata"]["annotations"][REPEATS].as_str()?).ok()?;
-    let original = state.job_id(&JobKey { name, ..job.key.clone() })?;
-    Some(Observation { uncertain: BTreeSet::new(), ..state.observation(original)? })
+    state.job(state.job_id(&JobKey { name, ..job.key.clone() })?)
 }
 
 impl Settings {
@@ -144,16 +160,10 @@ pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
         };
         let versions: Vec<(Arc<Values>, PathBuf, Vec<usize>)> =
             versions.into_iter().filter_map(read).collect();
-        let Some((first, first_path, _)) = versions.first() else { continue };
+        let Some((_, first_path, _)) = versions.first() else { continue };
         let is_one_file = versions.iter().all(|(_, path, _)| path == first_path);
         let label = if is_one_file { first_path } else { &label };
-        let same = if is_one_file {
-            let mut same: BTreeSet<&String> = first.keys().collect();
-            same.retain(|key| versions.iter().all(|it| it.0.get(*key) == first.get(*key)));
-            same
-        } else {
-            undisputed_keys(versions.iter().map(|(values, ..)| &**values))
-        };
+        let same = same_keys(versions.iter().map(|(values, ..)| &**values), is_one_file);
 
         for (values, path, runs) in &versions {
             let own: Vec<_> = values.iter().filter(|(key, _)| !same.contains(key)).collect();
@@ -186,20 +196,30 @@ fn group<'f>(
     let observed = sources.iter().filter(|source| !source.read.is_empty()).count();
     let is_chosen = |path: &&Path| readers.get(path).is_some_and(|count| *count < observed);
 
+    // A file must have the same group in all runs.
+    let mut is_single_choice = true;
+    let mut ungrouped: BTreeSet<&Path> = BTreeSet::new();
+    for source in sources {
+        let chosen = Vec::from_iter(source.read.iter().map(Path::new).filter(is_chosen));
+        is_single_choice &= chosen.len() <= 1;
+        let has_sibling =
+            |path: &&&Path| chosen.iter().any(|it| it != *path && it.parent() == path.parent());
+        ungrouped.extend(chosen.iter().filter(has_sibling));
+    }
+
     let mut groups: BTreeMap<PathBuf, Versions<'f>> = BTreeMap::new();
     for (run, (source, files)) in sources.iter().zip(files).enumerate() {
-        let chosen = Vec::from_iter(source.read.iter().map(Path::new).filter(is_chosen));
         for (path, content) in files.iter().flat_map(|files| files.iter()) {
             if !source.read.is_empty() && !source.has_read(path) {
                 continue;
             }
             let shown = source.place.seen_from_directory(path);
-            let mut beside =
-                chosen.iter().filter(|it| chosen.len() == 1 || it.parent() == path.parent());
-            let label = match (beside.next(), beside.next()) {
-                (Some(only), None) if only == path && chosen.len() == 1 => PathBuf::from("*"),
-                (Some(only), None) if only == path => shown.with_file_name("*"),
-                _ => shown.clone(),
+            let is_choice =
+                source.has_read(path) && is_chosen(&&**path) && !ungrouped.contains(&**path);
+            let label = match (is_choice, is_single_choice) {
+                (true, true) => PathBuf::from("*"),
+                (true, false) => shown.with_file_name("*"),
+                (false, _) => shown.clone(),
             };
             groups.entry(label).or_default().entry((shown, content)).or_default().push(run);
         }
@@ -207,14 +227,23 @@ fn group<'f>(
     groups
 }
 
-/// Returns the keys that have one value in all files that have them. The files of two programs
-/// have little in common.
-fn undisputed_keys<'v>(files: impl Iterator<Item = &'v Values>) -> BTreeSet<&'v String> {
-    let mut found: BTreeMap<&String, Option<&Value>> = BTreeMap::new();
+/// Returns the keys that have one value. That a file lacks a key is a difference too, unless the
+/// files have little in common, as those of two programs.
+fn same_keys<'v>(
+    files: impl ExactSizeIterator<Item = &'v Values>,
+    is_one_file: bool,
+) -> BTreeSet<&'v String> {
+    let all = files.len();
+    let mut found: BTreeMap<&String, (usize, Option<&Value>)> = BTreeMap::new();
     for (key, value) in files.flatten() {
-        found.entry(key).or_insert(Some(value)).take_if(|first| *first != value);
+        let (count, same) = found.entry(key).or_insert((0, Some(value)));
+        *count += 1;
+        same.take_if(|first| *first != value);
     }
-    found.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect()
+    let common = found.values().filter(|(count, _)| *count == all).count();
+    let are_alike = is_one_file || 2 * common >= found.len();
+    found.retain(|_, (count, same)| same.is_some() && (*count == all || !are_alike));
+    found.into_keys().collect()
 }
 
 fn files_of(store: &Store, code: Digest) -> Option<Arc<Files>> {

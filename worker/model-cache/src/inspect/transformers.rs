@@ -165,7 +165,9 @@ fn base_address(adapter: &Value) -> io::Result<String> {
         Some(revision) => format!("hf://{repository}:{revision}"),
         None => format!("hf://{repository}"),
     };
-    if name.starts_with('.') || StorageUri::parse(&address).is_err() {
+    // An address may have a path in a repository, but transformers reads such a name as a folder.
+    let is_folder = name.starts_with('.') || name.matches('/').count() > 1;
+    if is_folder || StorageUri::parse(&address).is_err() {
         return Err(io::Error::other(format!(
             "the adapter's base model {name:?} cannot be located; set base_model_name_or_path in \
              {ADAPTER_CONFIG} to OWNER/MODEL or to an absolute path, or save the base model into \

@@ -72,7 +72,8 @@ pub(super) async fn download_input_or(
     let in_code = Path::new(&left_out.directory).join(&path).display().to_string();
     let address = format!("{CODE_SCHEME}{name}/{in_code}");
     let is_input = observation.is_some_and(|seen| {
-        !seen.uncertain.contains(&in_code)
+        seen.is_code_final
+            && !seen.uncertain.contains(&in_code)
             && seen.outputs.is_some_and(|outputs| outputs.iter().all(|it| !it.overlaps(&path)))
     });
     if !is_input || left_out.paths.contains(&format!("secrets in {in_code}")) {

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
+use muster_model::run_record::RunRecord;
 use muster_model::{Millis, RunNumber};
 use serde::Serialize;
 use serde_json::json;
 
 use super::args::Prune;
 use crate::args::{Format, Global};
+use crate::cluster::folder::first_names;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Outputs};
@@ -152,6 +154,22 @@ async fn earlier_runs(
     Ok(jobs.filter(runs::is_earlier_run).collect())
 }
 
+/// Names the files of a run in place of which its node has copies. They do not keep the run.
+async fn warn_of_copies(client: &Client, job: &api::Ref) {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    // An older coordinator knows none.
+    let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else { return };
+    let Ok(RunRecord { observation: Some(seen), .. }) = crate::json::decode(&reply.json) else {
+        return;
+    };
+    let kept = seen.outputs.into_iter().flatten().filter(|output| output.is_kept);
+    let paths = Vec::from_iter(kept.map(|output| output.path));
+    if !paths.is_empty() {
+        let paths = crate::output::printable(&first_names(&paths));
+        print_message(format!("warning: the copies of {paths} are deleted with {}", job.name));
+    }
+}
+
 async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome, Failure> {
     let status = training::status(client, job).await?;
     let mut checkpoints = status.iter().flat_map(|status| &status.checkpoints);
@@ -164,6 +182,7 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome,
     } else if let Some(outcome) = check_outputs(client, job).await {
         return Ok(outcome);
     }
+    warn_of_copies(client, job).await;
     if args.dry_run {
         return Ok(Outcome::WouldBeDeleted);
     }

@@ -61,7 +61,7 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     let code = Box::pin(workspace(&client, global, args, &record, &list)).await?;
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
-    announce(&record, &repetition);
+    announce(&record, &repetition, &args.workspace.share);
 
     let Repetition { mut manifest, attachments, .. } = repetition;
     let explicit_name = args.program.name.as_deref();
@@ -279,14 +279,19 @@ fn without_parent_steps(path: &Path) -> PathBuf {
     plain
 }
 
-fn announce(record: &RunRecord, repetition: &Repetition) {
+fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     print_message(format!("repeating {} in a private workspace", record.name));
     print_message(printable(&format!("environment: {}", repetition.environment)));
     let mut inputs = repetition.unrecorded.clone();
     if record.code == Code::NotRecorded {
         inputs.push("the files of its directory, so the workspace is empty".into());
     }
-    if let Some(paths) = record.left_out.describe(usize::MAX) {
+    let mut left_out = record.left_out.clone();
+    left_out.paths.retain(|path| {
+        let path = record.left_out.seen_from_directory(path.as_ref());
+        !share.iter().any(|shared| path.starts_with(shared))
+    });
+    if let Some(paths) = left_out.describe(usize::MAX) {
         inputs.push(format!("{paths} (--share PATH adds one from this directory)"));
     }
     for input in inputs {

@@ -22,6 +22,7 @@ use muster_folders::tree::{self, Sender};
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
 use muster_model::{NAMESPACE_IDS, Uid};
+use muster_privileges::Account;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use parking_lot::Mutex;
@@ -221,7 +222,8 @@ impl NodeData {
         if matches!(kind, DataKind::Outputs | DataKind::Logs) {
             // Whatever has that name may be a link, or the job's own file.
             let copy = path_in(&directory, ACCOUNT_FILE);
-            muster_disk::optional(&copy, fs::remove_file(&copy))?;
+            let removed = fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy));
+            muster_disk::optional(&copy, removed)?;
             if account.exists() {
                 let mut copy =
                     File::options().write(true).create_new(true).mode(0o600).open(copy)?;
@@ -366,12 +368,18 @@ impl Layout {
     }
 
     fn place_logs_and_account(&self, arrival: &Path, job: &str) -> io::Result<()> {
-        // Logs that come with outputs may be from an agent of 0.5, which sends no account in them.
-        let outputs = arrival.join(DataKind::Outputs.as_str());
-        let sent = if outputs.exists() { outputs } else { arrival.join(DataKind::Logs.as_str()) };
-        let account = sent.join(ACCOUNT_FILE);
         let target = self.account_of(job);
-        if account.exists() && !self.active_jobs()?.contains(job) {
+        let mut account = arrival.join(DataKind::Outputs.as_str()).join(ACCOUNT_FILE);
+        let mut is_usable = account.exists();
+        if !arrival.join(DataKind::Outputs.as_str()).exists() {
+            // The account reads the copies of a run in place, and also this node's folder of that
+            // path. Another node's leave to run as root does not hold here.
+            account = arrival.join(DataKind::Logs.as_str()).join(ACCOUNT_FILE);
+            let sent =
+                muster_shim::record::read::<Account>(&account.with_file_name(""), ACCOUNT_FILE);
+            is_usable = !target.exists() && matches!(sent, Ok(Some(sent)) if sent.uid != 0);
+        }
+        if is_usable && !self.active_jobs()?.contains(job) {
             DirBuilder::new().recursive(true).mode(0o700).create(target.with_file_name(""))?;
             fs::rename(account, target)?;
         }

@@ -28,6 +28,7 @@ use tracing::{info, warn};
 
 use super::directory;
 use super::gpu_access;
+use super::observed_run::{self, Found};
 use super::replica::{self, Origin};
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
@@ -84,7 +85,6 @@ enum DirectoryState {
 
 /// Finds all replicas, starts a task for each one that is kept, and cleans up the others.
 pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, Error> {
-    let deadline = Instant::now() + ADOPTION_TIMEOUT;
     let mut adopted = Vec::new();
     let mut known = BTreeSet::new();
     let mut lost_replicas = Vec::new();
@@ -95,6 +95,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     // An adopted replica prepares a standby of the same name at once.
     directories.sort_by_key(|(_, found)| !matches!(found, DirectoryState::Standby(_)));
     let mut run_reports = end_observed_runs(shared, &directories).await;
+    let deadline = Instant::now() + ADOPTION_TIMEOUT;
     for (path, found) in directories {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         match found {
@@ -146,7 +147,10 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     }
 
     for (path, launch) in lost_replicas {
-        adopted.push(adopt_lost(shared, &path, launch).await);
+        let run = run_reports.remove(&(launch.spec.id, launch.spec.fence));
+        let mut replica = adopt_lost(shared, &path, launch).await;
+        replica.updates.extend(run.map(|report| Update::Run(Box::new(report))));
+        adopted.push(replica);
     }
     // The directory of a new standby exists before its groups do.
     let is_unknown = |name: &&String| !known.contains(*name) && !shared.data.replica(name).exists();
@@ -239,22 +243,20 @@ async fn end_observed_runs(
     shared: &Arc<Shared>,
     directories: &[(PathBuf, DirectoryState)],
 ) -> BTreeMap<Key, RunReport> {
-    let mut exited = Vec::new();
-    let mut others = Vec::new();
-    for (_, found) in directories {
-        match found {
-            DirectoryState::Ended(launch, record)
-                if record.exit.status != ExitStatus::NeverStarted =>
-            {
-                exited.push(Launch::clone(launch));
+    let mut replicas = Vec::new();
+    for (_, state) in directories {
+        let (launch, found) = match state {
+            DirectoryState::Ended(_, record) if record.exit.status == ExitStatus::NeverStarted => {
+                continue;
             }
-            DirectoryState::Listening(launch, _) | DirectoryState::Lost(launch) => {
-                others.push(Launch::clone(launch));
-            }
-            _ => {}
-        }
+            DirectoryState::Ended(launch, _) => (launch, Found::Exited),
+            DirectoryState::Listening(launch, _) => (launch, Found::Running),
+            DirectoryState::Lost(launch) => (launch, Found::Lost),
+            _ => continue,
+        };
+        replicas.push((Launch::clone(launch), found));
     }
-    super::observed_run::end_unseen(shared, exited, others).await
+    observed_run::end_unseen(shared, replicas).await
 }
 
 async fn adopt_exited(

@@ -64,8 +64,8 @@ struct Run {
     started_ns: i64,
     has_one_replica: bool,
     is_python: bool,
-    /// Whether an earlier agent has started it.
-    is_adopted: bool,
+    /// `None` unless an earlier agent has started it.
+    found: Option<Found>,
     /// When it ended, if no agent ran then.
     unseen_exit_ns: Option<i64>,
     missing_at_start: BTreeSet<String>,
@@ -100,20 +100,22 @@ impl Watch {
         let shared = Arc::clone(shared);
         let launch = launch.clone();
         let begun = in_background(START_TIMEOUT, move || {
-            let Some(run) = Run::new(&shared, &launch, is_adopted, None)? else { return Ok(None) };
+            let Some(run) = Run::new(&shared, &launch, is_adopted.then_some(Found::Running))?
+            else {
+                return Ok(None);
+            };
             let ledger = Ledger::read(&shared.data, &run.folder)?;
             if is_adopted {
-                return Ok(Some((Self { shared, key, run, sources: None }, None)));
+                return Ok(Some((Self { shared, key, run, sources: None }, [None, None])));
             }
             let sources = Sources::read(&shared, &run, &ledger).map(Arc::new);
-            let notice = run.access(|| {
+            let notices = run.access(|| {
                 if let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger) {
                     warn!(%error, "cannot copy the files that a manifest names");
                 }
-                outputs::replaced_warning(&shared, &run, &ledger)
-                    .or_else(|| ledger.warning_for(&run))
+                [outputs::replaced_warning(&shared, &run, &ledger), ledger.warning_for(&run)]
             })?;
-            Ok(Some((Self { shared, key, run, sources }, notice)))
+            Ok(Some((Self { shared, key, run, sources }, notices)))
         });
         let Some(begun) = begun.await else {
             let text = "the node cannot observe this run, so its code is not checked and its \
@@ -121,8 +123,8 @@ impl Watch {
             reporter.emit(key, EventKind::Notice { text: text.to_owned() }).await;
             return None;
         };
-        let (watch, notice) = begun?;
-        watch.notify(notice).await;
+        let (watch, notices) = begun?;
+        watch.notify(notices.into_iter().flatten()).await;
         Some(watch)
     }
 
@@ -181,37 +183,46 @@ impl Watch {
     }
 }
 
-/// Lists and copies the outputs of the replicas that have exited while no agent ran, and returns
-/// their reports. `others` are the replicas that have not.
+/// How a replica was found when this agent started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Running,
+    Exited,
+    /// It has ended at an unknown time, as in a reboot.
+    Lost,
+}
+
+/// Lists and copies the outputs of the replicas that have ended while no agent ran, and returns
+/// their reports.
 pub(super) async fn end_unseen(
     shared: &Arc<Shared>,
-    exited: Vec<Launch>,
-    others: Vec<Launch>,
+    mut replicas: Vec<(Launch, Found)>,
 ) -> BTreeMap<Key, RunReport> {
-    if !exited.iter().any(|launch| launch.spec.observes_run()) {
+    replicas.retain(|(launch, _)| launch.spec.observes_run());
+    if replicas.iter().all(|(_, found)| *found == Found::Running) {
         return BTreeMap::new();
     }
     let shared = Arc::clone(shared);
     let ending = in_background(TIMEOUT, move || {
+        let log = |error: &io::Error| warn!(%error, "cannot list the outputs of a run in place");
         // All runs are registered first, so that each knows its rivals.
         let mut runs = Vec::new();
-        for launch in exited.iter().filter(|it| it.spec.observes_run()) {
-            let replica = shared.data.replica(&directory::name(&launch.spec));
-            let exit_ns = modification_time(&std::fs::metadata(replica.join(EXIT_FILE))?);
-            let run = Run::new(&shared, launch, true, Some(exit_ns))?;
-            runs.extend(run.map(|run| (Some((launch.spec.id, launch.spec.fence)), run)));
-        }
-        for launch in others.iter().filter(|it| it.spec.observes_run()) {
-            runs.extend(Run::new(&shared, launch, true, None)?.map(|run| (None, run)));
+        for (launch, found) in &replicas {
+            if let Ok(Some(run)) = Run::new(&shared, launch, Some(*found)).inspect_err(log) {
+                runs.push(((launch.spec.id, launch.spec.fence), run));
+            }
         }
 
         let mut reports = BTreeMap::new();
-        for (key, run) in &runs {
-            if let Some(key) = key {
-                let (report, _, copies) = Arc::clone(run).end(&shared, None, true)?;
-                drop(copies.start(&shared));
-                reports.insert(*key, report);
+        for (key, run) in runs.iter().filter(|(_, run)| run.found != Some(Found::Running)) {
+            let ended = Arc::clone(run).end(&shared, None, true).inspect_err(log);
+            let Ok((report, notices, copies)) = ended else { continue };
+            // No event may follow an exit.
+            for notice in notices {
+                warn!(job = run.name, notice);
             }
+            drop(copies.start(&shared));
+            reports.insert(*key, report);
         }
         for (_, run) in runs {
             run.unregister(&shared);
@@ -233,8 +244,7 @@ impl Run {
     fn new(
         shared: &Shared,
         launch: &Launch,
-        is_adopted: bool,
-        unseen_exit_ns: Option<i64>,
+        found: Option<Found>,
     ) -> io::Result<Option<Arc<Self>>> {
         let spec = &launch.spec;
         let rights = launch.isolation.as_ref().map(|it| it.confinement.clone());
@@ -242,6 +252,7 @@ impl Run {
         let Ok(folder) = access_files(rights.as_ref(), || submitted.canonicalize())? else {
             return Ok(None);
         };
+        let is_adopted = found.is_some();
         let runs = &shared.observed_runs;
         if !is_adopted {
             runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
@@ -251,6 +262,10 @@ impl Run {
         let logs = shared.data.logs_of(&spec.job_uid);
         let missing_at_start = access_files(rights.as_ref(), || outputs::missing(&logs, &folder))??;
         let program = spec.role.pod.main_container().command.first();
+        let unseen_exit_ns = match found {
+            Some(Found::Exited) => Some(modification_time(&replica.join(EXIT_FILE).metadata()?)),
+            _ => None,
+        };
         let run = Arc::new(Self {
             job: spec.job_uid.clone(),
             name: spec.job.name.to_string(),
@@ -261,7 +276,7 @@ impl Run {
             started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { now_ns() },
             has_one_replica: spec.gang_size == 1,
             is_python: program.is_some_and(|it| muster_shim::is_python(it)),
-            is_adopted,
+            found,
             unseen_exit_ns,
             missing_at_start,
             trace: Mutex::default(),
@@ -336,7 +351,8 @@ impl Run {
             rivals.push(trace.unwrap_or_else(running));
         }
         if self.has_forgotten_rivals.load(Ordering::Relaxed) {
-            let ended_ns = Some(ledger.last_end_ns);
+            // Anybody may have written since a replica was lost.
+            let ended_ns = (self.found != Some(Found::Lost)).then_some(ledger.last_end_ns);
             rivals.push(Rival { started_ns: 0, ended_ns, journal: Journal::default() });
         }
 

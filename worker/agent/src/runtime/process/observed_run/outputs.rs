@@ -25,6 +25,8 @@ use crate::runtime::{RunFiles, RunPath};
 
 /// The kernel's clock for files lags by up to one tick.
 pub(super) const FILE_CLOCK_LAG_NS: i64 = 10_000_000;
+/// The clock of a file server may be ahead of the node's.
+const MAX_SKEW_NS: i64 = 2_000_000_000;
 /// In the directory of the job's logs.
 const RECORD_FILE: &str = "outputs.json";
 /// The search delays the end of a run. The journal names the files that it does not reach.
@@ -79,7 +81,7 @@ pub(super) fn list(
             let is_editable = match sources {
                 Some(sources) => sources.is_editable(&path),
                 None => {
-                    run.is_adopted
+                    run.found.is_some()
                         && source_extensions().any(|it| path.extension() == Some(it.as_ref()))
                 }
             };
@@ -88,15 +90,17 @@ pub(super) fn list(
                 && modified_ns < run.started_ns - FILE_CLOCK_LAG_NS
                 && journal.has_written(&path);
             let written_ns = if is_copy { status_time(&metadata) } else { modified_ns };
+            let is_later = run.unseen_exit_ns.is_some_and(|exit| written_ns > exit + MAX_SKEW_NS);
             // A run that has just ended may have written it within the same tick of the clock.
             let is_earlier =
                 written_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
             if written_ns >= run.started_ns - FILE_CLOCK_LAG_NS
-                && run.unseen_exit_ns.is_none_or(|exit| written_ns <= exit)
+                && (!is_later || journal.has_written(&path))
                 && !is_earlier
                 && let Some(path_text) = inside.to_str()
                 && let Some(writer) = journal.writer_of(&path, written_ns, is_editable, &rivals)
             {
+                let writer = if is_later { Writer::Contested } else { writer };
                 let path = path_text.to_owned();
                 let size = metadata.len();
                 let new = Output { path, files: None, size, modified_ns, writer, is_kept: false };
@@ -150,9 +154,8 @@ pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> O
     let other = other_run(replaced.first()?)?;
     Some(format!(
         "a run of {other} has overwritten {} since this job last ran, so the program may continue \
-         from that run's files; to get its own back, suspend it and use `muster cp {}:PATH PATH`",
-        names_of(replaced)?,
-        run.name
+         from that run's files; `muster cp RUN:PATH PATH` before a resume puts a run's own back",
+        names_of(replaced)?
     ))
 }
 
