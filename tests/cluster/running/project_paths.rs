@@ -43,7 +43,9 @@ fn a_run_in_a_subfolder_records_and_repeats_its_repository() {
 
     let again = shell(&project, "cd scripts; muster run --from fit@1 --share ../images");
     assert!(again.stdout.contains("scale: 1") && again.stdout.contains("2.jpg"), "{again:#?}");
-    assert!(again.stderr.contains("../images") && !again.stderr.contains("1.jpg"), "{again:#?}");
+    assert!(!again.stderr.contains("../images"), "{again:#?}");
+    let plan = shell(&project, "cd scripts; muster run --from fit@1 --dry-run");
+    assert!(plan.stderr.contains("../images") && !plan.stderr.contains("1.jpg"), "{plan:#?}");
     shell(&project, "muster cp job://fit-repeat all; cd all; cat model parent-folder/log
         muster cp fit-repeat:model one; muster model add fitted job://fit-repeat/model; rm -r ../all");
     let compared = shell(&project, "muster diff fit@1 fit-repeat -o json").json();

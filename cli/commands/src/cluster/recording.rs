@@ -11,7 +11,7 @@ use muster_launch::git;
 use muster_launch::manifest::TrainingSpec;
 use muster_model::annotations::JobOptions;
 use muster_model::run_record::RunRecord;
-use muster_model::{ErrorCode, parse_switch};
+use muster_model::{ErrorCode, InvalidSwitch, parse_switch};
 use tokio::task::spawn_blocking;
 
 use super::folder;
@@ -303,8 +303,8 @@ pub(crate) fn is_turned_off(options: &WorkspaceOptions) -> bool {
     options.no_record || matches!(switch(), Ok(Some(false)))
 }
 
-fn switch() -> Result<Option<bool>, String> {
-    parse_switch(SWITCH, std::env::var(SWITCH).ok().as_deref()).map_err(|error| error.to_string())
+fn switch() -> Result<Option<bool>, InvalidSwitch> {
+    parse_switch(SWITCH, std::env::var(SWITCH).ok().as_deref())
 }
 
 fn is_enabled(options: &WorkspaceOptions) -> bool {

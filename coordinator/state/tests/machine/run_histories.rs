@@ -21,7 +21,7 @@ use crate::world::{Shape, World, key};
 
 const FOLDER: &str = "/project";
 const CONFIG: &str = "/project/config.json";
-const STEPS: usize = 40;
+const STEPS_OF_HISTORY: usize = 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -365,7 +365,7 @@ fn explore(seeds: u64, version: &str) -> (BTreeMap<Fault, u64>, usize) {
     let mut fetched = 0;
     for seed in 1..=seeds {
         let mut history = History::new(seed, version);
-        for step in 1..=STEPS {
+        for step in 1..=STEPS_OF_HISTORY {
             history.step();
             if step.is_multiple_of(10) {
                 history.check();

@@ -36,7 +36,7 @@ use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
 
 /// A file system that hangs must not keep a replica from ending.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A start also waits for the copies of the previous run.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
@@ -147,7 +147,8 @@ impl Watch {
             let run = Arc::clone(&watch.run);
             let sources = Arc::clone(sources);
             let report =
-                in_background(TIMEOUT, move || sources.report(&run, &run.journal(), false)).await;
+                in_background(SCAN_TIMEOUT, move || sources.report(&run, &run.journal(), false))
+                    .await;
             if let Some(report) = report.filter(|report| last_report.as_ref() != Some(report)) {
                 last_report = Some(report.clone());
                 watch.send(report).await;
@@ -161,7 +162,7 @@ impl Watch {
         let run = Arc::clone(&self.run);
         let sources = self.sources.clone();
         let finished =
-            in_background(TIMEOUT, move || run.end(&shared, sources.as_deref(), has_run));
+            in_background(SCAN_TIMEOUT, move || run.end(&shared, sources.as_deref(), has_run));
         let Some((report, notices, copies)) = finished.await else { return };
 
         let copied = copies.start(&self.shared);
@@ -203,7 +204,7 @@ pub(super) async fn end_unseen(
         return BTreeMap::new();
     }
     let shared = Arc::clone(shared);
-    let ending = in_background(TIMEOUT, move || {
+    let ending = in_background(SCAN_TIMEOUT, move || {
         let log = |error: &io::Error| warn!(%error, "cannot list the outputs of a run in place");
         // All runs are registered first, so that each knows its rivals.
         let mut runs = Vec::new();
