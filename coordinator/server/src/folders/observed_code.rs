@@ -1,5 +1,7 @@
 //! Stores the code that a node has seen a run in place execute, before its report is committed.
 
+use std::collections::BTreeSet;
+
 use muster_controllers::run_record::some_paths;
 use muster_driver::Driver;
 use muster_folders::{Store, StoredCode};
@@ -41,6 +43,8 @@ impl SentCode {
         run.observation = Observation {
             generation: sent.observation.generation,
             is_code_final: false,
+            // The run may have opened more files since.
+            settings_read: BTreeSet::new(),
             outputs: run.observation.outputs.take(),
             ..known.clone()
         };

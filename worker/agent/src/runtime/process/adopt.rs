@@ -249,6 +249,9 @@ async fn end_observed_runs(
             DirectoryState::Ended(_, record) if record.exit.status == ExitStatus::NeverStarted => {
                 continue;
             }
+            DirectoryState::Ended(launch, record) if record.exit.status == ExitStatus::Lost => {
+                (launch, Found::Lost)
+            }
             DirectoryState::Ended(launch, _) => (launch, Found::Exited),
             DirectoryState::Listening(launch, _) => (launch, Found::Running),
             DirectoryState::Lost(launch) => (launch, Found::Lost),

@@ -12,7 +12,7 @@ use muster_model::{JobOrigin, LaunchSpec};
 
 use super::ledger::Ledger;
 use super::outputs::{is_version, search};
-use super::{Run, Shared, copies};
+use super::{Found, Run, Shared, copies};
 use crate::runtime::process::set_aside::some_names;
 use crate::runtime::process::sweep::remove_directory;
 
@@ -80,7 +80,10 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
             replaced.push(path);
         }
     }
-    remove_directory(&staging)?;
+    // Nobody sees the notice of a lost replica, so its successor repeats it.
+    if run.found != Some(Found::Lost) {
+        remove_directory(&staging)?;
+    }
     if replaced.is_empty() {
         return Ok(None);
     }

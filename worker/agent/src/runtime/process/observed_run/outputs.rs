@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::code::Sources;
 use super::copies::{self, KEPT_DIR};
 use super::ledger::Ledger;
-use super::{Run, Shared};
+use super::{Found, Run, Shared};
 use crate::runtime::process::set_aside::some_names;
 use crate::runtime::process::set_aside::written::Search;
 use crate::runtime::{RunFiles, RunPath};
@@ -91,12 +91,18 @@ pub(super) fn list(
                 && journal.has_written(&path);
             let written_ns = if is_copy { status_time(&metadata) } else { modified_ns };
             let is_later = run.unseen_exit_ns.is_some_and(|exit| written_ns > exit + MAX_SKEW_NS);
+            // Anybody may have written since a replica was lost, and its own copy must not go.
+            let earlier = inside.to_str().and_then(|it| outputs.get(it));
+            let keeps_earlier_copy = run.found == Some(Found::Lost)
+                && !journal.has_written(&path)
+                && earlier.is_some_and(|it: &Output| it.is_kept);
             // A run that has just ended may have written it within the same tick of the clock.
             let is_earlier =
                 written_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
             if written_ns >= run.started_ns - FILE_CLOCK_LAG_NS
                 && (!is_later || journal.has_written(&path))
                 && !is_earlier
+                && !keeps_earlier_copy
                 && let Some(path_text) = inside.to_str()
                 && let Some(writer) = journal.writer_of(&path, written_ns, is_editable, &rivals)
             {
