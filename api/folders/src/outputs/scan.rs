@@ -231,7 +231,7 @@ pub fn modification_time(metadata: &Metadata) -> i64 {
 }
 
 /// Returns the time that [`modification_time`] would give a file that is written now.
-pub(super) fn current_time() -> i64 {
+pub fn current_time() -> i64 {
     let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
 }

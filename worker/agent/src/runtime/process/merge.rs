@@ -36,6 +36,7 @@ use muster_shim::Failure;
 use tokio::task::JoinSet;
 use tracing::debug;
 
+pub(super) use self::files::REPLACED_DIR;
 use super::account::ReplicaAccount;
 use super::isolation;
 use super::shared::{Key, Shared};

@@ -14,10 +14,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use muster_agent_core::Update;
-use muster_folders::outputs::modification_time;
+use muster_folders::outputs::{current_time, modification_time};
 use muster_model::observation::{MAX_LISTED, Observation, RunReport};
 use muster_model::{Generation, Uid};
 use muster_outputs::in_place::{Journal, MAX_JOURNAL_BYTES, Rival, summarize};
@@ -274,7 +274,7 @@ impl Run {
             folder,
             opened: replica.join(TRAINING_DIR).join(OPENED_DIR),
             rights,
-            started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { now_ns() },
+            started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { current_time() },
             has_one_replica: spec.gang_size == 1,
             is_python: program.is_some_and(|it| muster_shim::is_python(it)),
             found,
@@ -305,7 +305,7 @@ impl Run {
         has_run: bool,
     ) -> io::Result<(RunReport, Vec<String>, Copies)> {
         let journal = self.journal();
-        let ended_ns = self.unseen_exit_ns.unwrap_or_else(now_ns);
+        let ended_ns = self.unseen_exit_ns.unwrap_or_else(current_time);
         let trace = Rival { started_ns: self.started_ns, ended_ns: Some(ended_ns), journal };
         *self.trace.lock() = Some(trace.clone());
 
@@ -372,6 +372,11 @@ impl Run {
         journal
     }
 
+    /// Returns the part of the job's uid that the names of its folders have.
+    fn short_uid(&self) -> &str {
+        self.job.0.split('-').next().unwrap_or_default()
+    }
+
     fn empty_report(&self) -> RunReport {
         let observation = Observation { generation: self.generation, ..Observation::default() };
         RunReport { observation, ..RunReport::default() }
@@ -384,11 +389,6 @@ impl Run {
 
 fn are_nested(a: &Path, b: &Path) -> bool {
     a.starts_with(b) || b.starts_with(a)
-}
-
-fn now_ns() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// After a failure, the record says that the run was not observed.

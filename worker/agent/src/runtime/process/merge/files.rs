@@ -17,7 +17,7 @@ use crate::runtime::process::sweep::remove_directory;
 /// The directory in the root where files from other nodes wait for their place.
 pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 /// The directory in the copy with the files that other nodes' files have replaced.
-pub(super) const REPLACED_DIR: &str = ".muster-replaced";
+pub(crate) const REPLACED_DIR: &str = ".muster-replaced";
 /// The directory in a claim's [`REPLACED_DIR`] with the files that the job has not written. They
 /// may be the user's only copies, so none is ever removed.
 pub(super) const ORIGINALS_DIR: &str = "originals";

@@ -56,9 +56,8 @@ pub(super) fn choose(
     outputs: &mut [Output],
 ) -> io::Result<Vec<Output>> {
     // The folder of the module's checkpoints has this in its name, so no other run writes there.
-    let short_uid = run.job.0.split('-').next().unwrap_or_default();
     let is_wanted =
-        |it: &&mut Output| it.writer != Writer::Contested && !it.path.contains(short_uid);
+        |it: &&mut Output| it.writer != Writer::Contested && !it.path.contains(run.short_uid());
     let mut wanted: Vec<&mut Output> = outputs.iter_mut().filter(is_wanted).collect();
     if wanted.is_empty() {
         return Ok(Vec::new());

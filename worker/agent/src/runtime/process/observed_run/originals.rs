@@ -13,13 +13,12 @@ use muster_model::{JobOrigin, LaunchSpec};
 use super::ledger::Ledger;
 use super::outputs::{is_version, search};
 use super::{Found, Run, Shared, copies};
+use crate::runtime::process::merge::REPLACED_DIR;
 use crate::runtime::process::set_aside::some_names;
 use crate::runtime::process::sweep::remove_directory;
 
 /// In the directory of the job's logs, while it runs.
 const STAGING_DIR: &str = "originals";
-/// In the user's folder.
-const REPLACED_DIR: &str = ".muster-replaced";
 /// The copies delay the start.
 const MAX_BYTES: u64 = 250_000_000;
 const MAX_FILES: usize = 5000;
@@ -68,8 +67,7 @@ pub(super) fn stage(
 /// Blocks, and runs with the job's rights.
 pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>> {
     let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
-    let short_uid = run.job.0.split('-').next().unwrap_or_default();
-    let inside = Path::new(REPLACED_DIR).join(format!("{}-{short_uid}", run.name));
+    let inside = Path::new(REPLACED_DIR).join(format!("{}-{}", run.name, run.short_uid()));
     let target = run.folder.join(&inside);
 
     let mut replaced: Vec<PathBuf> = Vec::new();
