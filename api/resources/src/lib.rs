@@ -43,8 +43,7 @@ pub use cluster::retention;
 pub use jobs::job_set::ReplicatedJob;
 pub use jobs::kinds::{api_version_of, replica_labels};
 pub use jobs::launcher::{
-    MPI_LAUNCHERS, NODE_COUNT_VARIABLE, SingleNodeLaunch, is_launcher, needs_node_count,
-    single_node_launch,
+    LOOPBACK_RENDEZVOUS_WARNING, MPI_LAUNCHERS, is_launcher, meets_on_loopback,
 };
 pub use jobs::ray::group::{RAY_PACKAGES, packages_of_ray_image};
 pub use jobs::replica::selector;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_kinds::{MPI_LAUNCHERS, NODE_COUNT_VARIABLE, needs_node_count, single_node_launch};
+use muster_kinds::{LOOPBACK_RENDEZVOUS_WARNING, MPI_LAUNCHERS, meets_on_loopback};
 
 use crate::hints;
 use crate::options::Program;
@@ -27,29 +27,9 @@ pub(crate) fn announce(
     }
 
     // The coordinator warns about the command itself, but cannot read its scripts.
-    if size.nodes > 1
-        && let Some(cause) = scripts(command, directory).find_map(|it| single_node_launch(&it))
-    {
-        notify(&format!("warning: {cause}"));
+    if size.nodes > 1 && scripts(command, directory).any(|script| meets_on_loopback(&script)) {
+        notify(&format!("warning: {LOOPBACK_RENDEZVOUS_WARNING}"));
     }
-}
-
-/// Returns a warning if a script of `command` needs the number of nodes, and gets it neither from
-/// `variables` nor from the coordinator, which cannot read scripts.
-pub(crate) fn node_count_warning(
-    nodes: u32,
-    command: &[String],
-    directory: &Path,
-    variables: &[(String, String)],
-) -> Option<String> {
-    let is_set =
-        needs_node_count(command) || variables.iter().any(|(name, _)| name == NODE_COUNT_VARIABLE);
-    (nodes > 1 && !is_set && scripts(command, directory).any(|it| needs_node_count(&it))).then(|| {
-        format!(
-            "warning: the script's launcher takes the number of nodes from {NODE_COUNT_VARIABLE}, \
-             and trains on one without it; add --env {NODE_COUNT_VARIABLE}={nodes}"
-        )
-    })
 }
 
 /// Returns the shell scripts that a command names, each as a command.
@@ -110,23 +90,6 @@ fn describe(flags: &Program, size: &Size, calls_launcher: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_number_of_nodes_is_advised_only_where_nobody_sets_it() {
-        let folder = tempfile::tempdir().unwrap();
-        for name in ["run.sh", "dist_train.sh"] {
-            std::fs::write(folder.path().join(name), "torchrun --nnodes=${NNODES:-1} a.py")
-                .unwrap();
-        }
-        let warns = |nodes, script: &str, variables: &[(String, String)]| {
-            let command = ["sh", script].map(str::to_owned);
-            node_count_warning(nodes, &command, folder.path(), variables).is_some()
-        };
-
-        assert!(warns(2, "run.sh", &[]));
-        assert!(!warns(1, "run.sh", &[]) && !warns(2, "dist_train.sh", &[]));
-        assert!(!warns(2, "run.sh", &[("NNODES".to_owned(), "2".to_owned())]));
-    }
 
     #[test]
     fn launchers_are_found_in_commands_and_in_shell_scripts() {

@@ -109,10 +109,6 @@ pub fn build(
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };
     let env = all_variables(given, &attachments, chosen, rules, notify, describe);
-    let warning = processes::node_count_warning(size.nodes, &program.command, &directory, &env);
-    if let Some(text) = warning {
-        notify(&text);
-    }
 
     let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
