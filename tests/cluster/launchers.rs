@@ -25,6 +25,8 @@ impl<'a> Run<'a> {
             ("launch.py", include_str!("launchers/launch.py")),
             ("rank.py", include_str!("launchers/rank.py")),
             ("torch_rank.py", include_str!("launchers/torch_rank.py")),
+            ("waiting.py", include_str!("launchers/waiting.py")),
+            ("stuck_peer.py", include_str!("launchers/stuck_peer.py")),
             ("run.sh", script),
         ] {
             fs::write(folder.join(file), text).unwrap();
@@ -352,5 +354,47 @@ fn a_program_can_run_without_the_variables_of_torchrun() {
     assert!(alone.stdout.contains("] RANK=-1\n") && !alone.stderr.contains("RANK"), "{alone:#?}");
     for name in ["LOCAL_RANK", "WORLD_SIZE", "MASTER_", "PET_", "TORCHELASTIC_", "GROUP_"] {
         assert!(!alone.stdout.contains(&format!("] {name}")), "{alone:#?}");
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn stacks_show_ranks_and_their_workers_without_launchers_and_helpers() {
+    let instance = Instance::up();
+    Run::start(&instance, "waits", &[], "python3 launch.py 3 python3 waiting.py");
+    let functions = |group: &serde_json::Value| {
+        let frame = group["frames"][0].as_str()?;
+        Some((frame.split_once(" (waiting.py:")?.0.to_owned(), group["count"].as_u64()?))
+    };
+
+    let groups = until("all ranks and workers wait", || {
+        let json = instance.muster(&["stacks", "waits", "-o", "json"]).stdout;
+        let stacks: serde_json::Value = serde_json::from_str(&json).ok()?;
+        let groups = stacks["groups"].as_array()?;
+        let workers = groups.iter().flat_map(|group| group["workers"].as_array()).flatten();
+        let found: Vec<_> = groups.iter().chain(workers).map(functions).collect::<Option<_>>()?;
+        let expected = [("hold_lock", 1), ("train", 2), ("load", 1), ("load", 2)];
+        (found == expected.map(|(name, count)| (name.to_owned(), count))).then(|| groups.clone())
+    });
+    assert_eq!(groups[0]["ranks"][0]["rank"], 1);
+    assert_eq!(groups[1]["workers"][0]["ranks"], serde_json::json!([0, 2]));
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn after_a_failure_only_a_rank_that_cannot_run_its_handler_loses_its_grace_period() {
+    let instance = Instance::up_with(&["--capacity", "cpu=16"]);
+    let start = |name: &str, option: &str, mode: &str| {
+        Run::start(&instance, name, &[option, "2"], &format!("exec python3 stuck_peer.py {mode}"))
+    };
+    for (run, is_stuck) in [
+        (start("sibling", "--nproc-per-node", "native"), true),
+        (start("peer", "--nodes", "native"), true),
+        (start("handler", "--nproc-per-node", "handler"), false),
+        (start("flag", "--nproc-per-node", "flag"), false),
+    ] {
+        let description = run.expect("Succeeded", 1);
+        assert_eq!(description.contains("killed early"), is_stuck, "{description}");
+        assert_eq!(run.folder.join("saved").exists(), !is_stuck, "{}", run.name);
     }
 }

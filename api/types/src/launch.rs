@@ -160,7 +160,7 @@ impl crate::PodSpec {
     /// Whether the pod runs in the user's folder, and its files there can be ascribed to one run.
     pub fn is_observed_in_place(&self) -> bool {
         let options = self.options();
-        options.is_observed()
+        options.records_files()
             && options.folder().is_none()
             && options.array_indexes().is_none()
             && !self.is_service()

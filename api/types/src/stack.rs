@@ -13,6 +13,35 @@ pub struct Stack {
     pub frames: Vec<String>,
 }
 
+/// What `muster stacks` shows of one rank. Releases before 0.6 read and write only `stack`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RankStacks {
+    #[serde(flatten)]
+    pub stack: Stack,
+    /// Whether a signal or a debugger has stopped the process.
+    #[serde(default)]
+    pub is_stopped: bool,
+    /// Why the process cannot be read from outside, if it has no frames.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The Python processes that it has started, such as the workers of a `DataLoader`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<WorkerStack>,
+}
+
+impl From<Stack> for RankStacks {
+    fn from(stack: Stack) -> Self {
+        Self { stack, is_stopped: false, error: None, workers: Vec::new() }
+    }
+}
+
+/// The workers of one rank that have equal stacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerStack {
+    pub frames: Vec<String>,
+    pub count: u32,
+}
+
 /// Processes with equal stacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackGroup {

@@ -207,6 +207,9 @@ pub struct TrainingOrder {
     /// `None` if the coordinator keeps only one training for each job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<CurrentTraining>,
+    /// Whether the gang is being stopped because one of its replicas has failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_after_failure: bool,
 }
 
 /// When a running job reaches its time limit.

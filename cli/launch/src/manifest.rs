@@ -2,8 +2,8 @@
 //! which the agent starts the processes, an Indexed Job for an array, or a RayJob.
 
 use muster_model::annotations::{
-    FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
-    TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
+    FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD,
+    SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
 use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -71,8 +71,9 @@ impl TrainingSpec {
     }
 
     /// Keeps the node from observing what the program reads and writes.
-    pub fn turn_observation_off(&mut self) {
-        self.environment.annotations.push((muster_model::annotations::OBSERVE, "false".into()));
+    pub fn turn_file_records_off(&mut self) {
+        let key = muster_model::annotations::RECORD_FILES;
+        self.environment.annotations.push((key, "false".into()));
     }
 
     pub fn manifest(&self) -> Value {
@@ -252,6 +253,9 @@ impl TrainingSpec {
         }
         if let Some(line) = &self.limits.restart_arguments {
             template["metadata"]["annotations"][RESTART_ARGS] = escape(line).into();
+        }
+        if let Some(time) = &self.limits.hang_after {
+            template["metadata"]["annotations"][HANG_AFTER] = time.as_str().into();
         }
         if self.limits.restarts_cold {
             template["metadata"]["annotations"][WARM] = "false".into();

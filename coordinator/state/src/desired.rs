@@ -90,10 +90,13 @@ impl State {
             (Order::Run(_) | Order::Stop { .. }, _) => self.training_order(id.job),
             (Order::Prepare(_) | Order::Clear, _) => None,
         };
-        let recovery = recovery(self.gang(id.job)?, replica);
+        let gang = self.gang(id.job)?;
+        let recovery = recovery(gang, replica);
         let deadline = self.signal_deadline(id.job);
-        let training =
-            training.map(|order| Box::new(TrainingOrder { recovery, deadline, ..order }));
+        let is_after_failure =
+            gang.phase == GangPhase::Stopping { next: AfterStop::EvaluateFailure };
+        let training = training
+            .map(|order| Box::new(TrainingOrder { recovery, deadline, is_after_failure, ..order }));
         Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
     }
 

@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_health::ReplicaHealth;
 use muster_model::curves::CurveReport;
 use muster_model::observation::RunReport;
 use muster_model::run_record::Software;
@@ -77,6 +78,8 @@ pub enum Update {
     Outputs(StepOutputs),
     /// Its training status.
     Training(Box<TrainingReport>),
+    /// The current health of its training. It is not repeated in a new session.
+    Health(Box<ReplicaHealth>),
 }
 
 /// An action for the agent to perform.
@@ -475,6 +478,7 @@ impl Replica {
             Update::Run(run) => self.run = Some(run),
             Update::Outputs(outputs) => self.outputs = Some(outputs),
             Update::Training(report) => self.training = Some(report),
+            Update::Health(_) => {}
         }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use muster_disk::ProcessStat;
 use muster_model::ExitStatus;
 use rustix::io::Errno;
 use rustix::process::{
@@ -176,6 +177,32 @@ impl Children {
                 known.insert(pid);
             }
             known.contains(&pid)
+        });
+        found
+    }
+
+    /// Whether a started process is a sidecar, a probe, a user's session or the like.
+    fn is_beside_program(&self, pid: i32) -> bool {
+        self.started.get(&pid).is_some_and(|(role, _)| *role != ChildKind::Main)
+            && !self.remote_shells.contains(&pid)
+    }
+
+    /// Whether a process belongs to the main container's commands or to a Launcher's ranks.
+    pub(super) fn is_in_program(&self, pid: i32) -> bool {
+        let parent = |stat: &ProcessStat| ProcessStat::read(stat.parent);
+        let mut lineage = std::iter::successors(ProcessStat::read(pid), parent);
+        !lineage.any(|stat| self.is_beside_program(stat.group))
+    }
+
+    /// Returns the descendants that are [in the program](Self::is_in_program), parents first.
+    pub(super) fn program_processes(&self) -> Vec<Process> {
+        let mut others = BTreeSet::new();
+        let mut found = self.descendants();
+        found.retain(|process| {
+            let is_other =
+                others.contains(&process.parent) || self.is_beside_program(process.group);
+            others.extend(is_other.then_some(process.pid.as_raw_pid()));
+            !is_other
         });
         found
     }

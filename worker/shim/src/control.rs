@@ -111,7 +111,7 @@ impl Control {
     }
 
     /// Sends a report on all connections. Returns whether any connection received it.
-    fn send(&mut self, report: &Report) -> bool {
+    pub(super) fn send(&mut self, report: &Report) -> bool {
         let line = protocol::line(report);
         self.connections.retain_mut(|connection| connection.stream.write_all(&line).is_ok());
         !self.connections.is_empty()

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use muster_health::NotFiniteLoss;
 use muster_model::Timestamp;
 pub(crate) use muster_model::curves::Source;
 use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, points_per_curve};
@@ -33,6 +34,8 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const REPORTS_PER_AGE: u32 = 10;
+/// A loss may overflow now and then, as with a GradScaler.
+const MIN_NOT_FINITE_POINTS: u64 = 3;
 
 fn description_of(source: Source) -> &'static str {
     match source {
@@ -183,6 +186,18 @@ impl Recorder {
         self.has_layout_changed = true;
         self.tracks.insert(name.to_owned(), track);
         self.tracks.get_mut(name)
+    }
+
+    /// Returns the loss whose latest values have been NaN or infinite the longest.
+    pub(crate) fn not_finite_loss(&self) -> Option<NotFiniteLoss> {
+        let losses = self.tracks.iter().filter(|(name, track)| {
+            let mut words = name.split(|it: char| !it.is_alphabetic());
+            track.not_finite_count >= MIN_NOT_FINITE_POINTS
+                && !track.is_set_aside
+                && words.any(|word| word.eq_ignore_ascii_case("loss"))
+        });
+        let (name, track) = losses.max_by_key(|(_, track)| track.not_finite_count)?;
+        Some(NotFiniteLoss { curve: name.clone(), points: track.not_finite_count })
     }
 
     /// Notes that the processes continue from a checkpoint, and may repeat steps.

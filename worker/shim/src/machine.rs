@@ -1,5 +1,6 @@
 //! Host facilities: processes, control groups, the boot clock, randomness and Unix sockets.
 
+pub(crate) mod activity;
 pub mod cgroup;
 pub mod clock;
 pub(crate) mod exit_watch;

@@ -185,6 +185,9 @@ fn locate(
             }
         };
 
+        if training::is_observed(&launch.spec.role.pod) {
+            training::precede_sitecustomize(&mut environment, Path::new(&directory));
+        }
         if mpi::is_launcher(&launch.spec) {
             let root = files::root(launch, work_dir, namespaces.has_job_files());
             let inputs = inputs(launch, container, process, &root);

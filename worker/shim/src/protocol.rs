@@ -6,6 +6,7 @@
 //! orders that still apply. An agent must be able to talk to shims of older versions, so fields and
 //! variants are only ever added, and each side ignores unknown ones.
 
+use muster_health::ReplicaHealth;
 use muster_model::curves::CurveReport;
 use muster_model::run_record::Software;
 use muster_model::{
@@ -83,6 +84,8 @@ pub enum Report {
     Outputs(StepOutputs),
     /// The training status.
     Training(Box<TrainingReport>),
+    /// The current health of its training. It is not repeated for an agent that connects later.
+    Health(Box<ReplicaHealth>),
     /// What the replica's next generation will start.
     Forecast(Box<Forecast>),
     /// The state of a standby, or why a running replica has no forecast.

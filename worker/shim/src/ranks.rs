@@ -49,10 +49,10 @@ struct Member {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Position {
+pub(super) struct Position {
     number: Option<u32>,
     /// Whether it is the first rank of its machine. If no child is, the launcher itself is.
-    is_first: bool,
+    pub(super) is_first: bool,
 }
 
 impl Member {
@@ -102,6 +102,10 @@ impl FirstFailure {
     /// Whether it is a rank, and not a launcher.
     pub(super) fn is_rank(&self) -> bool {
         self.member.is_rank()
+    }
+
+    pub(super) fn process(&self) -> &Process {
+        &self.member.process
     }
 
     pub(super) fn status(&self) -> Option<&ExitStatus> {
@@ -286,7 +290,7 @@ impl Ranks {
 }
 
 /// Returns the position that `parent` has given a process, if it has.
-fn position(process: &Process, parent: &Process) -> Option<Position> {
+pub(super) fn position(process: &Process, parent: &Process) -> Option<Position> {
     // The variables that a script exports reach every command in it.
     if inspection::is_shell(parent) {
         return None;
@@ -299,16 +303,16 @@ fn position(process: &Process, parent: &Process) -> Option<Position> {
         return None;
     }
 
-    let number = |name: &str| str::from_utf8(own.get(name)?).ok()?.parse::<u32>().ok();
-    let local_rank = number("LOCAL_RANK").unwrap_or(0);
+    let local_rank = own.number("LOCAL_RANK").unwrap_or(0);
     let inherits_number = !NUMBER_VARIABLES.iter().any(is_assigned);
     Some(Position {
         // Lightning sets only the local rank, so the inherited number is not this process's.
-        number: if inherits_number && local_rank > 0 {
-            None
-        } else {
-            NUMBER_VARIABLES.into_iter().find_map(number)
-        },
+        number: if inherits_number && local_rank > 0 { None } else { number(&own) },
         is_first: local_rank == 0,
     })
+}
+
+/// Returns the rank that a process's variables name.
+pub(super) fn number(variables: &StartVariables) -> Option<u32> {
+    NUMBER_VARIABLES.into_iter().find_map(|name| variables.number(name))
 }

@@ -26,6 +26,7 @@ mod curves;
 mod early_signal;
 mod exec;
 mod gpu_probe;
+mod health;
 mod metrics;
 mod mpi;
 mod notebook;
@@ -35,6 +36,7 @@ mod software;
 mod standby;
 mod start;
 mod stop;
+mod stuck_ranks;
 mod survival;
 
 use std::collections::BTreeMap;
@@ -58,7 +60,6 @@ use crate::keeper::KeeperLink;
 use crate::lease::{LeaseAction, LeaseTimer};
 use crate::leases::CacheLeases;
 use crate::log_error;
-use crate::machine::inspection::TorchUse;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
 use crate::network::Network;
@@ -118,6 +119,12 @@ pub(super) struct Supervisor {
     gpu_probe: Option<GpuProbe>,
     progress: ProgressThrottle,
     training: Training,
+    health: health::HealthReporter,
+    /// See [`muster_model::TrainingOrder::is_after_failure`].
+    is_after_failure: bool,
+    /// The last rank behind a launcher whose failure was noticed.
+    failed_rank: Option<processes::Process>,
+    stuck_ranks: Option<stuck_ranks::StuckRanks>,
     /// When to send the SIGTERM that was deferred for a checkpoint.
     terminate_at: Option<Instant>,
     /// See [`muster_model::TrainingOrder::signal_lead`].
@@ -197,6 +204,10 @@ impl Supervisor {
     pub(super) fn new(parts: SupervisorParts) -> Self {
         Self {
             training: Training::of_launch(&parts.launch.spec, &parts.launch.node.address),
+            health: health::HealthReporter::default(),
+            is_after_failure: false,
+            failed_rank: None,
+            stuck_ranks: None,
             terminate_at: None,
             signal_lead: None,
             handles_signal_until: None,
@@ -264,6 +275,7 @@ impl Supervisor {
             self.serve_standby();
             self.poll_metrics();
             self.poll_curves();
+            self.poll_health();
             self.run_probes();
             self.report_oom_kills();
             if let Some(used) = self.substitute_directory.take_if(|it| it.poll(Instant::now())) {
@@ -276,6 +288,7 @@ impl Supervisor {
             self.report_unreached_watcher();
             self.watch_ranks();
             self.report_failed_remote_rank();
+            self.kill_stuck_ranks();
             self.send_early_signal();
             self.check_deadlines();
         }
@@ -319,11 +332,12 @@ impl Supervisor {
             self.progress.deadline(),
             self.training.deadline(),
             self.curves_deadline(),
+            self.health_deadline(),
+            self.stuck_ranks.as_ref().map(|ranks| ranks.next_check),
             self.termination_due(),
             self.metrics
                 .as_ref()
                 .and_then(|collector| collector.deadline(self.phase == Phase::Running)),
-            self.store.as_ref().and_then(Store::deadline),
             probing,
             execs,
             next_kill,
@@ -341,9 +355,7 @@ impl Supervisor {
         }
 
         drop(watched);
-        let inspect = || TorchUse::of(&self.children.main_processes());
-        let notices = self.store.as_mut().map(|store| store.take_notices(Instant::now(), inspect));
-        for notice in notices.unwrap_or_default() {
+        for notice in self.store.iter().flat_map(Store::take_notices) {
             self.control.notice(notice);
         }
 
@@ -495,6 +507,7 @@ impl Supervisor {
                 if let Some(deadline) = order.deadline {
                     self.follow_job_deadline(deadline);
                 }
+                self.is_after_failure = order.is_after_failure;
                 self.signal_lead = order.signal_lead;
                 if self.signal_lead.is_none() {
                     self.handles_signal_until = None;

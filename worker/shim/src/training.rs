@@ -7,6 +7,7 @@
 mod connection;
 mod copier;
 mod module;
+mod observers;
 mod selection;
 
 use std::collections::BTreeMap;
@@ -20,17 +21,21 @@ use muster_agent_core::training::{Call, CopierOrder, JobCommand, Reply, Trainers
 use muster_model::{
     Generation, LaunchSpec, Millis, ProcessRank, Rank, Stack, TrainingStep, Variable,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use connection::Connection;
 use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
 pub(crate) use module::{
-    announce, bind, install_file_observer, install_observer, install_standby_code, is_notebook,
+    announce, bind, install_file_observer, install_import_observer, install_observer,
+    install_standby_code, is_notebook, is_observed, precede_sitecustomize,
 };
+use observers::Observers;
 
-/// Four for each process.
-const MAX_CONNECTIONS: usize = 2048;
+/// Five for each process.
+const MAX_CONNECTIONS: usize = 2560;
+/// Enough to empty the buffer of a socket.
+const MAX_FINAL_READS: usize = 32;
 /// A process that takes longer to send its stack is stopped, or holds Python's interpreter lock.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that requested the stacks may take to read them.
@@ -43,6 +48,10 @@ pub struct Training {
     listener: Option<UnixListener>,
     connections: Vec<Connection>,
     collecting: Option<StackCollection>,
+    /// Whether the caller answers `stack_requests`, and adds what it reads from outside.
+    defers_stacks: bool,
+    pub(crate) stack_requests: Vec<StackRequest>,
+    pub(crate) observers: Observers,
     /// The node's address.
     address: String,
     copier_order: Option<CopierOrder>,
@@ -75,6 +84,26 @@ struct StackCollection {
     frames: BTreeMap<ProcessRank, Vec<String>>,
 }
 
+/// The clients that wait for stacks, and the answers of the processes that use the module.
+#[derive(Debug)]
+pub(crate) struct StackRequest {
+    clients: Vec<Connection>,
+    answers: Vec<Stack>,
+}
+
+impl StackRequest {
+    pub(crate) fn answer<T: Serialize>(self, complete: impl FnOnce(Vec<Stack>) -> T) {
+        let stacks = complete(self.answers);
+        for mut client in self.clients {
+            // The stacks may exceed the socket buffer.
+            if client.stream.set_write_timeout(Some(STACK_WRITE_TIMEOUT)).is_ok() {
+                let _ = client.stream.set_nonblocking(false);
+            }
+            client.send(&stacks);
+        }
+    }
+}
+
 impl Training {
     /// For a replica that has no copier, and whose processes end with their generation.
     pub fn new(replica: Rank, generation: Generation) -> Self {
@@ -83,6 +112,9 @@ impl Training {
             listener: None,
             connections: Vec::new(),
             collecting: None,
+            defers_stacks: false,
+            stack_requests: Vec::new(),
+            observers: Observers::default(),
             address: String::new(),
             copier_order: None,
             step_values: Vec::new(),
@@ -98,6 +130,7 @@ impl Training {
     pub(crate) fn of_launch(spec: &LaunchSpec, address: &str) -> Self {
         Self {
             address: address.to_owned(),
+            defers_stacks: true,
             can_adopt: spec.role.env.iter().any(|variable| {
                 variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
             }),
@@ -145,6 +178,7 @@ impl Training {
                 _ if connection.is_open => self.connections.push(connection),
                 Peer::Process(rank) => self.trainers.disconnect(rank, self.now),
                 Peer::Member(local_rank) => self.trainers.leave(local_rank),
+                Peer::Observer(number) => self.observers.disconnect(number),
                 _ => {}
             }
         }
@@ -167,10 +201,31 @@ impl Training {
         self.collect_stacks();
     }
 
+    /// Like [`Self::poll`], but reads all that the observers of ended processes have sent.
+    pub(crate) fn drain(&mut self) {
+        for _ in 0..MAX_FINAL_READS {
+            self.poll();
+            if !self.connections.iter().any(|it| matches!(it.peer, Peer::Observer(_))) {
+                break;
+            }
+        }
+    }
+
+    /// Returns the pid and the rank of each process that uses the module.
+    pub(crate) fn pids(&self) -> impl Iterator<Item = (i32, ProcessRank)> {
+        self.connections.iter().filter_map(|connection| match connection.peer {
+            Peer::Process(rank) => Some((connection.pid()?, rank)),
+            _ => None,
+        })
+    }
+
     /// Sends the processes the environment of their new generation. They then reconnect.
     pub(crate) fn adopted(&mut self, environment: BTreeMap<String, String>) {
         let reply = Reply::Adopt { environment };
-        let is_of_training = |connection: &mut Connection| connection.peer != Peer::Values;
+        self.observers.adopted();
+        let is_of_training = |connection: &mut Connection| {
+            !matches!(connection.peer, Peer::Values | Peer::Observer(_))
+        };
         for mut connection in self.connections.extract_if(.., is_of_training) {
             if matches!(connection.peer, Peer::Process(_)) {
                 connection.send(&reply);
@@ -214,8 +269,12 @@ impl Training {
                 Some(Opening::Copier {}) => self.register_copier(connection),
                 Some(Opening::Flush {}) => connection.peer = Peer::Flusher,
                 Some(Opening::Values {}) => connection.peer = Peer::Values,
+                Some(Opening::Observe {}) => {
+                    connection.peer = Peer::Observer(self.observers.connect());
+                }
                 None => {}
             },
+            Peer::Observer(number) => self.observers.receive(number, connection.pid(), line),
             Peer::Process(rank) => {
                 let call = connection.parse(line);
                 if let Some(Call::Step { step, values }) = &call
@@ -296,14 +355,12 @@ impl Training {
         let stacks: Vec<Stack> = self.trainers.connected_ranks().map(stack).collect();
         self.trainers.set_stacks(&stacks, self.now);
 
-        for mut client in
-            self.connections.extract_if(.., |connection| connection.peer == Peer::StackClient)
-        {
-            // The stacks may exceed the socket buffer.
-            if client.stream.set_write_timeout(Some(STACK_WRITE_TIMEOUT)).is_ok() {
-                let _ = client.stream.set_nonblocking(false);
-            }
-            client.send(&stacks);
+        let clients = self.connections.extract_if(.., |it| it.peer == Peer::StackClient).collect();
+        let request = StackRequest { clients, answers: stacks };
+        if self.defers_stacks && !request.clients.is_empty() {
+            self.stack_requests.push(request);
+        } else {
+            request.answer(|answers| answers);
         }
     }
 }

@@ -184,9 +184,19 @@ impl<'a> PodOptions<'a> {
         self.text(keys::CURVES) != Some("false")
     }
 
-    /// Whether the node observes what a run in place reads and writes.
+    /// Whether the node may observe the program at all.
     pub fn is_observed(self) -> bool {
         self.text(keys::OBSERVE) != Some("false")
+    }
+
+    /// Whether the node observes what a run in place reads and writes.
+    pub fn records_files(self) -> bool {
+        self.is_observed() && self.text(keys::RECORD_FILES) != Some("false")
+    }
+
+    /// After how long a training that is stuck is restarted.
+    pub fn hang_after(self) -> Option<Millis> {
+        super::value::duration(self.text(keys::HANG_AFTER)?)
     }
 
     /// The folder with the program's own TensorBoard event files.
@@ -337,6 +347,8 @@ impl<'a> JobOptions<'a> {
 pub struct ExperimentOptions<'a> {
     /// Whether running trials are stopped when the experiment ends.
     pub stop_at_goal: bool,
+    /// Whether `medianstop` compares with the values of other trials at the same step.
+    pub stop_by_step: bool,
     /// Further metrics to minimize.
     pub minimize: Vec<&'a str>,
     /// Further metrics to maximize.
@@ -354,6 +366,7 @@ impl<'a> ExperimentOptions<'a> {
         };
         Self {
             stop_at_goal: usable(manifest, keys::STOP_AT_GOAL) == Some("true"),
+            stop_by_step: usable(manifest, keys::STOP_BY_STEP) == Some("true"),
             minimize: list(keys::MINIMIZE),
             maximize: list(keys::MAXIMIZE),
             learn_from: list(keys::LEARN_FROM),

@@ -224,8 +224,23 @@ keys! {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`true`",
-        description: "Observe what a run in place reads and writes, and keep \
+        description: "Observe the job's Python processes for \
+            [findings](../guides/findings.md). `false` also implies `muster.dev/record-files: \
+            \"false\"`.",
+    }
+    RECORD_FILES = "muster.dev/record-files" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`true`",
+        description: "Record what a run in place reads and writes, and keep \
             [copies of its outputs](run-records.md#outputs-of-a-run-in-place).",
+    }
+    HANG_AFTER = "muster.dev/hang-after" {
+        scopes: POD,
+        value_type: ValueType::Duration,
+        default: "a stuck job is only reported",
+        description: "Restart a training that has been [stuck](training/restarts.md#stuck-jobs) \
+            for this long. A script's own `hang_after` takes precedence.",
     }
     EVENT_FILES = "muster.dev/event-files" {
         scopes: POD,
@@ -373,7 +388,8 @@ keys! {
         value_type: ValueType::List("webhooks"),
         default: "",
         description: "The [webhooks](scheduling/notifications.md) to call when the job ends. \
-            `failure:NAME` is called only for a failure, and `success:NAME` only for a success.",
+            `failure:NAME` is called only for a failure, `success:NAME` only for a success, and \
+            `finding:NAME` for each finding instead.",
     }
     PREEMPTIBLE = "muster.dev/preemptible" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PipelineRun, Scope::PodTemplate],
@@ -415,6 +431,13 @@ keys! {
         value_type: ValueType::Flag,
         default: "`false`",
         description: "Stop the running trials when the [experiment](experiments.md) ends.",
+    }
+    STOP_BY_STEP = "muster.dev/stop-by-step" {
+        scopes: EXPERIMENT,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Let `medianstop` [compare trials at the same \
+            step](experiments.md#early-stopping), as `--stop-early` does.",
     }
     MINIMIZE = "muster.dev/minimize" {
         scopes: EXPERIMENT,

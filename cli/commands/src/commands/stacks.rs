@@ -24,6 +24,18 @@ struct Group {
     count: usize,
     ranks: Vec<RankLocation>,
     frames: Vec<String>,
+    #[serde(default)]
+    stopped: bool,
+    error: Option<String>,
+    #[serde(default)]
+    workers: Vec<Workers>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Workers {
+    count: usize,
+    ranks: Vec<u32>,
+    frames: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -41,10 +53,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let json = client.stacks(job.clone()).await?.json;
     let Stacks { groups, missing } = decode(&json)?;
     if groups.is_empty() {
-        let message = format!(
-            "no running process of {} has called muster.init(), or its nodes do not answer",
-            job.name
-        );
+        let message = format!("{} runs no Python process, or its nodes do not answer", job.name);
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
 
@@ -55,21 +64,36 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
 
     for RankLocation { replica, node, .. } in missing {
         line(format!(
-            "{replica} on {node}: no process has called muster.init(), or the node does not answer"
+            "{replica} on {node}: it runs no Python process, or the node does not answer"
         ));
     }
 
     let total: usize = groups.iter().map(|group| group.count).sum();
-    for Group { count, ranks, frames } in groups {
+    for Group { count, ranks, frames, stopped, error, workers } in groups {
         let named =
             ranks.iter().map(|rank| format!("{} ({} on {})", rank.rank, rank.replica, rank.node));
         let more = if count > ranks.len() { ", ..." } else { "" };
         line(format!("{count} of {total} ranks: {}{more}", named.collect::<Vec<_>>().join(", ")));
-        if frames.is_empty() {
+        if stopped {
+            line("    no answer: a signal or a debugger has stopped it");
+        }
+        if let Some(error) = error {
+            line(format!("    no answer: {error}"));
+        } else if frames.is_empty() && !stopped {
             line("    no answer: stopped, or in native code that holds the interpreter lock");
         }
-        for frame in frames.iter() {
+        for frame in frames {
             line(format!("    {frame}"));
+        }
+
+        for Workers { count, ranks, frames } in workers {
+            let noun = if count == 1 { "worker" } else { "workers" };
+            let owners = if ranks.len() == 1 { "rank" } else { "ranks" };
+            let ranks: Vec<String> = ranks.iter().map(u32::to_string).collect();
+            line(format!("    {count} {noun} of {owners} {}:", ranks.join(", ")));
+            for frame in frames {
+                line(format!("        {frame}"));
+            }
         }
     }
 

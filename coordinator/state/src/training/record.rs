@@ -168,6 +168,7 @@ impl Training {
             signal_lead: None,
             deadline: None,
             current: None,
+            is_after_failure: false,
         }
     }
 

@@ -53,6 +53,9 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
         Update::Training(report) => {
             What::Training(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }
+        Update::Health(report) => {
+            What::Health(serde_json::to_vec(&report).expect("a report has only strings as keys"))
+        }
         Update::Software(report) => {
             What::Software(serde_json::to_vec(&report).expect("a report has only strings as keys"))
         }
@@ -103,6 +106,9 @@ fn metric(metric: Metric) -> wire::Metric {
         greatest: metric.max.map(sample),
         curve: metric.curve.into_iter().map(sample).collect(),
         stride: metric.stride,
+        steps: metric.steps.map_or_else(Vec::new, |steps| {
+            serde_json::to_vec(&steps).expect("it has only strings as keys")
+        }),
     }
 }
 

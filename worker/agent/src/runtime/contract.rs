@@ -22,7 +22,7 @@ use muster_agent_core::{Observation, Update};
 use muster_folders::outputs::CopyRecords;
 use muster_machine::GpuOffer;
 use muster_model::{
-    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
+    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, RankStacks, ReplicaId, ResourceName,
     TrainingOrder, Uid,
 };
 use muster_privileges::{Account, Confinement};
@@ -58,7 +58,7 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Returns the stack traces of a job's training processes. Unlike the other calls, this blocks
     /// for up to a few seconds.
-    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<Stack>>;
+    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<RankStacks>>;
 
     /// Removes a replica and everything that it left behind except its log. A running replica is
     /// killed first.

@@ -45,7 +45,7 @@ use std::sync::Arc;
 
 use muster_folders::outputs::CopyRecords;
 use muster_model::{
-    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
+    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, RankStacks, ReplicaId, ResourceName,
     TrainingOrder, Uid,
 };
 use muster_privileges::Account;
@@ -121,7 +121,7 @@ impl Runtime for ProcessRuntime {
         self.shared.order((id, fence), |orders| orders.training = Some(order));
     }
 
-    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
+    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<RankStacks>> {
         stacks::collect(&self.shared, job)
     }
 

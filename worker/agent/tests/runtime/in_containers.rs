@@ -11,8 +11,8 @@ use muster_agent::runtime::{
 };
 use muster_machine::GpuOffer;
 use muster_model::{
-    Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, ReplicaId,
-    ResourceName, Stack, TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,
+    Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, RankStacks, ReplicaId,
+    ResourceName, TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,
 };
 use muster_tests::Podman;
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ impl Runtime for InContainers {
         self.runtime.training(id, fence, order);
     }
 
-    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
+    fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<RankStacks>> {
         self.runtime.stacks(job)
     }
 

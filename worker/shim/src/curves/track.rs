@@ -22,6 +22,8 @@ pub(super) struct Track {
     /// When the latest value was measured.
     last_at: Timestamp,
     count: u64,
+    /// How many of the latest values in a row were NaN or infinite.
+    pub(super) not_finite_count: u64,
     numbered: Series,
     /// `None` once the program's steps have proved unusable.
     stepped: Option<(Axis, Series)>,
@@ -38,6 +40,7 @@ impl Track {
             is_set_aside: false,
             last_at: Timestamp(0),
             count: 0,
+            not_finite_count: 0,
             numbered: Series::default(),
             stepped: axis.map(|axis| (axis, Series::default())),
             rewinds: Vec::new(),
@@ -74,6 +77,7 @@ impl Track {
     ) -> bool {
         let Measurement { position, at, value, .. } = measurement;
         self.count += 1;
+        self.not_finite_count = if value.is_finite() { 0 } else { self.not_finite_count + 1 };
         self.numbered.push(Point::new(self.count, value), MAX_SUMMARY_POINTS);
 
         let is_resuming = restarted_at.is_some_and(|time| self.is_first_since(time, at));

@@ -21,6 +21,10 @@ pub(crate) fn is_shell(process: &Process) -> bool {
     executable(process).is_some_and(|name| SHELLS.contains(&name.as_str()))
 }
 
+pub(crate) fn is_python(process: &Process) -> bool {
+    executable(process).is_some_and(|name| name.starts_with("python"))
+}
+
 /// Whether a process is uv, which stays the parent of the program that it runs and forwards signals
 /// to it.
 pub(crate) fn is_uv(process: &Process) -> bool {
@@ -33,33 +37,6 @@ pub(crate) fn is_in_torch_group(process: &Process) -> bool {
         let name = fs::read_to_string(thread.join("comm")).unwrap_or_default();
         PROCESS_GROUP_THREADS.contains(&name.trim_end())
     })
-}
-
-/// How far any of a replica's processes has come with torch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TorchUse {
-    NotLoaded,
-    /// With the number of mappings of shared libraries, which grows during imports.
-    Loaded(usize),
-    InGroup,
-}
-
-impl TorchUse {
-    pub(crate) fn of(processes: &[Process]) -> Self {
-        if processes.iter().any(is_in_torch_group) {
-            return Self::InGroup;
-        }
-
-        for process in processes {
-            let path = format!("/proc/{}/maps", process.pid.as_raw_pid());
-            let Ok(maps) = fs::read(path) else { continue };
-            let maps = String::from_utf8_lossy(&maps);
-            if maps.contains("/libtorch") {
-                return Self::Loaded(maps.matches(".so").count());
-            }
-        }
-        Self::NotLoaded
-    }
 }
 
 /// Whether a process has a handler for a signal, or blocks it to receive it in another way.
@@ -91,6 +68,10 @@ impl StartVariables {
     pub(crate) fn of(process: &Process) -> Option<Self> {
         let bytes = fs::read(format!("/proc/{}/environ", process.pid.as_raw_pid())).ok()?;
         bytes.contains(&b'=').then_some(Self(bytes))
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<u32> {
+        str::from_utf8(self.get(name)?).ok()?.parse().ok()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {

@@ -120,6 +120,31 @@ pub fn descendants(ancestor: i32) -> Vec<Process> {
     found
 }
 
+/// Returns what a fork server has started for any of `clients`, as if those were the parents.
+pub fn warm_forks(clients: &[Process]) -> Vec<Process> {
+    let mut found = Vec::new();
+    for watcher in pids() {
+        if let Some(client) = ProcessStat::read(watcher).as_ref().and_then(client_of)
+            && clients.iter().any(|process| process.pid.as_raw_pid() == client)
+        {
+            found.extend(sample_descendants(watcher).into_iter().map(|process| Process {
+                parent: if process.parent == watcher { client } else { process.parent },
+                ..process
+            }));
+        }
+    }
+    found
+}
+
+/// Returns the processes with the marker in their environment, parents first.
+pub fn marked(marker: &str) -> Vec<Process> {
+    let wanted = format!("{MARKER_VARIABLE}={marker}");
+    let marked = pids().filter(|pid| has_environment_entry(*pid, wanted.as_bytes()));
+    let mut found: Vec<Process> = marked.filter_map(Process::read).collect();
+    found.sort_by_key(|process| process.started);
+    found
+}
+
 /// Whether a process is a worker of a PyTorch `DataLoader`, which names itself. Its death makes the
 /// training fail, so a signal that asks the training to save must not reach it. It exits with its
 /// parent.

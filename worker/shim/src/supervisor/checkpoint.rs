@@ -79,7 +79,7 @@ impl Supervisor {
 
     /// Sends the final training report, which precedes the exit report.
     pub(super) fn finish_training(&mut self) {
-        self.training.poll();
+        self.training.drain();
         if let Some(status) =
             self.exit_status.as_ref().filter(|status| !status.is_success() && !self.stop_requested)
         {

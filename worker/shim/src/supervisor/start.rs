@@ -1,7 +1,6 @@
 //! Prepares the replica and starts its processes.
 
 use std::io;
-use std::time::Instant;
 
 use muster_agent_core::launch;
 use muster_model::{Generation, GenerationContext, GpuVendor, JobOrigin, Variable};
@@ -58,6 +57,11 @@ impl Supervisor {
         }
 
         self.observe_files();
+        if crate::training::is_observed(&self.launch.spec.role.pod)
+            && let Err(error) = crate::training::install_observer(&self.directory)
+        {
+            self.control.notice(format!("the training is not observed: {error}"));
+        }
 
         let metrics_listener = self.start_metrics();
         self.output.last_output = self.launch.spec.role.pod.is_service().then(Default::default);
@@ -353,14 +357,6 @@ impl Supervisor {
         let processes = launch.spec.gang_size.saturating_mul(launch.spec.role.processes.max(1));
         let notice = |text| self.control.notice(text);
         let access = store_access::rules(launch, context, self.network, notice);
-
-        // A launcher gets a free port instead, and hosts the rendezvous itself.
-        let meets_at_store = launch.spec.role.env.iter().any(|variable| {
-            variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
-        });
-        if processes > 1 && meets_at_store {
-            store.await_ranks(Instant::now());
-        }
         store.start(processes, access).map_err(failure)
     }
 
@@ -401,7 +397,7 @@ impl Supervisor {
         if let Some(interpreters) = &mut self.interpreters {
             interpreters.open();
         } else if self.launch.standby_after.is_some()
-            && let Err(error) = crate::training::install_observer(&self.directory)
+            && let Err(error) = crate::training::install_import_observer(&self.directory)
         {
             log_error(format_args!("cannot observe the program's imports: {error}"));
         }

@@ -121,6 +121,11 @@ impl Supervisor {
 
     /// Sends SIGTERM to some processes, and SIGKILL to everything after the grace period.
     pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool, grace: Millis) {
+        let has_failed = self.exit_status.as_ref().is_some_and(|status| !status.is_success());
+        let is_after_failure = self.is_after_failure || (has_failed && !self.stop_requested);
+        if is_after_failure && self.deadline.is_none() && wanted(ChildKind::Main) {
+            self.suspect_ranks(|_| true);
+        }
         self.phase = Phase::Stopping;
         self.children.terminate(wanted);
         self.kill_after(grace);
@@ -219,11 +224,10 @@ impl Supervisor {
 
         let metrics = self.finish_metrics();
         let curves = self.finish_curves();
+        self.finish_health();
         let outputs = self.collect_outputs();
         self.execs.finish();
-        let mut unconnected = None;
         if let Some(store) = self.store.take() {
-            unconnected = store.unconnected_message();
             store.close();
         }
 
@@ -247,9 +251,6 @@ impl Supervisor {
             })
             .or(if has_failed { exception } else { None })
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
-        // A trial's message is reserved for the line that came closest to a metric.
-        let has_trained = status.is_success() && !self.stop_requested && self.metrics.is_none();
-        let message = message.or(if has_trained { unconnected } else { None });
 
         let exit = Exit { status, after_stop: self.stop_requested, message };
         // This completes the log, which readers use as soon as the exit is reported.

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use muster_agent_core::training::{Hello, Reply, Select, sanitize_text};
 use muster_model::ProcessRank;
+use nix::sys::socket::{getsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,7 @@ pub(super) enum Opening {
     Copier {},
     Flush {},
     Values {},
+    Observe {},
 }
 
 /// The last line of a [`Peer::Member`] that exits without an error.
@@ -57,6 +59,8 @@ pub(super) enum Peer {
     Flusher,
     /// A process that reports values without joining the training.
     Values,
+    /// The observer in a Python process, with the number of the connection. It reads no replies.
+    Observer(u64),
 }
 
 #[derive(Debug)]
@@ -71,6 +75,12 @@ impl Connection {
     pub(crate) fn new(stream: UnixStream) -> Self {
         let is_open = stream.set_nonblocking(true).is_ok();
         Self { stream, peer: Peer::Unknown, is_open, received: Vec::new() }
+    }
+
+    /// Returns the process that has connected, unless it is outside of the shim's PID namespace.
+    pub(super) fn pid(&self) -> Option<i32> {
+        let peer = getsockopt(&self.stream, sockopt::PeerCredentials).ok()?;
+        Some(peer.pid()).filter(|pid| *pid > 0)
     }
 
     /// Returns the complete lines. Reads only once, so that a program that never stops sending

@@ -8,6 +8,7 @@ use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
+use muster_model::PodSpec;
 use muster_privileges::Account;
 
 use crate::machine::{random, socket};
@@ -85,6 +86,22 @@ const NOTEBOOK_SOURCES: [(&str, &str); 12] = sources![
     "_tensorboard_command.py"
 ];
 
+/// The observer of trainings, which every replica of a job gets.
+const OBSERVER_PACKAGE: &str = "_muster_observer";
+const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
+    "muster_observer":
+    "__init__.py",
+    "channel.py",
+    "collectives.py",
+    "hooks.py",
+    "place.py",
+    "replicas.py",
+    "reporter.py",
+    "samples.py",
+    "snapshots.py",
+    "waiting.py"
+];
+
 /// The code of standby interpreters, which only a standby gets.
 const STANDBY_PACKAGE: &str = "_muster_standby";
 const STANDBY_SOURCES: [(&str, &str); 11] = sources![
@@ -102,7 +119,7 @@ const STANDBY_SOURCES: [(&str, &str); 11] = sources![
     "startup.py"
 ];
 /// The part of that package that the replica before a standby needs.
-const OBSERVER_SOURCES: [(&str, &str); 2] =
+const IMPORT_OBSERVER_SOURCES: [(&str, &str); 2] =
     sources!["muster_standby": "__init__.py", "observer.py"];
 const STARTUP_SOURCES: [(&str, &str); 1] = sources!["muster_standby": "sitecustomize.py"];
 const OPENED_FILES_SOURCES: [(&str, &str); 1] = [(
@@ -147,8 +164,9 @@ impl ModuleCopy {
 
         let copy = folder.join(random::hexadecimal()?);
         write_package(&copy.join(MODULE_PACKAGE), &MODULE_SOURCES)?;
-        write_package(&copy.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?;
+        write_package(&copy.join(STANDBY_PACKAGE), &IMPORT_OBSERVER_SOURCES)?;
         write_package(&copy.join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
+        write_package(&copy.join(OBSERVER_PACKAGE), OBSERVER_SOURCES)?;
         Ok(Self(copy))
     }
 
@@ -229,21 +247,52 @@ pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixLi
     Ok(listener)
 }
 
+/// Whether the Pythons of a pod get the observer of trainings.
+pub(crate) fn is_observed(pod: &PodSpec) -> bool {
+    pod.options().is_observed() && !pod.is_service() && !is_notebook(&pod.main_container().command)
+}
+
+/// Makes every Python of a replica report the health of its training.
+pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
+    let folder = directory.join(TRAINING_DIR);
+    match shared_copy(directory) {
+        Some(copy) => symlink(copy.join(OBSERVER_PACKAGE), folder.join(OBSERVER_PACKAGE))?,
+        None => write_package(&folder.join(OBSERVER_PACKAGE), OBSERVER_SOURCES)?,
+    }
+    install_startup_code(&folder)
+}
+
+/// Repeats Muster's folder at the start of `PYTHONPATH` if another one there has a `sitecustomize`,
+/// which would hide Muster's. That one then runs the other. `directory` is the program's.
+pub(crate) fn precede_sitecustomize(environment: &mut [(String, String)], directory: &Path) {
+    let Some((_, path)) = environment.iter_mut().find(|(name, _)| name == "PYTHONPATH") else {
+        return;
+    };
+    let Some((others, own)) = path.rsplit_once(':') else { return };
+    let has_module = |name: &str| {
+        let files = [format!("{name}.py"), format!("{name}/__init__.py")];
+        others.split(':').any(|it| files.iter().any(|file| directory.join(it).join(file).exists()))
+    };
+    if has_module("sitecustomize") && !has_module(MODULE_PACKAGE) {
+        *path = format!("{own}:{path}");
+    }
+}
+
 /// Makes every Python of a replica run the code of standby interpreters when it starts.
 pub(crate) fn install_standby_code(directory: &Path) -> io::Result<()> {
     if shared_copy(directory).is_none() {
         write_package(&directory.join(TRAINING_DIR).join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
     }
-    install_observer(directory)
+    install_import_observer(directory)
 }
 
 /// Makes every Python of a replica record what its standby has to know.
-pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
+pub(crate) fn install_import_observer(directory: &Path) -> io::Result<()> {
     let folder = directory.join(TRAINING_DIR);
     fs::create_dir(crate::standby::compiler_imports::folder(directory))?;
     match shared_copy(directory) {
         Some(copy) => symlink(copy.join(STANDBY_PACKAGE), folder.join(STANDBY_PACKAGE))?,
-        None => write_package(&folder.join(STANDBY_PACKAGE), &OBSERVER_SOURCES)?,
+        None => write_package(&folder.join(STANDBY_PACKAGE), &IMPORT_OBSERVER_SOURCES)?,
     }
     install_startup_code(&folder)
 }
@@ -328,6 +377,20 @@ mod tests {
         for file in [linked, replica("written")] {
             assert_eq!(fs::read_to_string(file).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn another_sitecustomize_is_preceded_unless_that_would_replace_the_users_module() {
+        let project = tempfile::tempdir().unwrap();
+        let path_with = |file: &str| {
+            fs::write(project.path().join(file), "").unwrap();
+            let mut environment = [("PYTHONPATH".to_owned(), ".:/own".to_owned())];
+            precede_sitecustomize(&mut environment, project.path());
+            environment[0].1.clone()
+        };
+        assert_eq!(path_with("train.py"), ".:/own");
+        assert_eq!(path_with("sitecustomize.py"), "/own:.:/own");
+        assert_eq!(path_with("muster.py"), ".:/own");
     }
 
     #[test]

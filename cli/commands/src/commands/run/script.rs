@@ -62,7 +62,7 @@ pub(super) async fn prepare(
     if !recording::is_turned_off(&args.workspace) {
         mentions::check(&mut training, &placement, args.program.export);
     } else if placement.workspace == Workspace::Shared {
-        training.turn_observation_off();
+        training.turn_file_records_off();
     }
     if placement.workspace == Workspace::Private {
         training.folder = send(client, global, args, &mut training, &placement).await?;

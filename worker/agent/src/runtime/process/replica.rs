@@ -585,6 +585,10 @@ impl Replica {
                 self.shared.emit(self.key, EventKind::Update(Update::Training(report))).await;
                 return None;
             }
+            Report::Health(health) => {
+                self.shared.emit(self.key, EventKind::Update(Update::Health(health))).await;
+                return None;
+            }
             Report::Forecast(forecast) => {
                 standby::prepare(&self.shared, &shim.launch, *forecast);
                 return None;

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_model::{JobId, Rank, Stack};
+use muster_model::{JobId, Rank, RankStacks};
 use muster_shim::machine::socket;
 use muster_shim::protocol::MAX_LINE_BYTES;
 use muster_shim::record::{TRAINING_DIR, TRAINING_SOCKET};
@@ -16,7 +16,7 @@ use super::shared::Shared;
 /// This is longer than the time that a shim waits for a process.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) fn collect(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
+pub(super) fn collect(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<RankStacks>> {
     let replicas = shared.directories().into_iter().filter(|((id, _), _)| id.job == job);
     // Send all requests before waiting for any reply.
     let requests: Vec<_> =

@@ -1,0 +1,157 @@
+//! After a failure, kills the ranks that wait in native code and so cannot run their SIGTERM
+//! handler: Python runs one only in the main thread, between two instructions.
+//!
+//! A rank that waits in a collective of gloo keeps its time, because that wait ends with an error
+//! when a neighbour exits. Its handler then runs, and may save.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use muster_health::Signals;
+use muster_model::Millis;
+use rustix::process::Signal;
+
+use super::{Phase, Supervisor};
+use crate::machine::activity::Activity;
+use crate::machine::inspection::{self, StartVariables};
+use crate::machine::processes::{self, Process};
+use crate::python_stack::Reading;
+
+/// Any other grace period is the job's own choice.
+const DEFAULT_GRACE: Millis = Millis(30_000);
+/// The delivery of the signal must not count as work.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+/// How long all ranks must have done nothing.
+const WINDOW: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(super) struct StuckRanks {
+    /// When the ranks got SIGTERM.
+    since: Instant,
+    pub(super) next_check: Instant,
+    suspects: Vec<Suspect>,
+}
+
+/// A rank with a handler.
+#[derive(Debug)]
+struct Suspect {
+    process: Process,
+    /// The wait of its main thread before the signal.
+    wait: Option<String>,
+    reading: Option<Reading>,
+    /// Whether its innermost frame rules out Python's own locks, whose waits run handlers.
+    has_called_native_code: bool,
+    window_start: Option<Activity>,
+}
+
+impl Supervisor {
+    /// Must be called before the ranks get SIGTERM.
+    pub(super) fn suspect_ranks(&mut self, is_signalled: impl Fn(&Process) -> bool) {
+        let pod = &self.launch.spec.role.pod;
+        if pod.termination_grace != DEFAULT_GRACE || !pod.options().is_observed() {
+            return;
+        }
+        let ranks = self.python_programs().into_iter().map(|program| program.process);
+        let ranks = ranks.filter(|it| is_signalled(it) && inspection::handles(it, Signal::TERM));
+        let suspect = |process| Suspect {
+            process,
+            wait: futex_wait(&process),
+            reading: None,
+            has_called_native_code: false,
+            window_start: None,
+        };
+        let since = Instant::now();
+        let suspects = ranks.map(suspect).collect();
+        self.stuck_ranks = Some(StuckRanks { since, next_check: since + SETTLING_TIME, suspects });
+    }
+
+    /// torchrun itself sends SIGTERM to the other ranks when one fails, and waits for 30 s.
+    fn suspect_ranks_of_torchrun(&mut self) {
+        let failure = self.children.ranks().first_failure().filter(|failure| failure.is_rank());
+        let failed = failure.map(|failure| *failure.process());
+        if std::mem::replace(&mut self.failed_rank, failed) != failed
+            && let Some(failed) = failed
+        {
+            self.suspect_ranks(|rank| {
+                let variables = StartVariables::of(rank);
+                rank.parent == failed.parent
+                    && variables.is_some_and(|it| it.get("TORCHELASTIC_ERROR_FILE").is_some())
+            });
+        }
+    }
+
+    pub(super) fn kill_stuck_ranks(&mut self) {
+        if self.phase == Phase::Running {
+            self.suspect_ranks_of_torchrun();
+        }
+        let now = Instant::now();
+        let Some(mut ranks) = self.stuck_ranks.take_if(|ranks| ranks.next_check <= now) else {
+            return;
+        };
+        ranks.suspects.retain(|suspect| suspect.process.is_alive());
+        if ranks.suspects.is_empty() {
+            return;
+        }
+
+        // One that still works may release the others.
+        let trainers = &self.training.trainers;
+        let mut are_stuck = !trainers.is_saving_in_background();
+        for suspect in &mut ranks.suspects {
+            let pid = suspect.process.pid.as_raw_pid();
+            let signals = self.training.observers.living().find(|(other, _)| *other == pid);
+            are_stuck &= suspect.is_stuck(signals.map(|(_, it)| it), ranks.since.elapsed());
+        }
+        if !are_stuck {
+            self.stuck_ranks = Some(StuckRanks { next_check: Instant::now() + WINDOW, ..ranks });
+            return;
+        }
+
+        self.control.notice(
+            "its ranks are killed early: they wait in native code after a failure, and cannot run \
+             their handlers for SIGTERM"
+                .into(),
+        );
+        for Suspect { process, .. } in ranks.suspects {
+            processes::kill_if_started_at(process.pid.as_raw_pid(), process.started);
+        }
+    }
+}
+
+impl Suspect {
+    fn is_stuck(&mut self, signals: Option<&Signals>, since_signal: Duration) -> bool {
+        let pid = self.process.pid.as_raw_pid();
+        if let Some(frames) = self.reading.get_or_insert_with(|| Reading::start(pid)).take() {
+            self.has_called_native_code =
+                frames.first().is_some_and(|it| !it.is_standard_library());
+        }
+        let start = std::mem::replace(&mut self.window_start, Activity::read(pid));
+        let Some((start, end)) = start.zip(self.window_start.as_ref()) else { return false };
+
+        if signals.is_some_and(|signals| waits_for_device(signals, since_signal)) {
+            return !end.has_worked_in_background_since(&start);
+        }
+        self.has_called_native_code
+            && self.wait.is_some()
+            && self.wait == futex_wait(&self.process)
+            && !end.has_worked_since(&start)
+            && !inspection::is_in_torch_group(&self.process)
+    }
+}
+
+/// Whether a process has waited for a collective on a GPU since before the signal. Such a process
+/// spins, so the kernel cannot tell.
+fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
+    let mut unfinished = signals.groups.iter().filter_map(|group| group.unfinished.as_ref());
+    // The observer notices stillness late, and reports it late.
+    let lag = Duration::from_secs(4);
+    let still_for = Duration::from_millis(signals.still_for.0);
+    still_for >= WINDOW.max(since_signal.saturating_sub(lag))
+        && unfinished.any(|collective| collective.is_on_device)
+}
+
+/// Returns the arguments and the stack pointer of the main thread's wait for a lock or a condition.
+/// They differ once it has gone on to anything else, such as a handler.
+fn futex_wait(process: &Process) -> Option<String> {
+    let call = fs::read_to_string(format!("/proc/{}/syscall", process.pid.as_raw_pid())).ok()?;
+    (call.split(' ').next()?.parse() == Ok(nix::libc::SYS_futex)).then_some(call)
+}
