@@ -10,6 +10,10 @@ use muster_model::observation::{Output, Writer};
 
 /// The observer writes no more to a journal of this size.
 pub const MAX_JOURNAL_BYTES: usize = 4 << 20;
+/// The kernel's clock for files lags by up to one tick.
+pub const FILE_CLOCK_LAG_NS: i64 = 10_000_000;
+/// The clock of a file server may be ahead of the node's.
+const MAX_SKEW_NS: i64 = 2_000_000_000;
 
 /// The files that the Python processes of a run have opened, by their absolute paths.
 #[derive(Debug, Clone, Default)]
@@ -59,6 +63,29 @@ pub struct Rival {
     /// `None` while it runs.
     pub ended_ns: Option<i64>,
     pub journal: Journal,
+}
+
+/// What is known about the start and the end of a run.
+#[derive(Debug, Clone, Copy)]
+pub struct Lifetime {
+    pub started_ns: i64,
+    /// Set if no agent was running when it ended.
+    pub unseen_exit_ns: Option<i64>,
+    /// Whether its replica was lost, so that the time of its end is unknown.
+    pub is_lost: bool,
+}
+
+/// A file that may have been modified during a run.
+#[derive(Debug, Clone, Copy)]
+pub struct Modified<'a> {
+    pub path: &'a Path,
+    pub modified_ns: i64,
+    /// The time of its last change of status. `None` unless it is a regular file.
+    pub changed_ns: Option<i64>,
+    /// See [`Journal::writer_of`].
+    pub is_editable: bool,
+    /// Whether an earlier generation of the run has a copy of it.
+    pub has_kept_copy: bool,
 }
 
 impl Journal {
@@ -142,6 +169,36 @@ impl Journal {
             // Native code and other programs read files unobserved.
             _ => code(Version::AtStart, !has_changed || self.sees_all_imports && is_module(path)),
         }
+    }
+
+    /// Decides whether a file is an output of the run, and who has written it. `is_in_ledger`
+    /// tells whether its present version is listed as the output of an earlier run.
+    pub fn attribute(
+        &self,
+        file: &Modified<'_>,
+        run: Lifetime,
+        rivals: &[Rival],
+        is_in_ledger: impl FnOnce() -> bool,
+    ) -> Option<Writer> {
+        let is_own = self.has_written(file.path);
+        let earliest_ns = run.started_ns - FILE_CLOCK_LAG_NS;
+        let written_ns = match file.changed_ns {
+            // A copy may have the time of its original.
+            Some(changed_ns) if is_own && file.modified_ns < earliest_ns => changed_ns,
+            _ => file.modified_ns,
+        };
+        // A run that has just ended may have written it within the same tick of the clock.
+        if written_ns < earliest_ns || (written_ns < run.started_ns && is_in_ledger()) {
+            return None;
+        }
+
+        let is_later = run.unseen_exit_ns.is_some_and(|exit| written_ns > exit + MAX_SKEW_NS);
+        // Anybody may have written since a replica was lost, and its own copy must not go.
+        if !is_own && (is_later || (run.is_lost && file.has_kept_copy)) {
+            return None;
+        }
+        let writer = self.writer_of(file.path, written_ns, file.is_editable, rivals)?;
+        Some(if is_later { Writer::Contested } else { writer })
     }
 
     /// Decides who has written a file that was modified during the run. `is_editable` is whether

@@ -222,6 +222,11 @@ fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Returns when a file was last written, renamed or otherwise changed, in nanoseconds.
+pub fn status_time(metadata: &Metadata) -> i64 {
+    metadata.ctime().wrapping_mul(1_000_000_000).wrapping_add(metadata.ctime_nsec())
+}
+
 /// Returns the time in nanoseconds, or 0 for anything but a regular file.
 pub fn modification_time(metadata: &Metadata) -> i64 {
     if !metadata.is_file() {

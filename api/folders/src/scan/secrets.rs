@@ -40,6 +40,11 @@ pub fn file_without_secrets(
     (!is_secret).then(|| text_without_secrets(text, syntax, hidden))
 }
 
+/// Whether a recorded file may differ from its original, because a secret in it was replaced.
+pub fn may_be_redacted(content: &[u8]) -> bool {
+    content.windows(REDACTED.len()).any(|word| word == REDACTED.as_bytes())
+}
+
 fn has_kind_secret(text: &str, syntax: Syntax) -> bool {
     text.split("kind").skip(1).any(|rest| {
         let value = rest.trim_start_matches([' ', '"', '\'', ']']).strip_prefix([':', '=']);

@@ -7,7 +7,10 @@ use std::sync::{Arc, LazyLock};
 
 use muster_apiserver::Caller;
 use muster_controllers::run_record::measured_role;
-use muster_folders::{Content, Digest, EntryKind, Store, file_without_secrets, has_secret_name};
+use muster_folders::{
+    Content, Digest, EntryKind, SettingsFormat as Format, Store, file_without_secrets,
+    has_secret_name,
+};
 use muster_model::observation::Observation;
 use muster_model::run_record::{Code, LeftOut, THREADS_VARIABLE};
 use muster_model::run_summary::REPEATS;
@@ -345,24 +348,6 @@ fn flatten(key: String, value: Value, values: &mut Values) {
                 shown = shown.chars().take(MAX_VALUE_CHARS).chain(['…']).collect();
             }
             values.insert(key, if shown == text { value } else { shown.into() });
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Format {
-    Json,
-    Yaml,
-    Toml,
-}
-
-impl Format {
-    fn of(path: &Path) -> Option<Self> {
-        match path.extension()?.to_str()? {
-            "json" => Some(Self::Json),
-            "yaml" | "yml" => Some(Self::Yaml),
-            "toml" => Some(Self::Toml),
-            _ => None,
         }
     }
 }

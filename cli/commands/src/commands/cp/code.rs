@@ -1,10 +1,11 @@
 //! Copies the recorded code of a run.
 
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use muster_client::{Client, api};
 use muster_folders::outputs::StagingDirectory;
-use muster_folders::{EntryKind, List};
+use muster_folders::{EntryKind, List, may_be_redacted};
 use muster_model::RunNumber;
 use muster_model::run_record::RunRecord;
 use muster_web::runs::CODE_SCHEME;
@@ -32,6 +33,17 @@ pub(super) async fn download(
     path: &str,
     to: &Path,
 ) -> Result<Copied, Failure> {
+    let (staging, copied) = download_to_staging(global, run, path, to).await?;
+    staging.commit(to)?;
+    Ok(copied)
+}
+
+async fn download_to_staging(
+    global: &Global,
+    run: &str,
+    path: &str,
+    to: &Path,
+) -> Result<(StagingDirectory, Copied), Failure> {
     let address = format!("{CODE_SCHEME}{run}/{path}");
     let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
     let pieces = data_of(connect(global)?.read_address(request).await?, |piece| piece.data.into());
@@ -44,8 +56,7 @@ pub(super) async fn download(
         )
     };
     let copied = counter.show_during(&format!("copying to {}", to.display()), unpacking).await?;
-    staging.commit(to)?;
-    Ok(copied)
+    Ok((staging, copied))
 }
 
 /// Copies a file of a run's directory from its record, which has it as the run found it. Unless
@@ -76,10 +87,23 @@ pub(super) async fn download_input_or(
             && !seen.uncertain.contains(&in_code)
             && seen.outputs.is_some_and(|outputs| outputs.iter().all(|it| !it.overlaps(&path)))
     });
-    if !is_input || left_out.paths.contains(&format!("secrets in {in_code}")) {
-        let add_address = |text| format!("{text}; {address} is the file in its record");
-        return from_node.await.map_err(|failure| failure.map(add_address));
+    if is_input {
+        let (staging, copied) = download_to_staging(global, &name, &in_code, to).await?;
+        if !has_redacted_file(staging.path())? {
+            staging.commit(to)?;
+            print_message(format!("copied the recorded file, {address}"));
+            return Ok(copied);
+        }
     }
-    print_message(format!("copying the recorded file, {address}"));
-    download(global, &name, &in_code, to).await
+    let add_address = |text| format!("{text}; {address} is the file in its record");
+    from_node.await.map_err(|failure| failure.map(add_address))
+}
+
+fn has_redacted_file(folder: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(folder)? {
+        if may_be_redacted(&fs::read(entry?.path())?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

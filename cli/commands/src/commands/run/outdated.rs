@@ -1,10 +1,11 @@
 //! Finds the user's files that must not replace those of a job that resumes.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
-use muster_folders::outputs::{Area, UserFile, UserFileKind, is_downloaded, modification_time};
+use muster_folders::outputs::{
+    Area, UserFile, UserFileKind, is_downloaded, modification_time, status_time,
+};
 
 use super::earlier_run::EarlierRun;
 use crate::exit::Failure;
@@ -54,5 +55,5 @@ fn user_file(path: &Path) -> Option<UserFile> {
     } else {
         return None;
     };
-    Some(UserFile { kind, changed: metadata.ctime() * 1_000_000_000 + metadata.ctime_nsec() })
+    Some(UserFile { kind, changed: status_time(&metadata) })
 }

@@ -5,6 +5,7 @@
 mod code;
 mod copies;
 mod ledger;
+mod locating;
 mod originals;
 mod outputs;
 
@@ -20,7 +21,7 @@ use muster_agent_core::Update;
 use muster_folders::outputs::{current_time, modification_time};
 use muster_model::observation::{MAX_LISTED, Observation, RunReport};
 use muster_model::{Generation, Uid};
-use muster_outputs::in_place::{Journal, MAX_JOURNAL_BYTES, Rival, summarize};
+use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, MAX_JOURNAL_BYTES, Rival, summarize};
 use muster_privileges::{Confinement, access_files, untrusted};
 use muster_service::Backoff;
 use muster_shim::record::{self, EXIT_FILE, JOURNAL_FILE, Launch, OPENED_DIR, TRAINING_DIR};
@@ -30,7 +31,7 @@ use tracing::warn;
 use self::code::Sources;
 use self::copies::{Copies, Copying};
 use self::ledger::Ledger;
-pub(super) use self::outputs::find_files;
+pub(super) use self::locating::find_files;
 use super::directory;
 use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
@@ -359,7 +360,7 @@ impl Run {
 
         // The kernel's clock for files lags.
         for rival in &mut rivals {
-            rival.started_ns -= outputs::FILE_CLOCK_LAG_NS;
+            rival.started_ns -= FILE_CLOCK_LAG_NS;
         }
         rivals
     }

@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use muster_folders::List;
 use muster_model::annotations::RESTART_ARGS;
 use muster_model::{Generation, LaunchSpec, SetAside};
+use muster_outputs::in_place::FILE_CLOCK_LAG_NS;
 use muster_privileges::{Account, Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::Failure;
@@ -33,8 +34,8 @@ use written::Search;
 const SET_ASIDE: TaskKind =
     TaskKind { name: "set-aside", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
-/// The kernel's clock for files lags by up to one tick.
-const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
+/// Twice the lag of the clock for files, because a file that is missed here would be lost.
+const SEARCH_MARGIN: Duration = Duration::from_nanos(2 * FILE_CLOCK_LAG_NS.unsigned_abs());
 const MAX_NAMES_SHOWN: usize = 3;
 
 /// Why a job's files were not set aside.
@@ -112,7 +113,7 @@ pub(super) async fn protect_files(
         folder: working.path.clone(),
         job: format!("{}-{short_uid}", spec.job.name),
         generation: spec.fence.generation,
-        since: UNIX_EPOCH + Duration::from_millis(order.since.0).saturating_sub(FILE_CLOCK_LAG),
+        since: UNIX_EPOCH + Duration::from_millis(order.since.0).saturating_sub(SEARCH_MARGIN),
         sent: None,
         agent_data: shared.data.path().to_owned(),
         is_only_writer: if is_copy { spec.replicas_on_node == 1 } else { spec.gang_size == 1 },

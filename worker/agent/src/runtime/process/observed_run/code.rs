@@ -5,14 +5,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_folders::{SourcesAtStart, source_root};
+use muster_folders::outputs::status_time;
+use muster_folders::{SettingsFormat, SourcesAtStart, source_root};
 use muster_model::observation::{MAX_LISTED, RunReport, Writer};
-use muster_outputs::in_place::{Journal, Role, Version};
+use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Role, Version};
 use muster_privileges::untrusted;
 use tracing::debug;
 
 use super::ledger::{self, Ledger};
-use super::outputs::{FILE_CLOCK_LAG_NS, status_time};
 use super::{Run, Shared};
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
@@ -101,7 +101,8 @@ impl Sources {
         let is_new = |path: &&Path| path.extension().is_some() && !self.at_start.has(path);
         uncertain.extend(read.filter(is_new).map(Path::to_owned));
 
-        let is_read = |it: &&Path| is_settings(it) && journal.has_read(&self.root.join(it));
+        let is_read =
+            |it: &&Path| SettingsFormat::of(it).is_some() && journal.has_read(&self.root.join(it));
         let settings: BTreeSet<PathBuf> =
             self.at_start.files().filter(is_read).map(Path::to_owned).collect();
         if journal.is_complete && settings.len() <= MAX_LISTED {
@@ -113,11 +114,6 @@ impl Sources {
         report.observation.generated = some_of(generated);
         Ok(report)
     }
-}
-
-fn is_settings(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|it| ["json", "yaml", "yml", "toml"].iter().any(|known| it == *known))
 }
 
 fn some_of(paths: BTreeSet<PathBuf>) -> BTreeSet<String> {

@@ -1,45 +1,38 @@
-//! Lists the files that a run in place has written, and finds them again for a reader.
+//! Lists the files that a run in place has written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use muster_folders::outputs::modification_time;
+use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
-use muster_outputs::in_place::{Finding, Journal, Source, summarize};
-use muster_privileges::access_files;
+use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, summarize};
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
 use super::code::Sources;
-use super::copies::{self, KEPT_DIR};
+use super::copies;
 use super::ledger::Ledger;
 use super::{Found, Run, Shared};
 use crate::runtime::process::set_aside::some_names;
 use crate::runtime::process::set_aside::written::Search;
-use crate::runtime::{RunFiles, RunPath};
 
-/// The kernel's clock for files lags by up to one tick.
-pub(super) const FILE_CLOCK_LAG_NS: i64 = 10_000_000;
-/// The clock of a file server may be ahead of the node's.
-const MAX_SKEW_NS: i64 = 2_000_000_000;
 /// In the directory of the job's logs.
-const RECORD_FILE: &str = "outputs.json";
+pub(super) const RECORD_FILE: &str = "outputs.json";
 /// The search delays the end of a run. The journal names the files that it does not reach.
-const MAX_SEARCHED: usize = 200_000;
+pub(super) const MAX_SEARCHED: usize = 200_000;
 const MAX_RECORDED: usize = 5000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Record {
+pub(super) struct Record {
     generation: Generation,
-    outputs: Vec<Output>,
-    ended_ns: i64,
+    pub(super) outputs: Vec<Output>,
+    pub(super) ended_ns: i64,
     /// Otherwise other replicas may have written more after that.
-    has_one_replica: bool,
+    pub(super) has_one_replica: bool,
 }
 
 pub(super) struct Listed {
@@ -66,6 +59,11 @@ pub(super) fn list(
 
     let ledger = Ledger::read(&shared.data, &run.folder)?;
     let rivals = run.rivals(&ledger);
+    let lifetime = Lifetime {
+        started_ns: run.started_ns,
+        unseen_exit_ns: run.unseen_exit_ns,
+        is_lost: run.found == Some(Found::Lost),
+    };
     let found = run.access(|| {
         let mut outputs = BTreeMap::new();
         for old in earlier.outputs {
@@ -85,29 +83,17 @@ pub(super) fn list(
                         && source_extensions().any(|it| path.extension() == Some(it.as_ref()))
                 }
             };
-            // A copy may have the time of its original.
-            let is_copy = metadata.is_file()
-                && modified_ns < run.started_ns - FILE_CLOCK_LAG_NS
-                && journal.has_written(&path);
-            let written_ns = if is_copy { status_time(&metadata) } else { modified_ns };
-            let is_later = run.unseen_exit_ns.is_some_and(|exit| written_ns > exit + MAX_SKEW_NS);
-            // Anybody may have written since a replica was lost, and its own copy must not go.
-            let earlier = inside.to_str().and_then(|it| outputs.get(it));
-            let keeps_earlier_copy = run.found == Some(Found::Lost)
-                && !journal.has_written(&path)
-                && earlier.is_some_and(|it: &Output| it.is_kept);
-            // A run that has just ended may have written it within the same tick of the clock.
-            let is_earlier =
-                written_ns < run.started_ns && ledger.current_entry(&run.folder, &path).is_some();
-            if written_ns >= run.started_ns - FILE_CLOCK_LAG_NS
-                && (!is_later || journal.has_written(&path))
-                && !is_earlier
-                && !keeps_earlier_copy
-                && let Some(path_text) = inside.to_str()
-                && let Some(writer) = journal.writer_of(&path, written_ns, is_editable, &rivals)
-            {
-                let writer = if is_later { Writer::Contested } else { writer };
-                let path = path_text.to_owned();
+            let Some(inside) = inside.to_str() else { continue };
+            let file = Modified {
+                path: &path,
+                modified_ns,
+                changed_ns: metadata.is_file().then(|| status_time(&metadata)),
+                is_editable,
+                has_kept_copy: outputs.get(inside).is_some_and(|it: &Output| it.is_kept),
+            };
+            let is_in_ledger = || ledger.current_entry(&run.folder, &path).is_some();
+            if let Some(writer) = journal.attribute(&file, lifetime, &rivals, is_in_ledger) {
+                let path = inside.to_owned();
                 let size = metadata.len();
                 let new = Output { path, files: None, size, modified_ns, writer, is_kept: false };
                 outputs.insert(new.path.clone(), new);
@@ -165,11 +151,6 @@ pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> O
     ))
 }
 
-/// Returns when a file was last written, renamed or otherwise changed.
-pub(super) fn status_time(metadata: &fs::Metadata) -> i64 {
-    metadata.ctime() * 1_000_000_000 + metadata.ctime_nsec()
-}
-
 /// Returns the paths in a run's folder that may have been modified during the run.
 fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<BTreeSet<PathBuf>> {
     let opened = journal.written_paths().filter_map(|path| path.strip_prefix(&run.folder).ok());
@@ -218,89 +199,4 @@ pub(super) fn names_of<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> Opt
     let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { (&it.path).into() };
     let paths: Vec<PathBuf> = outputs.iter().map(shown).collect();
     (!paths.is_empty()).then(|| some_names(&paths))
-}
-
-/// See [`crate::runtime::Runtime::files_of_run`].
-pub(crate) fn find_files(shared: &Shared, request: &RunPath<'_>) -> io::Result<RunFiles> {
-    shared.observed_runs.copying.wait_for(|job, _| job == request.job);
-    let rights = request.folder.rights.as_ref();
-    let folder = &request.folder.path;
-    // The user may have deleted the folder.
-    let folder = access_files(rights, || folder.canonicalize())?.unwrap_or_else(|_| folder.clone());
-    let ledger = Ledger::read(&shared.data, &folder)?;
-    access_files(rights, || locate(shared, request, &folder, &ledger))?
-}
-
-fn locate(
-    shared: &Shared,
-    request: &RunPath<'_>,
-    folder: &Path,
-    ledger: &Ledger,
-) -> io::Result<RunFiles> {
-    let logs = shared.data.logs_of(request.job);
-    let lost = || io::Error::other("the node no longer has the list of the run's outputs");
-    let mut record: Record = record::read(&logs, RECORD_FILE)?.ok_or_else(lost)?;
-    let mut ended_ns = record.ended_ns;
-    if !record.has_one_replica {
-        ended_ns = ended_ns.max(request.ended.0.cast_signed().saturating_mul(1_000_000));
-    }
-
-    let asked: PathBuf = request.path.components().filter(|it| *it != Component::CurDir).collect();
-    let live = folder.join(&asked).canonicalize().unwrap_or_else(|_| folder.join(&asked));
-    let is_listed = record.outputs.iter().any(|it| Path::new(&it.path).starts_with(&asked));
-    // A link such as `latest.pt` stands for its target.
-    let path = match live.strip_prefix(folder) {
-        Ok(target) if !is_listed => target.to_owned(),
-        _ => asked.clone(),
-    };
-
-    let kept = logs.join(KEPT_DIR);
-    let is_summarized = record.outputs.len() > MAX_LISTED;
-    record.outputs.retain(|output| output.overlaps(&path));
-    for output in &mut record.outputs {
-        output.is_kept = is_version(&kept.join(&output.path), output.size, output.modified_ns);
-        if request.has_unseen_rival {
-            output.writer = output.writer.max(Writer::Unknown);
-        }
-    }
-    let has_later_files = match fs::metadata(&live) {
-        Ok(found) if found.is_dir() => !search(shared, &live, ended_ns, MAX_SEARCHED)?.is_empty(),
-        found => found.is_ok_and(|found| modification_time(&found) > ended_ns),
-    };
-    let is_intact = |output: &Output| {
-        let file = folder.join(&output.path);
-        let modified_ns = fs::symlink_metadata(&file).map(|it| modification_time(&it));
-        match output.files {
-            Some(_) => !has_later_files,
-            // Another replica may have written it later.
-            None => {
-                is_version(&file, output.size, output.modified_ns)
-                    || modified_ns.is_ok_and(|it| output.modified_ns < it && it <= ended_ns)
-            }
-        }
-    };
-    let is_whole_folder = path.as_os_str().is_empty();
-    let changed = Vec::from_iter(record.outputs.iter().filter(|it| !is_intact(it)));
-    let exists = |output: &&Output| folder.join(&output.path).exists();
-    let finding = Finding {
-        written: record.outputs.iter().collect(),
-        replaced: changed.iter().copied().filter(exists).collect(),
-        changed,
-        is_directory: live.is_dir() || kept.join(&path).is_dir(),
-        has_later_files,
-        other_run: if is_whole_folder {
-            None
-        } else {
-            ledger.other_run(request.job, folder, &path)
-        },
-        is_summarized,
-    };
-
-    let shown = request.path.display();
-    let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")))?;
-    let warning = decided.1.map(|doubt| format!("{shown} {doubt}"));
-    Ok(match decided.0 {
-        Source::Folder => RunFiles { folder: request.folder.path.clone(), path: asked, warning },
-        Source::Copies => RunFiles { folder: kept, path, warning },
-    })
 }
