@@ -70,6 +70,7 @@ nav:
       - guides/data-sets.md
       - guides/checkpoints.md
       - guides/monitoring.md
+      - guides/findings.md
       - guides/compare-runs.md
       - guides/scheduling.md
       - guides/fine-tuning.md

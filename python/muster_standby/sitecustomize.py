@@ -1,7 +1,7 @@
 """Runs before the program in every Python of a replica that is observed or may get a standby.
 
-The shim installs this file beside `_muster_opened_files`, the package `_muster_standby`
-(docs/development/adr/0029-standbys.md), or both.
+The shim installs this file beside any of `_muster_observer`, `_muster_opened_files` and
+`_muster_standby` (docs/development/adr/0029-standbys.md).
 """
 
 import sys
@@ -21,19 +21,20 @@ def _run_hidden_module() -> bool:
     return True
 
 
-def _observe_files(own_folder: str) -> None:
+def _start_observer(name: str, *arguments: str) -> None:
     earlier_modules = set(sys.modules)
     try:  # noqa: SIM105 (contextlib is not loaded yet)
-        __import__("_muster_opened_files").start(f"{own_folder}/opened")
+        __import__(name).start(*arguments)
     except Exception:
         # The run is not observed, or this Python is too old.
         pass
-    for name in set(sys.modules) - earlier_modules:
-        del sys.modules[name]
+    for module in set(sys.modules) - earlier_modules:
+        del sys.modules[module]
 
 
 def _start() -> None:
-    _observe_files(__file__.rpartition("/")[0])
+    _start_observer("_muster_opened_files", f"{__file__.rpartition('/')[0]}/opened")
+    _start_observer("_muster_observer")
     has_hidden_module = False
 
     def finish_startup() -> None:

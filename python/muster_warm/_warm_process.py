@@ -152,9 +152,14 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
-def observes(folder: str) -> bool:
-    """Whether this is Muster's folder, with the code that observes the files of a run in place."""
-    return os.path.exists(f"{folder}/_muster_opened_files.py")
+def observers(folder: str) -> dict[str, list[str]]:
+    """Returns the observers that Muster's `sitecustomize` would start, with their arguments."""
+    known = {"_muster_opened_files": [f"{folder}/opened"], "_muster_observer": []}
+    return {
+        name: arguments
+        for name, arguments in known.items()
+        if os.path.exists(f"{folder}/{name}") or os.path.exists(f"{folder}/{name}.py")
+    }
 
 
 def check_imports_are_current(request: Any, imported: set[str]) -> None:
@@ -169,7 +174,7 @@ def check_imports_are_current(request: Any, imported: set[str]) -> None:
     for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
-            if module == "sitecustomize" and observes(folder):
+            if module == "sitecustomize" and observers(folder):
                 continue
             is_imported = module in imported or module == "sitecustomize"
             if is_imported and (
@@ -190,9 +195,10 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
         site.PREFIXES[:] = [layer]
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
-    for folder in filter(observes, search_path(request)):
-        __import__("_muster_opened_files").start(f"{folder}/opened")
-        del sys.modules["_muster_opened_files"]
+    for folder in search_path(request):
+        for name, arguments in observers(folder).items():
+            __import__(name).start(*arguments)
+            del sys.modules[name]
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()

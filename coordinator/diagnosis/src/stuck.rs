@@ -1,0 +1,167 @@
+//! Finds out why a gang makes no progress: a stopped rank, a deadlock, or a stall.
+
+use muster_health::ProcessState;
+use muster_model::Millis;
+use muster_model::finding::{Finding, FindingKind};
+
+use crate::evidence::{self, Fact, duration, name_ranks};
+use crate::ranks::{Process, Ranks};
+use crate::{Gang, deadlock};
+
+/// Profilers stop a process for moments.
+const MIN_STOP: Millis = Millis(10_000);
+const MIN_DEADLOCK: Millis = Millis(20_000);
+const MIN_STALL: Millis = Millis(60_000);
+/// A stall lasts this many times as long as the longest earlier gap between two steps.
+const STALL_RATIO: u64 = 10;
+/// A shim notices that a process is idle up to this much later.
+const IDLE_DELAY: Millis = Millis(15_000);
+
+/// A finding about a gang that makes no progress.
+#[derive(Debug)]
+pub(crate) struct Stuck {
+    pub(crate) finding: Finding,
+    /// For how long its cause is known to have lasted.
+    pub(crate) duration: Millis,
+}
+
+pub(crate) fn find(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
+    if ranks.all.iter().any(|process| process.health.state == ProcessState::Traced) {
+        return None;
+    }
+    // A user with a terminal may have paused a rank, or be debugging it.
+    if gang.has_terminal {
+        return deadlocked(gang, ranks);
+    }
+    stopped(gang, ranks).or_else(|| deadlocked(gang, ranks)).or_else(|| stalled(gang, ranks))
+}
+
+/// Lowers a limit to the time after which the user wants a stuck gang to be restarted.
+fn limit(gang: &Gang<'_>, default: Millis) -> Millis {
+    gang.hang_after.map_or(default, |hang_after| hang_after.min(default))
+}
+
+fn stall_limit(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Millis {
+    let longest = ranks.running().map(|process| process.signals.longest_gap.0).max();
+    limit(gang, MIN_STALL.max(Millis(longest.unwrap_or(0).saturating_mul(STALL_RATIO))))
+}
+
+fn stopped(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
+    let stop_limit = limit(gang, MIN_STOP);
+    // Flushing a large file also sleeps uninterruptibly.
+    let sleep_limit = stall_limit(gang, ranks);
+    let (process, time) = ranks.all.iter().find_map(|process| match process.health.state {
+        ProcessState::Stopped(time) if time >= stop_limit => Some((process, time)),
+        ProcessState::Uninterruptible(time) if time >= sleep_limit => Some((process, time)),
+        _ => None,
+    })?;
+
+    let (state, advice) = if matches!(process.health.state, ProcessState::Stopped(_)) {
+        ("stopped by a signal", "`kill -CONT` on its node continues the process.")
+    } else {
+        ("blocked in the kernel", "Check the file systems and devices of its node, and `dmesg`.")
+    };
+    let is_affected = |other: &&Process<'_>| {
+        other.is_waiting() || (!other.has_ended() && other.health.state != ProcessState::Running)
+    };
+    let facts = ranks.all.iter().filter(is_affected).map(|it| (*it, Fact::of_stuck(it)));
+    let finding = Finding {
+        kind: FindingKind::RankStopped,
+        summary: format!("{} has been {state} for {}", name_ranks(&[*process]), duration(time)),
+        evidence: evidence::rows(evidence::group(facts)),
+        advice: with_stacks(gang, advice),
+        replica: Some(process.replica),
+    };
+    Some(Stuck { finding, duration: time })
+}
+
+fn deadlocked(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
+    if !ranks.is_one_training {
+        return None;
+    }
+    let limit = limit(gang, MIN_DEADLOCK);
+    let has_waited = |it: &&Process<'_>| it.is_waiting() && it.signals.still_for >= limit;
+    let waiting: Vec<Process<'_>> = ranks.all.iter().filter(has_waited).copied().collect();
+    // Reports arrive at different times, and the finding should name all ranks at once.
+    let is_about_to_join = |process: &Process<'_>| {
+        let still_for = process.signals.still_for;
+        process.is_waiting() && still_for < limit && still_for.0 * 2 >= limit.0
+    };
+    if ranks.all.iter().any(is_about_to_join) {
+        return None;
+    }
+    let deadlock = deadlock::find(&waiting)?;
+
+    let time = deadlock.facts.iter().map(|(process, _)| process.signals.still_for).min()?;
+    let groups = evidence::group(deadlock.facts);
+    let finding = Finding {
+        kind: FindingKind::Deadlock,
+        summary: format!("the ranks have been deadlocked for {}", duration(time)),
+        replica: groups.first().map(|(_, processes)| processes[0].replica),
+        evidence: evidence::rows(groups),
+        advice: with_stacks(gang, deadlock.advice),
+    };
+    Some(Stuck { finding, duration: time })
+}
+
+fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
+    let is_loading = |it: &Process<'_>| it.signals.place.as_ref().is_some_and(|it| it.is_loading);
+    // Before two steps, nothing tells how long a rank may wait, for example for a compiler.
+    let has_trained = ranks.running().any(|it| it.signals.steps >= 2 || is_loading(it));
+    // A rank that outlasts the others and waits for none of them has finished its training.
+    let is_finishing =
+        ranks.all.iter().any(Process::has_ended) && !ranks.all.iter().any(Process::is_waiting);
+    if !ranks.is_one_training || !has_trained || is_finishing {
+        return None;
+    }
+
+    let since_step = ranks.running().map(|process| process.signals.since_step).min()?;
+    let resting = ranks.running().map(rest_time).min()?;
+    if since_step < stall_limit(gang, ranks) || resting < limit(gang, MIN_STALL) {
+        return None;
+    }
+
+    let is_any_waiting = ranks.all.iter().any(Process::is_waiting);
+    let groups = evidence::group(ranks.all.iter().map(|process| {
+        let fact = Fact::of_stuck(process);
+        if is_any_waiting && !fact.is_suspect && !process.is_waiting() {
+            (*process, Fact { place: fact.place, ..Fact::suspect("uses no CPU time") })
+        } else {
+            (*process, fact)
+        }
+    }));
+    let suspect = groups.first().filter(|(fact, _)| fact.is_suspect).map(|(_, all)| all[0]);
+    let advice = match suspect {
+        Some(process) if process.has_ended() => "Every rank must make the same number of steps.",
+        Some(process) if is_loading(&process) => {
+            "Its DataLoader returns no batch: check the storage, or try `num_workers=0`."
+        }
+        None if is_any_waiting => {
+            "All ranks wait in collectives: check the network, and the order of the calls."
+        }
+        _ => "Check what that line waits for, such as a lock, a file or a server.",
+    };
+    let finding = Finding {
+        kind: FindingKind::Stalled,
+        summary: format!("no rank has made a step for {}, and none works", duration(since_step)),
+        evidence: evidence::rows(groups),
+        advice: with_stacks(gang, advice),
+        replica: suspect.map(|process| process.replica),
+    };
+    Some(Stuck { finding, duration: since_step.min(resting) })
+}
+
+/// Returns for how long a process has done no work.
+fn rest_time(process: &Process<'_>) -> Millis {
+    if process.unfinished().any(|(_, collective)| collective.is_on_device) {
+        return process.signals.still_for;
+    }
+    match process.health.idle_for {
+        Millis(0) => Millis(0),
+        Millis(idle) => Millis(idle.saturating_add(IDLE_DELAY.0)),
+    }
+}
+
+fn with_stacks(gang: &Gang<'_>, advice: &str) -> String {
+    format!("{advice} `muster stacks {}` has the full stacks.", gang.name)
+}

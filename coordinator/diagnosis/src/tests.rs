@@ -1,0 +1,240 @@
+use muster_health::{
+    Collective, Group, Membership, NotFiniteWeights, Place, ProcessHealth, ProcessState,
+    ReplicaGroup, Sample, Signals, Waiting,
+};
+use muster_model::ProcessRank;
+use muster_model::finding::FindingKind::{self, *};
+
+use super::*;
+
+/// A healthy data-parallel training with one process in each replica.
+fn training(size: u32) -> Vec<ProcessHealth> {
+    let process = |rank: u32| {
+        let sample = |step: u64| Sample {
+            step,
+            collectives: step,
+            weights: Some(7),
+            input: Some(rank * 100 + step as u32),
+            gradient: Some(rank * 100 + step as u32),
+        };
+        let signals = Signals {
+            rank: ProcessRank(rank),
+            membership: Membership::Group(size),
+            steps: 100,
+            longest_gap: Millis(500),
+            samples: (1..=4).map(sample).collect(),
+            replica_group: Some(ReplicaGroup { first: ProcessRank(0), size }),
+            ..Signals::default()
+        };
+        ProcessHealth { signals, ..ProcessHealth::default() }
+    };
+    (0..size).map(process).collect()
+}
+
+/// A training whose processes have all been idle for this long.
+fn idle(size: u32, seconds: u64) -> Vec<ProcessHealth> {
+    let mut processes = training(size);
+    for process in &mut processes {
+        process.signals.since_step = Millis::from_secs(seconds);
+        process.signals.still_for = Millis::from_secs(seconds);
+        process.idle_for = Millis::from_secs(seconds.saturating_sub(15));
+    }
+    processes
+}
+
+fn group(name: &str, begun: u64, operation: Option<&str>) -> Group {
+    let unfinished = operation.map(|operation| Collective {
+        sequence: begun,
+        operation: operation.into(),
+        elements: None,
+        is_on_device: false,
+    });
+    Group { name: name.into(), begun: Some(begun), unfinished }
+}
+
+fn verdict(processes: &[ProcessHealth], change: impl FnOnce(&mut Gang<'_>)) -> Verdict {
+    let report = |process: &ProcessHealth| ReplicaHealth {
+        processes: vec![process.clone()],
+        not_finite_loss: None,
+    };
+    let reports: Vec<_> = processes.iter().map(report).collect();
+    let replicas = reports.iter().zip(0..);
+    let replicas = replicas.map(|(health, rank)| Replica { rank: Rank(rank), node: "n", health });
+    let mut gang =
+        Gang { name: "job", replicas: replicas.collect(), has_terminal: false, hang_after: None };
+    change(&mut gang);
+    judge(&gang)
+}
+
+fn found(processes: &[ProcessHealth]) -> Vec<(FindingKind, Option<u32>)> {
+    let findings = verdict(processes, |_| {}).findings;
+    findings.iter().map(|finding| (finding.kind, finding.replica.map(|rank| rank.0))).collect()
+}
+
+#[test]
+fn different_calls_with_one_number_are_a_deadlock_with_the_odd_rank_first() {
+    let waiting_for = |seconds| {
+        let mut ranks = idle(16, seconds);
+        for (index, rank) in ranks.iter_mut().enumerate() {
+            let operation = if index == 5 { "barrier" } else { "all_reduce" };
+            rank.signals.groups = vec![group("0", 9, Some(operation))];
+        }
+        ranks
+    };
+    assert_eq!(found(&waiting_for(19)), []);
+    let findings = verdict(&waiting_for(20), |_| {}).findings;
+    let rows: Vec<_> = findings[0].evidence.iter().map(|row| row.ranks.as_str()).collect();
+    assert_eq!(findings[0].kind, Deadlock);
+    assert_eq!(rows, ["rank 5 (n)", "ranks 0-4, 6-15 (n)"]);
+}
+
+#[test]
+fn waiting_in_different_groups_is_a_deadlock_only_in_a_cycle() {
+    let mut ranks = idle(3, 30);
+    ranks[0].signals.groups = vec![group("a", 4, Some("all_reduce")), group("b", 7, None)];
+    ranks[1].signals.groups = vec![group("a", 3, None), group("b", 8, Some("all_reduce"))];
+    ranks[2].signals.groups = ranks[0].signals.groups.clone();
+    assert_eq!(found(&ranks), [(Deadlock, Some(1))]);
+
+    // Rank 1 is still receiving a collective that the others have finished.
+    for rank in [0, 2] {
+        ranks[rank].signals.groups[1].begun = Some(8);
+    }
+    assert_eq!(found(&ranks), []);
+}
+
+#[test]
+fn a_stall_needs_an_idle_rank_and_ten_times_the_longest_gap() {
+    let mut ranks = idle(2, 61);
+    ranks[0].signals.groups = vec![group("0", 9, Some("barrier"))];
+    assert_eq!(found(&ranks), [(Stalled, Some(1))]);
+    assert_eq!(verdict(&ranks, |gang| gang.has_terminal = true), Verdict::default());
+    assert_eq!(found(&ranks[..1]), [], "a report is missing");
+
+    let changes: [fn(&mut ProcessHealth); 3] = [
+        |evaluating| evaluating.idle_for = Millis(0),
+        |saved_before| saved_before.signals.longest_gap = Millis(7000),
+        |debugged| debugged.state = ProcessState::Traced,
+    ];
+    for change in changes {
+        let mut ranks = ranks.clone();
+        change(&mut ranks[1]);
+        assert_eq!(found(&ranks), []);
+    }
+}
+
+#[test]
+fn before_the_first_step_only_a_loader_stalls() {
+    let mut ranks = idle(1, 600);
+    ranks[0].signals.steps = 0;
+    assert_eq!(found(&ranks), []);
+    ranks[0].signals.place = Some(Place { is_loading: true, ..Place::default() });
+    assert_eq!(found(&ranks), [(Stalled, Some(0))]);
+}
+
+#[test]
+fn a_rank_that_waits_on_a_gpu_is_not_working() {
+    let mut ranks = idle(2, 61);
+    ranks[0].idle_for = Millis(0);
+    ranks[0].signals.groups = vec![group("0", 9, Some("all_reduce"))];
+    assert_eq!(found(&ranks), []);
+    ranks[0].signals.groups[0].unfinished.as_mut().unwrap().is_on_device = true;
+    assert_eq!(found(&ranks), [(Stalled, Some(1))]);
+}
+
+#[test]
+fn only_hang_after_restarts_and_only_after_its_time() {
+    let mut ranks = idle(2, 100);
+    let restarts = |ranks: &[ProcessHealth], seconds: Option<u64>| {
+        verdict(ranks, |gang| gang.hang_after = seconds.map(Millis::from_secs)).must_restart
+    };
+    assert!(!restarts(&ranks, None) && !restarts(&ranks, Some(101)));
+    assert!(restarts(&ranks, Some(100)) && restarts(&idle(2, 30), Some(30)));
+
+    // It has evaluated for most of that time.
+    ranks[0].idle_for = Millis(50_000);
+    assert!(!restarts(&ranks, Some(100)));
+    ranks[1].state = ProcessState::Stopped(Millis(100_000));
+    assert!(restarts(&ranks, Some(100)));
+    assert_eq!(found(&ranks), [(RankStopped, Some(1))]);
+}
+
+#[test]
+fn a_slow_rank_is_the_one_that_does_not_wait() {
+    let with_waits = |seconds: [u64; 3], steps| {
+        let mut ranks = training(3);
+        for (rank, seconds) in ranks.iter_mut().zip(seconds) {
+            let waited = Millis::from_secs(seconds);
+            rank.signals.waiting = Some(Waiting { waited, steps, period: Millis(60_000) });
+        }
+        ranks
+    };
+    assert_eq!(found(&with_waits([14, 1, 15], 100)), [(SlowRank, Some(1))]);
+    for (seconds, steps) in [([11, 1, 11], 100), ([45, 30, 45], 100), ([14, 1, 15], 10_000)] {
+        assert_eq!(found(&with_waits(seconds, steps)), []);
+    }
+
+    let mut pipeline = with_waits([14, 1, 15], 100);
+    pipeline[1].signals.replica_group = None;
+    assert_eq!(found(&pipeline), []);
+}
+
+#[test]
+fn replicas_diverge_only_beyond_rounding_and_at_the_same_point() {
+    let with_weights = |weights, extra_collectives| {
+        let mut ranks = training(2);
+        for sample in &mut ranks[1].signals.samples {
+            sample.weights = weights;
+            sample.collectives += extra_collectives;
+        }
+        found(&ranks)
+    };
+    assert_eq!(with_weights(Some(5_000_000), 0), [(ReplicasDiverged, None)]);
+    assert_eq!(with_weights(Some(5000), 0), []);
+    assert_eq!(with_weights(None, 0), []);
+    assert_eq!(with_weights(Some(5_000_000), 3), []);
+}
+
+#[test]
+fn the_data_is_the_same_if_changing_inputs_or_else_gradients_are() {
+    let with_samples = |change: fn(&mut Sample)| {
+        let mut ranks = training(2);
+        for sample in ranks.iter_mut().flat_map(|rank| &mut rank.signals.samples) {
+            change(sample);
+        }
+        found(&ranks)
+    };
+    assert_eq!(with_samples(|it| it.input = Some(it.step as u32)), [(SameData, None)]);
+    assert_eq!(with_samples(|it| it.input = Some(1)), []);
+    assert_eq!(with_samples(|it| it.gradient = Some(1)), []);
+    let same_gradient = |it: &mut Sample| *it = Sample { input: None, gradient: Some(1), ..*it };
+    assert_eq!(with_samples(same_gradient), [(SameData, None)]);
+}
+
+#[test]
+fn separate_groups_are_reported_and_not_compared() {
+    let mut other = training(2);
+    for sample in other.iter_mut().flat_map(|rank| &mut rank.signals.samples) {
+        sample.weights = Some(5_000_000);
+    }
+    assert_eq!(found(&[training(2), other].concat()), [(SmallerGroup, None)]);
+
+    for (membership, count) in [(Membership::Alone, 1), (Membership::Unknown, 0)] {
+        let mut ranks = training(2);
+        for rank in &mut ranks {
+            rank.signals.membership = membership;
+        }
+        assert_eq!(found(&ranks).len(), count);
+    }
+}
+
+#[test]
+fn wrong_results_are_found_after_the_processes_have_ended() {
+    let mut ranks = idle(2, 100);
+    ranks[1].signals.not_finite = Some(NotFiniteWeights { finite_at: Some(4), found_at: 8 });
+    ranks[1].signals.unshared_folder = Some("out".into());
+    for rank in &mut ranks {
+        rank.state = ProcessState::Ended;
+    }
+    assert_eq!(found(&ranks), [(NotFinite, None), (SeparateFolders, Some(1))]);
+}

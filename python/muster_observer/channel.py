@@ -1,0 +1,65 @@
+"""A connection to the replica's shim, over which lines of JSON are only sent."""
+
+from __future__ import annotations
+
+import _socket
+import json
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+OPENING: dict[str, Any] = {"observe": {}}
+TIMEOUT_SECONDS = 2.0
+MAX_FAILURE_CHARS = 200
+
+
+class Channel:
+    def __init__(self, connection: _socket.socket) -> None:
+        self._socket = connection
+
+    def send(self, message: dict[str, Any]) -> None:
+        # A program may have restored the default action of SIGPIPE.
+        self._socket.sendall(json.dumps(message).encode() + b"\n", _socket.MSG_NOSIGNAL)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+def connect(opening: dict[str, Any]) -> Channel:
+    """Raises `OSError` if the shim cannot be reached, and `KeyError` outside a replica."""
+    folder, name = os.path.split(os.environ["MUSTER_SOCKET"])
+    # A socket address is limited to about 100 bytes, so connect through /proc.
+    descriptor = os.open(folder, os.O_PATH)
+    connection = _socket.socket(_socket.AF_UNIX)
+    channel = Channel(connection)
+    try:
+        connection.settimeout(TIMEOUT_SECONDS)
+        connection.connect(f"/proc/self/fd/{descriptor}/{name}")
+        channel.send(opening)
+    except OSError:
+        channel.close()
+        raise
+    finally:
+        os.close(descriptor)
+
+    # The workers of a data loader would keep the socket open after this process has ended.
+    os.register_at_fork(after_in_child=channel.close)
+    return channel
+
+
+def send_failure(part: str, error: Exception) -> None:
+    # The error's message is left out, because it may hold the program's values.
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    code = trace.tb_frame.f_code if trace else None
+    place = f" in {os.path.basename(code.co_filename)}:{trace.tb_lineno}" if code and trace else ""
+    text = f"the observation of {part} has turned itself off after {type(error).__name__}{place}"
+
+    channel = connect(OPENING)
+    try:
+        channel.send({"failure": text[:MAX_FAILURE_CHARS]})
+    finally:
+        channel.close()

@@ -1,0 +1,214 @@
+"""The hooks in torch. They run in the program's threads, so they do little and never raise."""
+
+from __future__ import annotations
+
+import _thread
+import os
+import sys
+import weakref
+from time import monotonic
+
+from . import load, report_failure
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from .samples import Sampler
+
+KEPT_STEPS = 1024
+MAX_FOLLOWERS = 4096
+OLDEST_TORCH = (2, 3)
+
+# Further signals, which the attachments of the frameworks set.
+facts: dict[str, Any] = {}
+
+
+class UnsupportedVersion(Exception):
+    """This version of torch lacks the hooks."""
+
+
+def nothing() -> None:
+    """Stands for a weak reference whose object is gone."""
+
+
+class Progress:
+    """The steps of this process. The hooks write it, and the reporter's thread reads it."""
+
+    def __init__(self) -> None:
+        self.thread = _thread.get_ident()
+        self.steps = 0
+        # When step N began, at index N modulo `KEPT_STEPS`.
+        self.times = [monotonic()] * KEPT_STEPS
+
+    def time_of(self, step: int) -> float:
+        return self.times[step % KEPT_STEPS]
+
+
+class Observer:
+    """Stays dormant until the process joins a process group or makes a step."""
+
+    def __init__(self, torch: Any) -> None:
+        self.torch = torch
+        self.parallel_models: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.reset()
+
+    def reset(self) -> None:
+        """Forgets the parent's training in a fork, which has no reporting thread."""
+        self.progress = Progress()
+        self._is_reporting = False
+        self.sampler: Sampler | None = None
+        # The rank and the size of the default process group, also after it has been destroyed.
+        self.group: tuple[int, int] | None = None
+        self.is_off = False
+        # The optimizer whose calls count as steps, and the step at which each other one last ran.
+        self.leader: Callable[[], Any] = nothing
+        self._followers: dict[int, int] = {}
+        # Until this step, the leader's calls need only be counted.
+        self.next_visit = 0
+        # The DistributedDataParallel model whose weights the leader updates.
+        self.model: Callable[[], Any] = nothing
+
+    def guarded(self, function: Callable[..., None]) -> Callable[..., None]:
+        """Returns a hook that turns the observation off instead of raising."""
+        is_compiling = self.torch.compiler.is_compiling
+
+        def hook(*arguments: Any) -> None:
+            # A graph that torch.compile traces must not contain or depend on the observation.
+            if is_compiling() or self.is_off:
+                return
+            try:
+                function(*arguments)
+            except Exception as error:
+                if not is_own(error):
+                    raise
+                self.is_off = True
+                report_failure("torch", error)
+
+        exclude_from_compiler(self.torch, hook)
+        return hook
+
+    def _start_reporting(self) -> None:
+        if not self._is_reporting:
+            self._is_reporting = True
+            self.progress = Progress()
+            load("reporter").Reporter(self, self.progress).start()
+
+    def join_group(self, group: Any) -> None:
+        if group is not None:
+            self.group = (group.rank(), group.size())
+            self._start_reporting()
+
+    def add_module(self, parent: Any, _name: str, _module: Any) -> None:
+        if isinstance(parent, self.torch.nn.parallel.DistributedDataParallel):
+            self.parallel_models.add(parent)
+
+    def step_hook(self) -> Callable[[Any, Any, Any], None]:
+        """Returns the hook that precedes each step. Its usual path makes as few calls as it can."""
+        is_compiling = self.torch.compiler.is_dynamo_compiling
+        visit = self.guarded(self._visit)
+
+        def hook(optimizer: Any, _arguments: Any, keywords: Any) -> None:
+            if is_compiling():
+                return
+            progress, model = self.progress, self.model()
+            step = progress.steps + 1
+            is_ordinary = model is None or getattr(model, "require_forward_param_sync", True)
+            if step < self.next_visit and optimizer is self.leader() and is_ordinary:
+                progress.times[step % KEPT_STEPS] = monotonic()
+                progress.steps = step
+            else:
+                visit(optimizer, keywords.get("closure") is not None)
+
+        exclude_from_compiler(self.torch, hook)
+        return hook
+
+    def _visit(self, optimizer: Any, has_closure: bool) -> None:
+        self._start_reporting()
+        progress = self.progress
+        may_nest = (
+            sum(hasattr(vars(it).get("step"), "hooked") for it in type(optimizer).__mro__) > 1
+        )
+        if (may_nest and is_nested(optimizer)) or not self._leads(optimizer):
+            return
+
+        step = progress.steps + 1
+        progress.times[step % KEPT_STEPS] = monotonic()
+        progress.steps = step
+        progress.thread = _thread.get_ident()
+        if self.sampler is None:
+            self.sampler = load("samples").Sampler(self)
+        next_visit = self.sampler.visit(optimizer, step, has_closure)
+        self.next_visit = 0 if may_nest else next_visit
+
+    def _leads(self, optimizer: Any) -> bool:
+        """Several optimizers may make one step. One that is called twice in a row takes over."""
+        leader = self.leader()
+        if optimizer is leader:
+            return True
+        key, steps = id(optimizer), self.progress.steps
+        has_room = len(self._followers) < MAX_FOLLOWERS
+        if leader is not None and self._followers.get(key) != steps and has_room:
+            self._followers[key] = steps
+            return False
+        self._followers.clear()
+        self.leader = weakref.ref(optimizer)
+        return True
+
+
+def is_nested(optimizer: Any) -> bool:
+    """Whether the hook runs for a subclass's call of `super().step()`."""
+    frame = sys._getframe().f_back
+    wrappers = 0
+    while frame is not None:
+        code = frame.f_code
+        if code.co_name == "wrapper" and code.co_filename.endswith("/optim/optimizer.py"):
+            wrappers += frame.f_locals.get("self") is optimizer
+        frame = frame.f_back
+    return wrappers > 1
+
+
+def is_own(error: Exception) -> bool:
+    """Whether the observation has caused an error, and not a signal handler of the program."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    file = trace.tb_frame.f_code.co_filename if trace else __file__
+    is_standard = file.startswith((os.path.dirname(os.__file__), "<frozen "))
+    is_standard &= "-packages/" not in file
+    return is_standard or file.startswith(os.path.dirname(__file__)) or "/torch/" in file
+
+
+def exclude_from_compiler(torch: Any, function: Callable[..., Any]) -> None:
+    """Keeps torch.compile from compiling a function that uncompiled code calls, and its callees."""
+    frames = torch._C._dynamo.eval_frame
+    if hasattr(frames, "set_code_exec_strategy"):
+        skip = frames._FrameAction.SKIP
+        frames.set_code_exec_strategy(function.__code__, frames._FrameExecStrategy(skip, skip))
+
+
+def attach(torch: Any) -> None:
+    version = tuple(int(part) for part in str(torch.__version__).split(".")[:2])
+    if version < OLDEST_TORCH:
+        raise UnsupportedVersion
+    observer = Observer(torch)
+    os.register_at_fork(after_in_child=observer.reset)
+
+    # `torch.optim` does not keep its submodules as attributes.
+    optimizers = sys.modules["torch.optim.optimizer"]
+    optimizers.register_optimizer_step_pre_hook(observer.step_hook())
+    if not torch.distributed.is_available():
+        return
+
+    modules = torch.nn.modules.module
+    modules.register_module_module_registration_hook(observer.guarded(observer.add_module))
+    # No public hook tells that the default group exists.
+    groups = torch.distributed.distributed_c10d
+    update, join = groups._update_default_pg, observer.guarded(observer.join_group)
+
+    def update_default_group(group: Any) -> None:
+        update(group)
+        join(group)
+
+    groups._update_default_pg = update_default_group

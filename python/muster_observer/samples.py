@@ -1,0 +1,170 @@
+"""Decides at which steps a training is sampled, and checks that its weights are finite."""
+
+from __future__ import annotations
+
+import math
+import os
+import weakref
+from collections import deque
+
+from .hooks import nothing
+from .replicas import SAMPLED_WEIGHTS, ReplicaSample, evenly_chosen
+from .snapshots import Snapshot
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from .hooks import Observer
+
+FIRST_STEPS = 4
+# Quick steps are looked at this seldom. It is a power of two.
+VISIT_STEPS = 64
+CPU_INTERVAL_SECONDS = 4.0
+DEVICE_INTERVAL_SECONDS = 60.0
+KEPT_SAMPLES = 8
+# A program may create an optimizer for each step.
+MAX_TRAININGS = 32
+
+
+class Sampler:
+    def __init__(self, observer: Observer) -> None:
+        self._observer = observer
+        self._pid = os.getpid()
+        self._interval = CPU_INTERVAL_SECONDS
+        # A new optimizer begins a new training, such as a fold, whose first steps are sampled.
+        self._known_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._trainings = 0
+        self._earlier_steps = 0
+        # The step and the time of the last sample.
+        self._last = (0, 0.0)
+        # Snapshots that are not read yet.
+        self._checks: deque[tuple[int, Snapshot]] = deque()
+        self._replica_samples: deque[ReplicaSample] = deque()
+        # The optimizer that was sampled last.
+        self._optimizer: Any = nothing
+        self._at_optimizers_end: weakref.finalize[Any, Any] | None = None
+        self._is_synchronized = True
+        # Some models fix weights at minus infinity. None before the first sample of an optimizer.
+        self._has_infinities: bool | None = None
+        self._finite_at: int | None = None
+        self._signals: dict[str, Any] = {"samples": []}
+
+    def signals(self) -> dict[str, Any]:
+        return dict(self._signals)
+
+    def visit(self, optimizer: Any, step: int, has_closure: bool) -> int:
+        """Runs before a step, and returns the next step at which it must run.
+
+        The weights are not sampled after a step, because wrappers exchange them only later.
+        """
+        self._read_snapshots()
+        if self._trainings < MAX_TRAININGS and optimizer not in self._known_optimizers:
+            self._known_optimizers.add(optimizer)
+            self._trainings += 1
+            self._earlier_steps = step - 1
+
+        now = self._observer.progress.time_of(step)
+        last_step, last_time = self._last
+        steps_in_interval = self._interval * (step - last_step) / max(now - last_time, 1e-9)
+        is_due = self._is_due(step, steps_in_interval)
+        parameters = trainable(optimizer.param_groups) if is_due else []
+        if parameters and optimizer is not self._optimizer():
+            self._follow(optimizer, parameters[0])
+
+        model = self._observer.model() if optimizer is self._optimizer() else None
+        # A step after a forward pass under `no_sync` is local on purpose.
+        if model is not None and not model.require_forward_param_sync and not has_closure:
+            self._is_synchronized = False
+
+        if parameters:
+            self._last = (step, now)
+            self._checks.append((step - 1, self._snapshot(parameters)))
+            if model is not None:
+                sample = ReplicaSample(self._observer, model, step, self._is_synchronized)
+                self._replica_samples.append(sample)
+
+        own = step - self._earlier_steps
+        if self._checks or self._replica_samples or min(own, steps_in_interval) < VISIT_STEPS:
+            return step + 1
+        return step + VISIT_STEPS - own % VISIT_STEPS
+
+    def _is_due(self, step: int, steps_in_interval: float) -> bool:
+        """Chooses multiples of a power of two, so that ranks meet without communicating."""
+        own = step - self._earlier_steps
+        power = own & -own
+        if own <= FIRST_STEPS or (power == own and self._interval == CPU_INTERVAL_SECONDS):
+            return True
+        return power >= steps_in_interval
+
+    def _follow(self, optimizer: Any, parameter: Any) -> None:
+        self._optimizer = weakref.ref(optimizer)
+        self._has_infinities = None
+        self._interval = DEVICE_INTERVAL_SECONDS if parameter.is_cuda else CPU_INTERVAL_SECONDS
+        # An optimizer inside a function is gone before the process ends.
+        if self._at_optimizers_end is not None:
+            self._at_optimizers_end.detach()
+        check = self._observer.guarded(self._check_at_end)
+        self._at_optimizers_end = weakref.finalize(optimizer, check, optimizer.param_groups)
+
+        mesh = getattr(parameter, "device_mesh", None)
+        group = self._observer.group
+        spans_group = mesh is not None and group is not None and mesh.size() == group[1]
+        is_flat = hasattr(parameter, "_is_flat_param") or hasattr(parameter, "_fsdp_flattened")
+        self._signals["is_sharded"] = spans_group or is_flat
+
+        owners = [
+            model
+            for model in list(self._observer.parallel_models)
+            if any(parameter is own for own in getattr(model, "_module_parameters", ()))
+        ]
+        if len(owners) != 1:
+            self._observer.model = nothing
+        elif owners[0] is not self._observer.model():
+            self._observer.model = weakref.ref(owners[0])
+            self._is_synchronized = True
+            distributed = self._observer.torch.distributed
+            ranks = distributed.get_process_group_ranks(owners[0].process_group)
+            self._signals["replica_group"] = {"first": min(ranks), "size": len(ranks)}
+
+    def _snapshot(self, parameters: list[Any]) -> Snapshot:
+        snapshot = Snapshot(self._observer.torch)
+        for parameter in evenly_chosen(parameters, SAMPLED_WEIGHTS):
+            snapshot.add(getattr(parameter, "_local_tensor", parameter))
+        return snapshot
+
+    def _check_at_end(self, groups: list[dict[str, Any]]) -> None:
+        # Nothing would read a copy from a device. A fork has only inherited the finalizer.
+        if os.getpid() == self._pid and self._interval == CPU_INTERVAL_SECONDS:
+            self._judge(self._observer.progress.steps, self._snapshot(trainable(groups)))
+
+    def finish(self) -> None:
+        if self._at_optimizers_end is not None:
+            self._at_optimizers_end()
+        self._read_snapshots()
+
+    def _read_snapshots(self) -> None:
+        for sample in self._replica_samples:
+            sample.stop_watching()
+        while self._replica_samples and self._replica_samples[0].is_ready():
+            samples = [*self._signals["samples"], self._replica_samples.popleft().result()]
+            self._signals["samples"] = samples[-KEPT_SAMPLES:]
+        while self._checks and self._checks[0][1].is_ready():
+            self._judge(*self._checks.popleft())
+
+    def _judge(self, step: int, snapshot: Snapshot) -> None:
+        parts = snapshot.parts()
+        if not parts:
+            return
+        size = sum(sum(map(abs, part)) for part in parts)
+        if self._has_infinities is None:
+            self._has_infinities = math.isinf(size)
+        if not math.isnan(size) and (self._has_infinities or not math.isinf(size)):
+            self._finite_at = step
+            self._signals["not_finite"] = None
+        elif not self._signals.get("not_finite"):
+            self._signals["not_finite"] = {"finite_at": self._finite_at, "found_at": step}
+
+
+def trainable(groups: list[dict[str, Any]]) -> list[Any]:
+    return [it for group in groups for it in group["params"] if it.requires_grad]

@@ -1,0 +1,143 @@
+"""The observer's handling of GPUs and NCCL, against stand-ins that refuse what CUDA forbids."""
+
+import json
+from types import SimpleNamespace
+
+from muster_observer.collectives import FlightRecorder
+from muster_observer.hooks import KEPT_STEPS, Progress
+from muster_observer.snapshots import Snapshot
+from muster_observer.waiting import WaitingTime
+
+
+class Gpu:
+    def __init__(self):
+        self.is_capturing = False
+        self.has_copied = False
+
+    def is_initialized(self):
+        return True
+
+    def is_current_stream_capturing(self):
+        return self.is_capturing
+
+    def current_stream(self, _device):
+        return self
+
+    def record_event(self):
+        assert not self.is_capturing
+        return self
+
+    def query(self):
+        assert not self.is_capturing, "a query invalidates the capture"
+        return self.has_copied
+
+
+class Tensor:
+    layout, device, shape = "strided", SimpleNamespace(type="cuda"), (2,)
+    is_nested = is_quantized = False
+
+    def __init__(self, gpu, is_cuda=True):
+        self.gpu, self.is_cuda = gpu, is_cuda
+
+    def is_complex(self):
+        return False
+
+    def untyped_storage(self):
+        return SimpleNamespace(nbytes=lambda: 8)
+
+    def numel(self):
+        return 2
+
+    def stride(self):
+        return (1,)
+
+    def detach(self):
+        return self
+
+    def as_strided(self, _size, _stride):
+        return self
+
+    def to(self, device, non_blocking=False):
+        assert device == "cpu" and non_blocking and not self.gpu.is_capturing
+        return Tensor(self.gpu, is_cuda=False)
+
+    def tolist(self):
+        assert not self.is_cuda, "this synchronizes the device"
+        assert self.gpu.has_copied, "the copy has not arrived"
+        return [1.0, 2.0]
+
+
+def test_a_gpu_is_never_waited_for_or_touched_during_a_capture():
+    gpu = Gpu()
+    native = SimpleNamespace(
+        _functorch=SimpleNamespace(is_functorch_wrapped_tensor=lambda _: False)
+    )
+    modules = SimpleNamespace(Parameter=Tensor)
+    torch = SimpleNamespace(Tensor=Tensor, nn=modules, strided="strided", cuda=gpu, _C=native)
+    snapshot = Snapshot(torch)
+    snapshot.add(Tensor(gpu))
+    assert not snapshot.is_ready()
+
+    gpu.has_copied = gpu.is_capturing = True
+    snapshot.add(Tensor(gpu))
+    assert not snapshot.is_ready() and not snapshot.is_whole
+    gpu.is_capturing = False
+    assert snapshot.is_ready() and snapshot.parts() == [[1.0, 2.0]]
+
+
+def test_what_the_host_has_queued_behind_a_blocked_collective_has_not_begun():
+    def entry(record, group, sequence, name, state):
+        return {
+            "record_id": record,
+            "process_group": [group, ""],
+            "collective_seq_id": sequence,
+            "profiling_name": f"nccl:{name}",
+            "input_sizes": [[2, 3]],
+            "state": state,
+            "retired": state == "completed",
+            "is_p2p": False,
+        }
+
+    entries = [
+        entry(0, "0", 1, "all_reduce", "completed"),
+        entry(1, "1", 1, "all_reduce_barrier", "scheduled"),
+        entry(2, "0", 2, "all_reduce", "scheduled"),
+    ]
+    status = {"enqueued": "2", "started": "-1", "completed": "1"}
+    status = {f"last_{name}_collective": value for name, value in status.items()}
+
+    def dump(with_entries, _only_active, backend="gloo"):
+        found = {"pg_status": {"0": status}, "entries": entries if with_entries else []}
+        return json.dumps(found if backend == "nccl2" else {})
+
+    native = SimpleNamespace(_dump_fr_trace_json=dump, FlightRecorderHook=object)
+    world = SimpleNamespace(
+        pg_backend_config={0: "cuda:nccl", 1: "cuda:nccl"}, pg_names={0: "0", 1: "1"}
+    )
+    distributed = SimpleNamespace(distributed_c10d=SimpleNamespace(_world=world))
+    torch = SimpleNamespace(_C=SimpleNamespace(_distributed_c10d=native), distributed=distributed)
+    recorder = FlightRecorder(torch)
+
+    counters = recorder.counters()
+    assert counters.has_unfinished and counters.is_communicating is None
+    barrier = {"sequence": 1, "operation": "barrier", "elements": None, "is_on_device": True}
+    assert recorder.groups() == [
+        {"name": "nccl:1", "begun": 1, "unfinished": barrier},
+        {"name": "nccl:0", "begun": 1, "unfinished": None},
+    ]
+
+
+def test_waiting_counts_only_in_ordinary_steps_of_the_last_minute():
+    progress = Progress()
+    waiting = WaitingTime(progress)
+    now = 0.0
+    for step in range(1, 2000):
+        progress.steps, progress.times[step % KEPT_STEPS] = step, now
+        length, waited = (2.0, 1.9) if step % 20 == 0 else (0.1, 0.01)
+        waiting.record(now, waited)
+        now += length
+
+    summary = waiting.summary()
+    assert 60_000 <= summary["period"] <= 62_000
+    assert 9 * summary["steps"] <= summary["waited"] <= 10 * summary["steps"]
+    assert abs(waiting.longest_step - 2.0) < 1e-6
