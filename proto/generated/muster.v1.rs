@@ -2370,6 +2370,9 @@ pub struct JobSummary {
     /// Only in a list with `as_runs`.
     #[prost(message, repeated, tag = "25")]
     pub last_values: ::prost::alloc::vec::Vec<LastValue>,
+    /// The latest findings, the oldest first, each a muster_model::finding::JobFinding as JSON. Since version 0.6.
+    #[prost(bytes = "vec", repeated, tag = "26")]
+    pub findings: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// The last point of a curve.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7474,7 +7477,7 @@ pub struct Report {
     pub model_pins: ::prost::alloc::vec::Vec<u8>,
     #[prost(
         oneof = "report::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 36, 37, 38"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 36, 37, 38, 39"
     )]
     pub what: ::core::option::Option<report::What>,
 }
@@ -7516,6 +7519,9 @@ pub mod report {
         Packages(::prost::alloc::vec::Vec<u8>),
         #[prost(message, tag = "38")]
         Run(super::ObservedRun),
+        /// muster_health::ReplicaHealth as JSON. The last one precedes `exited`.
+        #[prost(bytes, tag = "39")]
+        Health(::prost::alloc::vec::Vec<u8>),
     }
 }
 /// What a run in place has read and written.
@@ -7574,6 +7580,9 @@ pub struct Metric {
     pub curve: ::prost::alloc::vec::Vec<MetricSample>,
     #[prost(uint64, tag = "6")]
     pub stride: u64,
+    /// muster_model::MetricSteps as JSON; empty if there are none.
+    #[prost(bytes = "vec", tag = "7")]
+    pub steps: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MetricSample {

@@ -53,6 +53,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-operator-core",
     "muster-coordinator-core",
     "muster-controllers",
+    "muster-diagnosis",
     "muster-trust",
     "muster-environments",
     "muster-images",

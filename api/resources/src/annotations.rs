@@ -6,7 +6,9 @@
 #[cfg(test)]
 mod tests;
 
-use muster_model::annotations::{KEYS, Key, LAUNCHER, PREFIX, Scope};
+use muster_model::annotations::{
+    HANG_AFTER, KEYS, Key, LAUNCHER, OBSERVE, PREFIX, Scope, ValueType,
+};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::document::shorten;
@@ -29,6 +31,9 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut 
             }
             Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
                 Some(misplaced(key))
+            }
+            Some(key) if key.name == HANG_AFTER && is_unobserved(metadata) => {
+                Some(format!("has no effect, because {OBSERVE} is false"))
             }
             Some(key) => value.text().and_then(|text| unusable(key, text)),
             None => unknown(name),
@@ -62,6 +67,11 @@ fn on_kubernetes(key: &Key, scopes: &[Scope], value: &str) -> Option<String> {
         return Some("has no effect on Kubernetes; it needs a Muster cluster".to_owned());
     }
     if scopes.contains(&Scope::Job) { unusable(key, value) } else { Some(misplaced(key)) }
+}
+
+fn is_unobserved(metadata: &JsonCursor<'_>) -> bool {
+    let value = metadata.field("annotations").field(OBSERVE);
+    value.text().is_some_and(|text| ValueType::Flag.canonical(text) == Ok("false"))
 }
 
 fn misplaced(key: &Key) -> String {

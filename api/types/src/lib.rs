@@ -29,6 +29,7 @@ mod error_code;
 mod event;
 mod exit;
 mod field_error;
+pub mod finding;
 mod gang;
 mod gpu_model;
 mod ids;
@@ -132,7 +133,7 @@ pub use launch::{
 };
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use merge::{MergeCheckpoints, MergeOrder, MergePeer, MergeTask};
-pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
+pub use metrics::{Metric, MetricSteps, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use model_pin::ModelPin;
 pub use model_source::{
     HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,
@@ -174,7 +175,7 @@ pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;
 pub use seeded::seeded_bug;
-pub use stack::{Stack, StackGroup, StackGroups, StackOwner};
+pub use stack::{RankStacks, Stack, StackGroup, StackGroups, StackOwner, WorkerStack};
 pub use survival::{Recovery, Survival};
 pub use switch::{InvalidSwitch, parse_switch};
 pub use taint::{Taint, TaintChange, TaintEffect, TaintError, Tolerated, Toleration};

@@ -1,4 +1,4 @@
-//! Notifications: a job names webhooks that are called when it ends.
+//! Notifications: a job names webhooks that are called when it ends, or has a finding.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::dependency::RequiredOutcome;
+use crate::finding::FindingKind;
 use crate::ids::JobId;
 use crate::names::is_dns1123_subdomain;
 
@@ -17,33 +18,41 @@ pub const NOTIFICATIONS: &str = "notifications.muster.dev";
 /// The most webhooks that one job may name.
 pub const MAX_SUBSCRIPTIONS: usize = 8;
 
-/// A webhook that a job names. It is written as `[success:|failure:|any:]NAME`.
+/// A webhook that a job names. It is written as `[success:|failure:|any:|finding:]NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscription {
     pub webhook: String,
-    pub outcome: RequiredOutcome,
+    pub trigger: Trigger,
+}
+
+/// When a webhook is called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    End(RequiredOutcome),
+    Finding,
 }
 
 /// A text that is not a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("write the name of a webhook, optionally after `success:` or `failure:`")]
+#[error("write the name of a webhook, optionally after `success:`, `failure:` or `finding:`")]
 pub struct InvalidSubscription;
 
 impl FromStr for Subscription {
     type Err = InvalidSubscription;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (outcome, webhook) = text.split_once(':').unwrap_or(("any", text));
-        let outcome = match outcome {
-            "success" => RequiredOutcome::Success,
-            "failure" => RequiredOutcome::Failure,
-            "any" => RequiredOutcome::Any,
+        let (trigger, webhook) = text.split_once(':').unwrap_or(("any", text));
+        let trigger = match trigger {
+            "success" => Trigger::End(RequiredOutcome::Success),
+            "failure" => Trigger::End(RequiredOutcome::Failure),
+            "any" => Trigger::End(RequiredOutcome::Any),
+            "finding" => Trigger::Finding,
             _ => return Err(InvalidSubscription),
         };
         if !is_dns1123_subdomain(webhook) {
             return Err(InvalidSubscription);
         }
-        Ok(Self { webhook: webhook.to_owned(), outcome })
+        Ok(Self { webhook: webhook.to_owned(), trigger })
     }
 }
 
@@ -92,7 +101,11 @@ pub struct NotificationBody {
     pub namespace: String,
     pub name: String,
     pub uid: String,
-    /// The message of the job's last condition.
+    /// The message of the job's last condition, or the finding with its evidence.
     pub message: String,
-    pub completion_time: String,
+    /// `None` for a finding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completion_time: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finding: Option<FindingKind>,
 }

@@ -1,5 +1,6 @@
 //! What several commands do with a job: follow it, read its logs, suspend it and reopen it.
 
+pub(crate) mod findings;
 pub(crate) mod follow;
 pub(crate) mod indexes;
 pub(crate) mod log_stream;

@@ -1,5 +1,6 @@
-//! `--time`, `--signal`, `--max-restarts` and `--restart-args`.
+//! `--time`, `--signal`, `--hang-after`, `--max-restarts` and `--restart-args`.
 
+use muster_model::annotations::ValueType;
 use muster_model::{BareNumber, EarlySignal, RestartArguments, parse_duration};
 
 use crate::options::Program;
@@ -10,6 +11,7 @@ pub struct Limits {
     pub(crate) seconds: Option<u64>,
     pub(crate) signal: Option<EarlySignal>,
     pub(crate) restarts: Option<u32>,
+    pub(crate) hang_after: Option<String>,
     pub(crate) restart_arguments: Option<String>,
     /// Whether restarts repeat the imports.
     pub(crate) restarts_cold: bool,
@@ -49,6 +51,12 @@ impl Limits {
             ));
         }
 
+        if let Some(text) = &flags.hang_after
+            && let Err(error) = ValueType::Duration.canonical(text)
+        {
+            problems.push(format!("--hang-after {text}: {error}"));
+        }
+
         let restart_arguments = flags.restart_args.clone();
         if let Some(line) = &restart_arguments
             && let Err(error) = line.parse::<RestartArguments>()
@@ -60,6 +68,7 @@ impl Limits {
             seconds,
             signal,
             restarts: flags.max_restarts,
+            hang_after: flags.hang_after.clone(),
             restarts_cold: flags.no_warm_start,
             restart_arguments,
             ttl_seconds: None,
@@ -128,6 +137,16 @@ mod tests {
         }
         for text in ["USR1@", "USR1@soon", "USR1@500ms", "USR1@1:30"] {
             assert!(signal(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn hang_after_needs_a_unit() {
+        for (text, count) in [("5m", 0), ("5", 1), ("0s", 1)] {
+            let mut problems = Vec::new();
+            let flags = Program { hang_after: Some(text.into()), ..Program::default() };
+            Limits::read(&flags, &mut problems);
+            assert_eq!(problems.len(), count, "{text}");
         }
     }
 

@@ -119,6 +119,10 @@ pub struct Program {
     /// rank is killed or a node is lost, as long as the job makes progress]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub max_restarts: Option<u32>,
+    /// Restart the program once its training has been stuck for this long, such as 5m. That
+    /// counts as a failure. [default: only warn]
+    #[arg(long, value_name = "TIME", conflicts_with = "pty")]
+    pub hang_after: Option<String>,
     /// Arguments to add at every restart, for a program that resumes from its own files only when
     /// told to: '--init_from=resume'.
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
@@ -138,8 +142,8 @@ pub struct Program {
     /// ended. JOB can also be an experiment or a pipeline run.
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<String>,
-    /// Call this webhook when the job ends; failure:WEBHOOK only if it fails. An admin creates
-    /// webhooks.
+    /// Call this webhook when the job ends; failure:WEBHOOK only if it fails, finding:WEBHOOK when
+    /// its training is stuck, slow or wrong. An admin creates webhooks.
     #[arg(long, value_name = "WEBHOOK", value_delimiter = ',')]
     pub notify: Vec<String>,
     /// The queue to submit to; `muster queue` lists them. [default: the queue named default, if
@@ -183,8 +187,8 @@ pub struct Search {
         conflicts_with_all = ["array", "pty", "resume", "exit_code"],
     )]
     pub parameters: Vec<String>,
-    /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its
-    /// last value counts.
+    /// The metric to minimize. It can be any name that `muster curves` shows, and its last value
+    /// counts.
     #[arg(hide_short_help = true, long, value_name = "METRIC", requires = "parameters")]
     pub minimize: Vec<String>,
     /// The metric to maximize.
@@ -215,7 +219,10 @@ pub struct Search {
     /// trials suffice for all combinations, else multivariate-tpe]
     #[arg(hide_short_help = true, long, value_name = "NAME", requires = "parameters")]
     pub algorithm: Option<String>,
-    /// Stop trials that are worse than the median of the finished ones.
+    /// The seed from which the algorithm chooses values. [default: a new one for each search]
+    #[arg(hide_short_help = true, long, value_name = "N", requires = "parameters")]
+    pub search_seed: Option<u32>,
+    /// Stop trials that are worse than the median of the finished ones at the same step.
     #[arg(hide_short_help = true, long, requires = "parameters")]
     pub stop_early: bool,
     /// Whether these are the arguments of `muster search`, whose trials all keep their jobs.

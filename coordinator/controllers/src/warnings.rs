@@ -1,5 +1,6 @@
 //! The warnings of jobs, for the experiments and pipeline runs that own them.
 
+use muster_model::finding::FindingPhase;
 use muster_model::{EventId, Generation, JobId, JobPhase, Millis, Timestamp};
 use muster_state::{FailedGeneration, State};
 
@@ -14,7 +15,10 @@ const REASONS: [&str; 5] =
 /// Returns the warnings of a job without the names of their ranks. What replicas reported while a
 /// generation ran is outdated after a restart, unless a later generation repeats it.
 pub(crate) fn of_job(state: &State, id: JobId) -> impl Iterator<Item = (EventId, &str)> {
-    let events = state.events_of(id).filter(|event| REASONS.contains(&&*event.reason.0));
+    let findings = state.findings(id).filter(|shown| shown.phase == FindingPhase::Current);
+    let reasons: Vec<&str> =
+        findings.map(|shown| shown.finding.kind.as_str()).chain(REASONS).collect();
+    let events = state.events_of(id).filter(move |event| reasons.contains(&&*event.reason.0));
     let failures = match state.status(id).zip(state.gang(id)) {
         Some((status, gang)) => outdated(&status.failures, status.phase, gang.generation),
         None => &[],

@@ -15,6 +15,7 @@ mod data;
 mod data_sets;
 mod discovery;
 mod encryption;
+mod findings;
 mod folders;
 mod gateway;
 mod grpc;

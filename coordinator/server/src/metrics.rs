@@ -13,6 +13,7 @@ use std::time::UNIX_EPOCH;
 use muster_apiserver::{DISK_PRESSURE, PendingReasons};
 use muster_driver::Clock;
 use muster_gateway::Meters;
+use muster_model::finding::{FindingKind, FindingPhase};
 use muster_model::{JobPhase, NodeFaultKind};
 use muster_state::State;
 use muster_trust::{ConnectionCounts, Identity, SiteCertificates};
@@ -38,6 +39,12 @@ struct PhaseLabel {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ConditionLabel {
     condition: &'static str,
+}
+
+/// The kind of a finding as a label.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct KindLabel {
+    kind: &'static str,
 }
 
 /// A listener's name as a label. The exported label name is `door`.
@@ -78,6 +85,7 @@ pub(crate) struct Metrics {
     pub(crate) log_readers: Gauge,
     /// Jobs by phase.
     jobs: Family<PhaseLabel, Gauge>,
+    findings: Family<KindLabel, Gauge>,
     productive: Gauge,
     held: Gauge,
     connections: Family<ListenerLabel, Gauge>,
@@ -106,6 +114,7 @@ impl Metrics {
             watchers: Gauge::default(),
             log_readers: Gauge::default(),
             jobs: Family::default(),
+            findings: Family::default(),
             productive: Gauge::default(),
             held: Gauge::default(),
             connections: Family::default(),
@@ -124,6 +133,7 @@ impl Metrics {
         registry.register("watchers", "Open watches", m.watchers.clone());
         registry.register("log_readers", "Logs being read", m.log_readers.clone());
         registry.register("jobs", "Jobs by phase", m.jobs.clone());
+        registry.register("findings", "Current findings of unfinished jobs", m.findings.clone());
         registry.register("nodes_with_full_disk", "Nodes whose disk is full", m.full_nodes.clone());
         registry.register("nodes_with_fault", "Nodes by fault", m.faulty_nodes.clone());
         registry.register("door_connections", "Open connections", m.connections.clone());
@@ -179,7 +189,7 @@ impl Metrics {
     }
 
     /// Updates the metrics derived from the state: nodes with a full disk or a fault, jobs by
-    /// phase, total goodput and queues. `pending` is `None` on a follower.
+    /// phase, findings, total goodput and queues. `pending` is `None` on a follower.
     fn update_from_state(&self, state: &State, pending: Option<&PendingReasons>) {
         self.queues.update(state, pending);
         let nodes = state.tables().nodes.iter();
@@ -207,6 +217,16 @@ impl Metrics {
         }
         for (phase, count) in counts {
             self.jobs.get_or_create(&PhaseLabel { phase }).set(count);
+        }
+
+        let unfinished = state.tables().statuses.iter().filter(|(_, it)| !it.phase.is_final());
+        let findings = unfinished.flat_map(|(id, _)| state.findings(*id));
+        let mut counts: BTreeMap<FindingKind, i64> = FindingKind::ALL.map(|kind| (kind, 0)).into();
+        for shown in findings.filter(|shown| shown.phase == FindingPhase::Current) {
+            *counts.entry(shown.finding.kind).or_default() += 1;
+        }
+        for (kind, count) in counts {
+            self.findings.get_or_create(&KindLabel { kind: kind.as_str() }).set(count);
         }
 
         let mut productive = 0;

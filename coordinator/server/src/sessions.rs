@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::BoxStream;
 use muster_apiserver::{AuthCache, Caller, DISK_PRESSURE, caller, status_of, with_code};
+use muster_diagnosis::reports::Reports;
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     ErrorCode, Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid,
@@ -39,7 +40,7 @@ use crate::folders::observed_code;
 use crate::grpc::{Chunks, exec_in_peer, parent_folder};
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};
-use crate::node_faults;
+use crate::{findings, node_faults};
 
 /// The number of messages buffered for an agent before the writer waits.
 const CHANNEL_CAPACITY: usize = 32;
@@ -64,6 +65,7 @@ pub(crate) struct SessionContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) preparation: Arc<PreparationProgress>,
+    pub(crate) health: Arc<Mutex<Reports>>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) tasks: Tasks,
     /// The cluster's uid: an agent of another cluster is refused.
@@ -644,7 +646,9 @@ async fn submit_reports(
     received: wire::Reports,
 ) -> Result<(), Status> {
     let mut reports = Vec::new();
+    let mut bodies = Vec::new();
     for mut report in received.reports {
+        bodies.extend(findings::note(&context.health, &context.driver, node, &report));
         let code = observed_code::take(&mut report);
         let Some(mut report) = convert::report(report) else { continue };
         if let Some(code) = code {
@@ -655,10 +659,9 @@ async fn submit_reports(
     for report in &reports {
         context.preparation.forget(report.id);
     }
-    let batches = reports.chunks(MAX_REPORTS_PER_COMMAND);
-    let bodies: Vec<Body> = batches
-        .map(|reports| Body::ReportReplicas(ReportReplicas { node, reports: reports.to_vec() }))
-        .collect();
+    for batch in reports.chunks(MAX_REPORTS_PER_COMMAND) {
+        bodies.push(Body::ReportReplicas(ReportReplicas { node, reports: batch.to_vec() }));
+    }
     for outcome in context.driver.submit_all(bodies).await {
         outcome.map_err(|error| status_of(&error))?;
     }

@@ -39,6 +39,8 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
             Some(fault) => Reported::ExitedWithFault { exit: exit(exited)?, fault },
             None => Reported::Exited(exit(exited)?),
         },
+        // These stay in the leader's memory.
+        wire::report::What::Health(_) => return None,
         wire::report::What::Drain(fault) => Reported::Drain(fault),
         wire::report::What::Notice(text) => Reported::Notice(text),
         wire::report::What::Curves(json) => Reported::Curves(serde_json::from_slice(&json).ok()?),
@@ -81,6 +83,7 @@ fn metric(wire: wire::Metric) -> Option<Metric> {
         max: wire.greatest.map(sample),
         curve: wire.curve.into_iter().map(sample).collect(),
         stride: wire.stride.max(1),
+        steps: serde_json::from_slice(&wire.steps).ok(),
     })
 }
 

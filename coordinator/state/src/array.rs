@@ -55,6 +55,8 @@ pub enum IndexStop {
     /// The index has reached its time limit.
     Overdue,
     Cancelled,
+    /// The index has been stuck for its `hang-after`.
+    Hung,
 }
 
 /// A group of phases by which indexes can be listed.

@@ -53,6 +53,10 @@ pub enum Body {
     Schedule(Box<Action>),
     /// An agent reports changes of its replicas.
     ReportReplicas(ReportReplicas),
+    /// The leader has compared the reports of a gang's ranks.
+    Judge(Box<crate::Judgement>),
+    /// A job with `hang-after` has run for that long without an observed training.
+    WarnUnobserved(JobId),
     /// An agent opened a session.
     RegisterNode(RegisterNode),
     /// An agent has learned the addresses of the members.

@@ -176,6 +176,8 @@ pub enum Feature {
     ExtendedCheckpoints,
     /// The list of a job's failed generations.
     FailureHistory,
+    /// The findings of a job, and restarts because of them.
+    Findings,
     /// The number of threads that a job's processes keep.
     FixedThreads,
     /// Agents that merge what a job has written in the directories of a claim.
@@ -198,6 +200,8 @@ pub enum Feature {
     MaintenanceWindows,
     /// Metrics that are read from a job.
     Metrics,
+    /// The steps at which a trial has reported its objective.
+    MetricSteps,
     /// The content that the models of a service's replica must have.
     ModelPins,
     /// Models with their versions, and replicas that mount one.
@@ -342,8 +346,10 @@ impl Feature {
             | Self::Downloads => Level::V0_5,
             Self::CudaNeeds
             | Self::DataDetails
+            | Self::Findings
             | Self::Observations
             | Self::ClaimMerges
+            | Self::MetricSteps
             | Self::RunNumbers
             | Self::NameReuse => Level::V0_6,
         }
@@ -400,6 +406,7 @@ impl fmt::Display for Feature {
             Self::ExperimentControls => "suspending and stopping experiments",
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
+            Self::Findings => "findings and hang-after",
             Self::FixedThreads => "a fixed number of threads",
             Self::FolderMerges => "merged copies of its folder",
             Self::GpuModels => "the selection of GPU models",
@@ -410,6 +417,7 @@ impl fmt::Display for Feature {
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::MaintenanceWindows => "maintenance windows",
             Self::Metrics => "metrics",
+            Self::MetricSteps => "the steps of its metrics",
             Self::Observations => "a record of what it reads and writes",
             Self::ModelPins => "pinned models",
             Self::ModelVersions => "versions of models",

@@ -32,6 +32,7 @@ mod draft;
 mod earlier_runs;
 mod effect;
 mod encryption;
+mod findings;
 mod folder_copies;
 mod health;
 mod index;
@@ -96,6 +97,7 @@ pub use encryption::{
     Cipher, Ciphertext, Encryption, EncryptionCommand, EncryptionPhase, KeyId, Keys,
     MISSING_KEY_ANNOTATION, UNREADABLE_TYPE,
 };
+pub use findings::{FindingRecord, Judgement};
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use metrics::is_of_last_attempt;

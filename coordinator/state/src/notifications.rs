@@ -1,14 +1,16 @@
 //! The webhooks that jobs name.
 //!
-//! A Notification object is stored with the end of its job, so that neither a change of leader nor
-//! the deletion of the job loses it. Its controller calls the webhook and then deletes it.
+//! A Notification object is stored with the end of its job or with a finding, so that neither a
+//! change of leader nor the deletion of the job loses it. Its controller calls the webhook and then
+//! deletes it.
 
 use std::collections::BTreeSet;
 
 use muster_model::annotations::{NOTIFY, of_manifest};
+use muster_model::finding::{FindingKind, JobFinding};
 use muster_model::notification::{
-    MAX_SUBSCRIPTIONS, NOTIFICATIONS, NotificationBody, NotificationSpec, Subscription, WEBHOOKS,
-    WebhookSpec,
+    MAX_SUBSCRIPTIONS, NOTIFICATIONS, NotificationBody, NotificationSpec, Subscription, Trigger,
+    WEBHOOKS, WebhookSpec,
 };
 use muster_model::{
     FieldError, FieldPath, JobId, JobKey, JobPhase, ObjectKey, Problem, Reason, RequiredOutcome,
@@ -109,19 +111,35 @@ fn not_allowed(draft: &Draft<'_>, job: &JobKey, webhook: &str) -> String {
 
 /// Stores a notification for each webhook that a job names for the way in which it has just ended.
 pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
+    let outcome = match draft.expect_status(id).phase {
+        JobPhase::Succeeded => RequiredOutcome::Success,
+        _ => RequiredOutcome::Failure,
+    };
+    notify(draft, id, &[outcome, RequiredOutcome::Any].map(Trigger::End), None, message);
+}
+
+/// Stores a notification for each webhook that a job names for its findings.
+pub(crate) fn finding_began(draft: &mut Draft<'_>, id: JobId, shown: &JobFinding) {
+    notify(draft, id, &[Trigger::Finding], Some(shown.finding.kind), &shown.to_string());
+}
+
+fn notify(
+    draft: &mut Draft<'_>,
+    id: JobId,
+    triggers: &[Trigger],
+    finding: Option<FindingKind>,
+    message: &str,
+) {
     let job = draft.expect_job(id);
     let items = named_in(&job.manifest);
     if items.is_empty() || !draft.supports(Feature::Notifications) {
         return;
     }
 
-    let (outcome, phase) = match draft.expect_status(id).phase {
-        JobPhase::Succeeded => (RequiredOutcome::Success, "Succeeded"),
-        _ => (RequiredOutcome::Failure, "Failed"),
-    };
+    let phase = draft.expect_status(id).phase.as_str();
     let webhooks: BTreeSet<String> = (items.iter().take(MAX_SUBSCRIPTIONS))
         .filter_map(|item| item.parse::<Subscription>().ok())
-        .filter(|subscription| [outcome, RequiredOutcome::Any].contains(&subscription.outcome))
+        .filter(|subscription| triggers.contains(&subscription.trigger))
         .map(|subscription| subscription.webhook)
         .collect();
 
@@ -130,17 +148,24 @@ pub(crate) fn job_ended(draft: &mut Draft<'_>, id: JobId, message: &str) {
     let now = draft.now;
     for (position, webhook) in webhooks.into_iter().enumerate() {
         // A job that is resumed ends again, at a later time.
-        let notification = format!("{job_uid}-{}-{position}", now.0);
+        let mut notification = format!("{job_uid}-{}-{position}", now.0);
+        let text = if let Some(finding) = finding {
+            notification = format!("{notification}-{}", finding.as_str().to_lowercase());
+            format!("{kind} {namespace}/{name}: {}.", finding.headline())
+        } else {
+            format!("{kind} {namespace}/{name} {}.", phase.to_lowercase())
+        };
         let body = NotificationBody {
             id: notification.clone(),
-            text: format!("{kind} {namespace}/{name} {}.", phase.to_lowercase()),
+            text,
             phase: phase.to_owned(),
             kind: kind.to_string(),
             namespace: namespace.to_string(),
             name: name.to_string(),
             uid: job_uid.clone(),
             message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
-            completion_time: now.to_rfc3339(),
+            completion_time: finding.is_none().then(|| now.to_rfc3339()),
+            finding,
         };
         let manifest = json!({
             "apiVersion": "muster.dev/v1",

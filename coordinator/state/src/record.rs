@@ -155,6 +155,8 @@ pub struct JobStatus {
     pub reopened_indexes: RankSet,
     #[serde(default, skip_serializing_if = "is_default")]
     pub extension: TimeExtension,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<crate::FindingRecord>,
 }
 
 /// The state of a job's gang, from which the agents' orders are derived.

@@ -27,6 +27,7 @@ use muster_model::{
     TrainingReport, TrainingSettings,
 };
 
+pub(crate) use hang::{HANG_STOP_GRACE, restart_hung};
 pub(crate) use holders::{LocalCheckpoints, record_failed_hand_over};
 pub use record::{SaveOutcome, Training};
 pub(crate) use search::on_coordinator_restored;

@@ -12,7 +12,7 @@ use super::comparison::internal;
 use super::subject::{Result, Subject, is_allowed};
 use super::utilization::{MAX_CHARTED_RANKS, Meter};
 use super::view::{PAGE_ROWS, View, truncate_text};
-use super::{jobs, runs, tensorboards, training};
+use super::{jobs, progress, runs, tensorboards, training};
 
 /// Ranks beyond this number are shown only if they have failed.
 const MAX_SHOWN_RANKS: u32 = 4096;
@@ -56,6 +56,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 
     let record = runs::describe(view.state, view.caller, job, view.folders).map_err(internal)?;
     let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
+    let sees_logs = subject.require_logs(view.caller).is_ok();
     Ok(json!({
         "job": jobs::row(view, job.id),
         "generation": gang.generation,
@@ -76,7 +77,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
         "seesOutputs": view.state.has_files_on_nodes(job)
             && super::outputs::require_access(view.caller, job).is_ok(),
-        "seesLogs": subject.require_logs(view.caller).is_ok(),
+        "seesLogs": sees_logs,
+        "findings": sees_logs.then(|| progress::findings(view, job)),
+        "positions": sees_logs.then(|| progress::ranks(view, job)),
     }))
 }
 

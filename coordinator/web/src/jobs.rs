@@ -7,6 +7,7 @@ use muster_apiserver::queues::Overview;
 use muster_apiserver::{Reader, job_summary, objects_of, wait_text};
 use muster_driver::Clock;
 use muster_kinds::queues::QueueRow;
+use muster_model::finding::FindingPhase;
 use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{
     ContainerSpec, GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, ObjectKey, Timestamp,
@@ -36,6 +37,9 @@ pub(super) struct JobRow<'s> {
     /// The closing message of a job that has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     remark: Option<String>,
+    /// The headline of its latest current finding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    finding: Option<&'static str>,
     gpus: f64,
     /// The number of replicas.
     ranks: u32,
@@ -89,6 +93,8 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let deadline = state.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
     let busy =
         view.utilization.records().jobs.get(&id).and_then(|job| job.mean.gpu_percent(Clock.now()));
+    let subject = Subject::new(&kind.0, namespace.as_str(), name.as_str()).ok()?;
+    let finding = state.findings(id).filter(|shown| shown.phase == FindingPhase::Current).last();
     Some(JobRow {
         key: &job.key,
         uid: &job.uid,
@@ -96,6 +102,9 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         detail: truncate_text(&cause.unwrap_or(summary.detail)),
         remark: (status.phase == JobPhase::Succeeded && !summary.outlook.is_empty())
             .then(|| truncate_text(&summary.outlook)),
+        finding: finding.and_then(|shown| {
+            subject.require_logs(caller).is_ok().then(|| shown.finding.kind.headline())
+        }),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
         processes: job
@@ -126,7 +135,7 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         position: summary.position,
         ahead: ahead.map(|job| reader.may_list(job).then_some(&job.key)).collect(),
         start: summary.estimated_start_ms,
-        verbs: Subject::new(&kind.0, namespace.as_str(), name.as_str()).ok()?.verbs(caller),
+        verbs: subject.verbs(caller),
     })
 }
 

@@ -25,6 +25,7 @@ mod outputs;
 mod pages;
 mod pipelines;
 mod points;
+mod progress;
 mod proxy;
 mod remote;
 mod results;

@@ -71,6 +71,7 @@ const FILES: &[(&str, &str)] = embedded![
     "notebook-link.js",
     "outputs.js",
     "pipelines.js",
+    "progress.js",
     "plot.js",
     "plot-axes.js",
     "plot-view.js",

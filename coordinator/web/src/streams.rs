@@ -16,6 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::Query;
 use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, LeaderView, PendingReasons, RestContext};
+use muster_diagnosis::reports::Reports;
 use muster_driver::Clock;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::PreparationProgress;
@@ -45,6 +46,7 @@ type Sections = Arc<BTreeMap<String, String>>;
 pub struct WebStreams {
     waits: Arc<PendingReasons>,
     details: Arc<PreparationProgress>,
+    health: Arc<Mutex<Reports>>,
     traffic: Traffic,
     pub(super) utilization: Utilization,
     records: RecordCache,
@@ -84,12 +86,14 @@ impl WebStreams {
     pub fn new(
         waits: Arc<PendingReasons>,
         details: Arc<PreparationProgress>,
+        health: Arc<Mutex<Reports>>,
         traffic: Traffic,
         folders: muster_folders::Store,
     ) -> Self {
         Self {
             waits,
             details,
+            health,
             traffic,
             utilization: Utilization::default(),
             records: RecordCache::default(),
@@ -193,6 +197,7 @@ async fn keep_rendered(
             let view = View {
                 state: &state,
                 leader,
+                health: &pages.health,
                 utilization,
                 traffic,
                 records: &pages.records,

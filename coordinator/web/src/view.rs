@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
+use muster_diagnosis::reports::Reports;
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{EventId, Namespace, ObjectKey, Resources, RoleSpec, Severity, Uid};
 use muster_sessions::traffic::Traffic;
 use muster_state::{Object, Owned, State};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -28,6 +30,7 @@ const MAX_TEXT_CHARS: usize = 1000;
 pub(super) struct View<'v> {
     pub(super) state: &'v State,
     pub(super) leader: LeaderView<'v>,
+    pub(super) health: &'v Mutex<Reports>,
     pub(super) utilization: &'v Utilization,
     pub(super) traffic: &'v Traffic,
     pub(super) records: &'v RecordCache,

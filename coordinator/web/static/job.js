@@ -20,6 +20,7 @@ import {
 import { eventList, table } from './lists.js';
 import { logView } from './log.js';
 import { outputSection } from './outputs.js';
+import { findingList, progressSection } from './progress.js';
 import { pageOf, withOptions } from './route.js';
 import { checkpointSection, curveSection, trainingFigures } from './training.js';
 import { readingColumns, utilizationCharts } from './utilization.js';
@@ -254,8 +255,10 @@ export function job(view) {
     ),
     isTroubled && lead ? html`<p class="notice ${job.phase}">${sentence(lead)}</p>` : null,
     job.remark ? warningList([job.remark]) : null,
+    findingList(view),
     html`<div class="summary">${figures(view)}${trainingFigures(view)}</div>`,
     ahead && jobSection('Running jobs', ahead.running, 'running'),
+    progressSection(view),
     // The log of a failed rank matters more than the record and the curves.
     isTroubled ? null : recordSection(view),
     isTroubled ? null : curveSection(view),

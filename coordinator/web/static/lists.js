@@ -197,6 +197,7 @@ const ENDED_COLUMN = { title: 'Finished', cell: (one) => ago(one.ended), look: '
 const JOB_COLUMNS = [
   { title: 'Job', cell: jobName },
   STATE_COLUMN,
+  { title: 'Finding', cell: (job) => job.finding, look: 'soft' },
   GPUS_COLUMN,
   { title: 'Replicas', cell: (job) => job.ranks, look: 'number wide' },
   {

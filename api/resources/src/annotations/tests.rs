@@ -43,6 +43,15 @@ fn other_spellings_are_stored_canonically_in_the_gang_and_as_written_in_the_mani
 }
 
 #[test]
+fn hang_after_needs_a_unit_and_observation() {
+    let count = |time: &str, observe: &str| {
+        let annotations = json!({"muster.dev/hang-after": time, "muster.dev/observe": observe});
+        key_warnings(&annotated(annotations)).len()
+    };
+    assert_eq!([count("5m", "yes"), count("5", "yes"), count("5m", "No")], [0, 1, 1]);
+}
+
+#[test]
 fn mistakes_are_accepted_with_a_suggestion() {
     for (key, value, expected) in [
         (

@@ -23,7 +23,7 @@ use crate::exit::Failure;
 use crate::inference;
 use crate::jobs::next_restart::NextRestart;
 use crate::jobs::outputs::{self, Known};
-use crate::jobs::{indexes, time_limit, training};
+use crate::jobs::{findings, indexes, time_limit, training};
 use crate::json::decode;
 use crate::output::age;
 use crate::output::secrets::hide_in_object;
@@ -107,6 +107,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             } else {
                 print_job(&object, summary, &explained.replicas)?;
             }
+            findings::print(summary);
             if let Some(next_restart) = next_restart {
                 next_restart.print();
             }

@@ -15,7 +15,7 @@ use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
-use crate::jobs::{indexes, time_limit};
+use crate::jobs::{findings, indexes, time_limit};
 use crate::output::{TextTable, counted, line, print_rows, print_value};
 use crate::resolve::{Family, Intent, replica_of, resolve};
 use crate::target::Target;
@@ -127,6 +127,7 @@ async fn explain_job(
             "waitReason": reply.wait_reason,
             "wait": reply.wait,
             "warnings": reply.warnings,
+            "findings": findings::all(&summary),
             "replicas": replicas,
             "array": reply.array.as_ref().map(indexes::summary_json),
             "timeLimit": time_limit::to_json(&summary),
@@ -181,6 +182,7 @@ async fn explain_job(
         print_rows(&TextTable { header, rows: rows.collect() });
     }
 
+    findings::print(&summary);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -20,7 +20,8 @@ use crate::cluster::watch::Watch;
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::inference;
-use crate::output::{Spinner, elapsed, line};
+use crate::jobs::findings::News;
+use crate::output::{Spinner, elapsed, line, print_message};
 use crate::resolve::{Family, Intent, resolve};
 use crate::target::{Target, get_request};
 
@@ -197,8 +198,16 @@ async fn wait(
 
     let mut watch = Watch::open(client, request).await?;
     let mut spinner = None;
+    let mut findings = News::default();
     loop {
         let event = watch.next().await?;
+        let summary = event.object.as_ref().and_then(|object| object.summary.as_ref());
+        for message in summary.map(|summary| findings.messages(summary)).unwrap_or_default() {
+            // The spinner would overwrite it.
+            spinner = None;
+            print_message(format!("{}: {message}", target.name));
+        }
+
         let verdict = match (event.r#type(), &event.object) {
             (Type::Deleted, _) if *goal == Goal::Gone => Verdict::Reached,
             (Type::Deleted, _) => {

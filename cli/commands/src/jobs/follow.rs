@@ -9,10 +9,12 @@ use muster_client::{
     Client, Error as ClientError, GangStage, JobPhase, JobPhases, LogStream, WatchStream, api,
 };
 use muster_kinds::{CommonStatus, ResourceStatus, timestamp};
+use muster_model::finding::FindingKind;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::findings::{self, News};
 use super::printed::PrintedLines;
 use super::suspension;
 use crate::connect::{RECONNECT_PAUSE, Reconnect};
@@ -66,6 +68,7 @@ pub(crate) struct Follower {
     next_update: Option<Instant>,
     /// The warnings that were shown.
     warned: BTreeSet<String>,
+    findings: News,
     interrupts: Interrupts,
     interrupted: bool,
 }
@@ -104,6 +107,7 @@ impl Follower {
             last_minor_update: None,
             next_update: None,
             warned: BTreeSet::new(),
+            findings: News::default(),
             interrupts,
             interrupted: false,
         }
@@ -258,7 +262,8 @@ impl Follower {
         let text = |field: &str| event[field].as_str().unwrap_or_default();
         let is_in_status = ["Manifest", "Failed", "FailedScheduling", "Restarting"]
             .iter()
-            .any(|r| text("reason").ends_with(r));
+            .any(|r| text("reason").ends_with(r))
+            || FindingKind::ALL.iter().any(|kind| kind.as_str() == text("reason"));
         let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
         let is_outdated = timestamp(text("lastTimestamp"))
             .is_some_and(|last| last.0 / 1000 < self.summary.started_ms / 1000);
@@ -313,6 +318,9 @@ impl Follower {
             _ => {}
         }
         if let Some(api::Object { summary: Some(summary), json, .. }) = event.object {
+            for message in self.findings.messages(&summary) {
+                self.status_bar.lock().await.print_message(&format!("{}{message}", self.prefix));
+            }
             if summary.restarts > self.summary.restarts
                 && let Some(reason) = restart_reason(&json)?
             {
@@ -541,17 +549,23 @@ impl Ended {
         let name = format!("{} {}", job.kind, job.name);
         match self {
             Self::Succeeded(summary) => {
-                let outcome = format!("{name} succeeded{}", format_duration_and_restarts(summary));
+                let mut outcome =
+                    format!("{name} succeeded{}", format_duration_and_restarts(summary));
+                if let Some(clause) = findings::clause(summary) {
+                    outcome = format!("{outcome}, but {clause}");
+                }
                 match summary.outlook.as_str() {
                     "" => outcome,
                     message => format!("{outcome}; {}", printable(message)),
                 }
             }
             Self::Failed(summary) => {
+                let warning = findings::clause(summary).map(|text| format!("\nwarning: {text}"));
                 format!(
-                    "{name} failed{}: {}",
+                    "{name} failed{}: {}{}",
                     format_duration_and_restarts(summary),
-                    summary.detail
+                    summary.detail,
+                    warning.unwrap_or_default()
                 )
             }
             Self::Gone => format!("{name} was deleted"),
@@ -577,6 +591,7 @@ impl Ended {
             "generation": summary.map(|summary| summary.generation),
             "durationMs": summary.map(|s| s.completed_ms.saturating_sub(s.started_ms)),
             "detail": summary.map(|summary| summary.detail.clone()),
+            "findings": summary.map(findings::all),
         })
     }
 }

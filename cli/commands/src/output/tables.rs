@@ -14,7 +14,7 @@ use super::age::age;
 use super::streams;
 use crate::args::Format;
 use crate::exit::Failure;
-use crate::jobs::time_limit;
+use crate::jobs::{findings, time_limit};
 use crate::json::decode;
 use crate::target::is_job;
 
@@ -201,15 +201,19 @@ fn jobs(items: &[api::Object], is_wide: bool) -> TextTable {
     if is_wide {
         header.extend(["DETAIL", "USER", "QUEUE", "PRIORITY"]);
     }
-    let mut rows: Vec<_> = items.iter().map(|item| job_row(item, is_wide)).collect();
+    let mut rows: Vec<Vec<String>> = items.iter().map(|item| job_row(item, is_wide)).collect();
 
-    let time_left = |item: &api::Object| time_limit::cell(item.summary.as_ref()?);
-    if items.iter().any(|item| time_left(item).is_some()) {
-        header.push("TIME LEFT");
-        for (row, item) in rows.iter_mut().zip(items) {
-            row.push(time_left(item).unwrap_or_else(|| "-".to_owned()));
+    let mut add_if_used = |name, cell: fn(&api::JobSummary) -> Option<String>| {
+        let cells: Vec<_> = items.iter().map(|item| cell(item.summary.as_ref()?)).collect();
+        if cells.iter().any(Option::is_some) {
+            header.push(name);
+            for (row, cell) in rows.iter_mut().zip(cells) {
+                row.push(cell.unwrap_or_else(|| "-".to_owned()));
+            }
         }
-    }
+    };
+    add_if_used("TIME LEFT", time_limit::cell);
+    add_if_used("FINDINGS", findings::cell);
     TextTable { header, rows }
 }
 

@@ -84,6 +84,8 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         deleting: job.deleting.is_some(),
         run_number: state.can_keep_run(job).then(|| job.run_number().0),
         last_values: Vec::new(),
+        // Not every reader of a job may see them.
+        findings: Vec::new(),
         exit_code: match &gang.failure {
             Some(failure) if status.phase == JobPhase::Failed => failure.status.code().into(),
             _ => 0,
@@ -96,8 +98,8 @@ pub fn gang_phase(phase: GangPhase) -> &'static str {
     phase.stage().as_str()
 }
 
-/// Returns the termination message of the replica with a job's rendezvous store, which says so if
-/// the ranks never connected. Trials and steps use that message for their output.
+/// Returns the termination message of the replica with a job's rendezvous store. Trials and steps
+/// use that message for their output.
 fn closing_message<'s>(state: &'s State, job: &Job) -> Option<&'s str> {
     if job.gang.rendezvous != Rendezvous::TorchStore || job.gang.metrics.is_some() {
         return None;

@@ -9,6 +9,7 @@ use muster_apiserver::{
     Writer,
 };
 use muster_controllers::{Experiments, Notebooks, Recurring, Runs};
+use muster_diagnosis::reports::Reports;
 use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
 use muster_folders::{Arrivals, Store as FolderStore};
 use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler};
@@ -19,6 +20,7 @@ use muster_sessions::traffic::Traffic;
 use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, Tunnels};
 use muster_trust::Credentials;
 use muster_web::{WebService, WebStreams};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -41,7 +43,7 @@ use crate::routes::HttpApis;
 use crate::sessions::SessionContext;
 use crate::sign_in::{SignInApi, report_provider};
 use crate::trust::{Error as TrustError, Trust};
-use crate::{caches, controllers, folders, notebooks, retention};
+use crate::{caches, controllers, findings, folders, notebooks, retention};
 
 const RAFT_TASK: TaskKind =
     TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
@@ -69,6 +71,8 @@ const KEYS_TASK: TaskKind =
     TaskKind { name: "keys", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const LEADER_TASK: TaskKind =
     TaskKind { name: "leader", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const FINDINGS_TASK: TaskKind =
+    TaskKind { name: "findings", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const PEERS_TASK: TaskKind =
     TaskKind { name: "peers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const ANNOUNCE_TASK: TaskKind =
@@ -502,10 +506,15 @@ impl Coordinator {
             arrivals,
         } = shared;
 
+        let health = Arc::<Mutex<Reports>>::default();
+        let judge = findings::run(driver.clone(), Arc::clone(hub), Arc::clone(&health));
+        tasks.spawn(FINDINGS_TASK, run_with_driver(judge));
+
         let traffic = Traffic::default();
         let streams = Arc::new(WebStreams::new(
             Arc::clone(&pending_reasons),
             Arc::clone(&preparation),
+            Arc::clone(&health),
             traffic.clone(),
             folders.clone(),
         ));
@@ -522,6 +531,7 @@ impl Coordinator {
             data: self.data_context(member, &calls),
             tasks: tasks.clone(),
             cluster: cluster.clone(),
+            reader: None,
         };
 
         // Only members have these secrets, and all of them have the same.
@@ -532,6 +542,7 @@ impl Coordinator {
             hub: Arc::clone(hub),
             leader,
             preparation,
+            health,
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),

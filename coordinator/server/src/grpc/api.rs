@@ -33,6 +33,8 @@ pub(crate) struct ApiContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) pending_reasons: Arc<PendingReasons>,
     pub(crate) preparation: Arc<PreparationProgress>,
+    /// Whom jobs are rendered for. Without a reader, they have no findings.
+    pub(crate) reader: Option<Caller>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) data: DataContext,
     pub(crate) disk_status: DiskStatus,
@@ -103,7 +105,7 @@ impl wire::muster_server::Muster for Api {
             &request.name,
             Some(&namespace),
         )?;
-        self.context.get(request).await.map(Response::new)
+        self.context.for_reader(caller).get(request).await.map(Response::new)
     }
 
     async fn list(
@@ -113,7 +115,7 @@ impl wire::muster_server::Muster for Api {
         let caller = caller(&request)?;
         let request = request.into_inner();
         authorize_list(&caller, "list", &request.kind, &request.namespace)?;
-        self.context.list(request).await?.into_reply().map(Response::new)
+        self.context.for_reader(caller).list(request).await?.into_reply().map(Response::new)
     }
 
     async fn list_all(
@@ -123,7 +125,7 @@ impl wire::muster_server::Muster for Api {
         let caller = caller(&request)?;
         let request = request.into_inner();
         authorize_list(&caller, "list", &request.kind, &request.namespace)?;
-        let chunks = self.context.list(request).await?.into_chunks();
+        let chunks = self.context.for_reader(caller).list(request).await?.into_chunks();
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks.map(Ok)))))
     }
 
@@ -135,7 +137,7 @@ impl wire::muster_server::Muster for Api {
         authorize_list(&caller, "watch", &request.get_ref().kind, &request.get_ref().namespace)?;
         // Only the leader sees every change. On any other member this read fails with a redirect.
         self.context.read(|_| ()).await?;
-        watch::watch(self.context.clone(), request.into_inner()).map(Response::new)
+        watch::watch(self.context.for_reader(caller), request.into_inner()).map(Response::new)
     }
 
     async fn delete(

@@ -4,6 +4,7 @@ use muster_apiserver::{
     Caller, LeaderView, Reader, array_summary, job_ref, job_summary, outlook_text,
     replica_summaries, wait_text,
 };
+use muster_model::finding::FindingKind;
 use muster_model::{AccessRole, GangPhase, JobId, Severity};
 use muster_proto::v1 as wire;
 use muster_state::State;
@@ -11,6 +12,7 @@ use tonic::Status;
 
 use super::api::ApiContext;
 use super::apply;
+use super::objects::encode_findings;
 
 pub(super) async fn explain(
     context: &ApiContext,
@@ -34,6 +36,7 @@ fn describe(
     let job = state.job(id)?;
     let gang = state.gang(id)?;
     let mut summary = job_summary(state, leader, id)?;
+    summary.findings = encode_findings(state.findings(id));
     let mut reply = wire::ExplainReply {
         r#ref: Some(job_ref(&job.key, &job.uid)),
         replicas: replica_summaries(state, leader, id),
@@ -80,7 +83,8 @@ fn current_warnings(state: &State, id: JobId) -> Vec<String> {
 
     let current = state
         .events_of(id)
-        .filter(|event| event.severity == Severity::Warning && event.last >= opened);
+        .filter(|event| event.severity == Severity::Warning && event.last >= opened)
+        .filter(|event| FindingKind::ALL.iter().all(|kind| kind.as_str() != event.reason.0));
     let mut warnings: Vec<_> =
         current.rev().take(MAX_LISTED).map(|event| event.message.clone()).collect();
     warnings.reverse();

@@ -13,6 +13,7 @@ use muster_driver::DriverError;
 use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
 use muster_model::ObjectKey;
+use muster_model::finding::JobFinding;
 use muster_model::{
     ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId, RunNumber,
 };
@@ -134,6 +135,10 @@ pub(super) fn to_wire(object: &Value) -> wire::Object {
     wire::Object { r#ref: Some(reference), json: object.to_string().into(), summary: None }
 }
 
+pub(super) fn encode_findings(findings: impl IntoIterator<Item = JobFinding>) -> Vec<Vec<u8>> {
+    findings.into_iter().map(|finding| serde_json::json!(finding).to_string().into()).collect()
+}
+
 fn last_values(state: &State, id: JobId) -> Vec<wire::LastValue> {
     let mut values = Vec::new();
     for (name, curve) in state.curves(id).iter().flat_map(|curves| curves.iter()) {
@@ -150,14 +155,28 @@ fn is_owned(object: &Value, job: &str) -> bool {
 }
 
 impl ApiContext {
+    pub(super) fn for_reader(&self, reader: Caller) -> Self {
+        Self { reader: Some(reader), ..self.clone() }
+    }
+
     /// Returns a job with its summary, or `None` if it does not exist.
     pub(super) fn job(&self, state: &State, id: JobId) -> Option<wire::Object> {
         let job = state.job(id)?;
         let leader = LeaderView { waits: &self.pending_reasons, details: &self.preparation };
+        let mut object = job_object(state, id)?;
+        let mut summary = job_summary(state, leader, id)?;
+        // An RBAC rule may allow reading jobs, but findings need the role that logs do.
+        let findings: Vec<JobFinding> = state.findings(id).collect();
+        if !findings.is_empty()
+            && self.reader.as_ref().is_some_and(|reader| reader.views(job.key.namespace.as_str()))
+        {
+            object["status"]["findings"] = serde_json::json!(findings);
+            summary.findings = encode_findings(findings);
+        }
         Some(wire::Object {
             r#ref: Some(job_ref(&job.key, &job.uid)),
-            json: job_object(state, id)?.to_string().into(),
-            summary: job_summary(state, leader, id),
+            json: object.to_string().into(),
+            summary: Some(summary),
         })
     }
 

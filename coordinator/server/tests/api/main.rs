@@ -4,6 +4,7 @@ mod access;
 mod buckets;
 mod connections;
 mod deletion;
+mod findings;
 mod fixture;
 mod manifests;
 mod nodes;

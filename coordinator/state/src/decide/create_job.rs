@@ -165,6 +165,7 @@ fn initial_status(phase: JobPhase) -> JobStatus {
         cancelled_indexes: RankSet::default(),
         reopened_indexes: RankSet::default(),
         extension: TimeExtension::default(),
+        findings: Vec::new(),
     }
 }
 

@@ -41,6 +41,7 @@ use crate::data;
 use crate::draft::Draft;
 use crate::earlier_runs;
 use crate::encryption;
+use crate::findings;
 use crate::people;
 use crate::policy::Policy;
 use crate::quorum;
@@ -84,6 +85,8 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::ExtendTimeLimit(extend) => time_limit::extend(draft, extend),
         Body::Schedule(action) => schedule::decide(draft, action),
         Body::ReportReplicas(reports) => Ok(report_replicas::decide(draft, reports)),
+        Body::Judge(judgement) => Ok(findings::decide(draft, judgement)),
+        Body::WarnUnobserved(job) => Ok(findings::warn_unobserved(draft, *job)),
         Body::RegisterNode(register) => register_node::decide(draft, register),
         Body::NodeMembers(update) => Ok(node_members::decide(draft, update)),
         Body::CutOff(cut) => Ok(cut_off::decide(draft, cut)),

@@ -230,6 +230,7 @@ impl<'d> Ledger<'d, '_> {
             Some(exit) if exit.status.is_success() => return EndReason::Succeeded,
             _ if stop == Some(IndexStop::Overdue) => return EndReason::TimeLimit,
             _ if stop == Some(IndexStop::Cancelled) => return EndReason::Deleted,
+            _ if stop == Some(IndexStop::Hung) => return EndReason::Failed,
             Some(_) => return EndReason::Failed,
             None => {}
         }

@@ -160,6 +160,11 @@ pub(crate) fn evict(draft: &mut Draft<'_>, ids: &[ReplicaId], reason: &str, grac
     report_interruption(draft, &stopped, "Evicted", reason);
 }
 
+/// Stops an index that is stuck. Its exit then counts as a failure.
+pub(crate) fn stop_hung(draft: &mut Draft<'_>, id: ReplicaId, grace: Millis) {
+    stop_indexes(draft, &[id], IndexStop::Hung, Some(grace));
+}
+
 /// Evicts the youngest indexes above the array's parallelism.
 pub(crate) fn evict_surplus(draft: &mut Draft<'_>, job: JobId, reason: &str) {
     let mut ids = active_indexes(draft, job);
@@ -270,6 +275,10 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     } else if matches!(run.phase, IndexPhase::Stopping { cause: IndexStop::Cancelled, .. }) {
         set_index_run(draft, id, IndexRun { phase: IndexPhase::Cancelled, ..run });
         note_cancelled(draft, job, &RankSet::from_iter([id.rank]));
+    } else if !has_ended && matches!(run.phase, IndexPhase::Stopping { cause: IndexStop::Hung, .. })
+    {
+        let status = ExitStatus::Unhealthy { reason: "it was stuck".into() };
+        on_failure(draft, id, &Exit { status, after_stop: false, message: None }, false);
     } else if has_ended || exit.after_stop && !is_overdue {
         set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, earlier_run_time, ..run });
     } else if exit.status == ExitStatus::Lost && !is_overdue {

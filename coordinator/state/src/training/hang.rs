@@ -15,7 +15,7 @@ use crate::record::{Failure, Gang, replica_id};
 /// Timeout for collecting the stacks of the other replicas.
 const STACK_COLLECTION_TIMEOUT: Millis = Millis(15_000);
 /// The grace period is short because a hung process is unlikely to handle SIGTERM.
-const HANG_STOP_GRACE: Millis = Millis(1000);
+pub(crate) const HANG_STOP_GRACE: Millis = Millis(1000);
 const MAX_STACK_GROUPS: usize = 8;
 
 impl Edit<'_, '_> {
@@ -87,6 +87,11 @@ pub(super) fn restart_if_hung(draft: &mut Draft<'_>, job: JobId) {
     else {
         return;
     };
+    restart_hung(draft, job, failure);
+}
+
+/// Stops a gang that hangs, and counts that as a failure.
+pub(crate) fn restart_hung(draft: &mut Draft<'_>, job: JobId, failure: Failure) {
     // The other replicas cannot pause while they are blocked on this one.
     lifecycle::dismiss(draft, replica_id(job, failure.rank));
     let gang = Gang {

@@ -16,6 +16,7 @@ mod earlier_runs;
 mod elastic;
 mod encryption;
 mod faults;
+mod findings;
 mod first_fit;
 mod local_checkpoints;
 mod nodes;

@@ -310,11 +310,12 @@ fn what_needs_a_muster_cluster_gets_a_warning_or_an_error() {
     job["metadata"]["annotations"] =
         json!({"muster.dev/after": "other", "muster.dev/sidecar": "true"});
     let template = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"]["template"];
-    template["metadata"] = json!({"annotations": {"muster.dev/packages": "numpy"}});
+    template["metadata"] =
+        json!({"annotations": {"muster.dev/packages": "numpy", "muster.dev/hang-after": "5m"}});
     let warnings = plan(&job).warnings;
     assert_eq!(
         warnings.iter().filter(|warning| warning.contains("has no effect")).count(),
-        3,
+        4,
         "{warnings:?}"
     );
 

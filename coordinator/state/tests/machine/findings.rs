@@ -1,0 +1,294 @@
+//! Findings, from the reports in the leader's memory to the stored records and restarts.
+
+use muster_diagnosis::reports::{Reports, decode_report};
+use muster_model::annotations::HANG_AFTER;
+use muster_model::finding::FindingKind::{self, NotFinite, RankStopped};
+use muster_model::finding::FindingPhase::{self, Current, Past, Resolved};
+use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
+use muster_model::{
+    ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId, ObjectKey, Rank, ReplicaId,
+    TrainingReport, TrainingSettings, Uid,
+};
+use muster_state::{Apply, Body, PutObject, Reported};
+use serde_json::{Value, json};
+
+use crate::world::{Shape, World, key};
+
+#[derive(Clone, Copy)]
+enum Health {
+    Fine,
+    Stopped,
+    Nan,
+}
+use Health::{Fine, Nan, Stopped};
+
+/// A leader with one running job, which names the webhooks `alarm` and `end`.
+struct Leader {
+    world: World,
+    reports: Reports,
+    job: JobId,
+}
+
+impl Leader {
+    fn new(shape: &Shape) -> Self {
+        Self::with("0.6.0", shape, None)
+    }
+
+    fn with(version: &str, shape: &Shape, hang_after: Option<&str>) -> Self {
+        let mut world = World::with_scheduler(&[64], version);
+        for name in ["alarm", "end"] {
+            let key = ObjectKey {
+                resource: WEBHOOKS.into(),
+                namespace: String::new(),
+                name: name.into(),
+            };
+            let put = PutObject {
+                key,
+                based_on: None,
+                uid: Uid(name.into()),
+                json: json!({"spec": {"url": "http://localhost"}}).to_string(),
+                held: false,
+                quota: None,
+                owner: None,
+            };
+            world.command(Body::PutObject(put)).into_result().unwrap();
+        }
+
+        let Body::Apply(mut manifests) = world.create("train", shape) else { unreachable!() };
+        let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+        let notify = if version == "0.6.0" { "finding:alarm,end" } else { "end" };
+        create.manifest =
+            json!({"metadata": {"annotations": {"muster.dev/notify": notify}}}).to_string();
+        let annotations = &mut create.gang.roles[0].pod.annotations;
+        annotations.extend(hang_after.map(|time| (HANG_AFTER.to_owned(), time.to_owned())));
+        world.command(Body::Apply(manifests)).into_result().unwrap();
+        world.settle();
+        let job = world.state.job_id(&key("train")).unwrap();
+        Self { world, reports: Reports::default(), job }
+    }
+
+    fn id(&self, rank: u32) -> ReplicaId {
+        ReplicaId { job: self.job, rank: Rank(rank) }
+    }
+
+    fn health(&self, rank: u32, health: Health) -> Value {
+        let spec = &self.world.state.job(self.job).unwrap().gang;
+        let mut signals = match spec.parallelism {
+            Some(_) => json!({"membership": "alone", "steps": 9}),
+            None => json!({"rank": rank, "membership": {"group": spec.size()}, "steps": 9}),
+        };
+        let mut state = json!("running");
+        match health {
+            Fine => {}
+            Stopped => state = json!({"stopped": 30_000}),
+            Nan => signals["not_finite"] = json!({"finite_at": 1, "found_at": 2}),
+        }
+        json!({"processes": [{"signals": signals, "state": state}]})
+    }
+
+    fn report(&mut self, rank: u32, health: Health) {
+        let health = decode_report(self.health(rank, health).to_string().as_bytes()).unwrap();
+        let id = self.id(rank);
+        let World { state, now, .. } = &self.world;
+        let replica = state.replica(id).unwrap();
+        self.reports.add(state, replica.node, (id, replica.fence), health, *now);
+    }
+
+    /// Lets 3 s pass and the first ranks report. Returns how many commands the leader submits.
+    fn round(&mut self, ranks: &[Health]) -> usize {
+        self.world.advance(Millis(3000));
+        for (health, rank) in ranks.iter().zip(0..) {
+            self.report(rank, *health);
+        }
+        let connected = self.world.agents.iter().filter(|(_, agent)| agent.connected);
+        let connected = connected.map(|(node, _)| *node).collect();
+        let commands = self.reports.round(&self.world.state, &connected, self.world.now);
+        commands.into_iter().map(|body| self.world.command(body).into_result().unwrap()).count()
+    }
+
+    fn rounds(&mut self, count: usize, ranks: &[Health]) -> usize {
+        (0..count).map(|_| self.round(ranks)).sum()
+    }
+
+    /// Returns whether a judgement has preceded the exit.
+    fn succeed(&mut self, rank: u32, health: Health) -> bool {
+        self.report(rank, health);
+        let id = self.id(rank);
+        let World { state, now, .. } = &self.world;
+        let replica = state.replica(id).unwrap();
+        let command = self.reports.before_exit(state, replica.node, (id, replica.fence), *now);
+        let reply = command.map(|body| self.world.command(body));
+        self.world.end(id, ExitStatus::Code(0));
+        reply.is_some()
+    }
+
+    fn findings(&self) -> Vec<(FindingKind, FindingPhase)> {
+        self.world.state.findings(self.job).map(|it| (it.finding.kind, it.phase)).collect()
+    }
+
+    fn events(&self, reason: &str) -> u32 {
+        let events = self.world.state.events_of(self.job).filter(|it| it.reason.0 == reason);
+        events.map(|event| event.count).sum()
+    }
+
+    fn notifications(&self) -> Vec<(String, Option<FindingKind>)> {
+        let objects = self.world.state.objects_of(NOTIFICATIONS);
+        let specs = objects.map(|(key, object)| object.spec::<NotificationSpec>(key).unwrap());
+        let mut calls: Vec<_> = specs.map(|spec| (spec.webhook, spec.body.finding)).collect();
+        calls.sort();
+        calls
+    }
+}
+
+#[test]
+fn only_the_beginning_and_the_end_of_a_finding_are_committed() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    assert_eq!(leader.rounds(30, &[Fine, Fine]), 0);
+
+    assert_eq!(leader.rounds(30, &[Fine, Stopped]), 1);
+    assert_eq!(leader.findings(), [(RankStopped, Current)]);
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
+
+    assert_eq!(leader.rounds(30, &[Fine, Fine]), 1);
+    assert_eq!(leader.findings(), [(RankStopped, Resolved)]);
+    assert_eq!([leader.events("RankStopped"), leader.events("FindingResolved")], [1, 1]);
+    assert_eq!(leader.notifications(), [("alarm".to_owned(), Some(RankStopped))]);
+}
+
+#[test]
+fn a_finding_that_comes_and_goes_changes_ever_less_often() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    for _ in 0..70 {
+        for ranks in [[Fine, Stopped], [Stopped, Fine], [Fine, Fine]] {
+            leader.round(&ranks);
+        }
+    }
+    assert!((2..=8).contains(&leader.findings().len()), "{:?}", leader.findings());
+}
+
+#[test]
+fn missing_reports_neither_begin_nor_end_a_finding() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    leader.rounds(5, &[Fine, Nan]);
+    leader.rounds(5, &[Fine]);
+    assert_eq!(leader.rounds(10, &[Stopped]), 0, "the report of rank 1 is stale");
+
+    leader.reports = Reports::default();
+    for agent in leader.world.agents.values_mut() {
+        agent.connected = false;
+    }
+    assert_eq!(leader.rounds(10, &[Stopped]), 0, "a new leader has not heard of rank 1");
+    assert_eq!(leader.findings(), [(NotFinite, Current)]);
+}
+
+#[test]
+fn a_replica_without_a_training_hides_no_finding() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    leader.rounds(5, &[Stopped]);
+    assert_eq!(leader.findings(), [(RankStopped, Current)]);
+}
+
+#[test]
+fn reports_of_other_nodes_and_generations_are_dropped() {
+    let mut leader = Leader::new(&Shape::ddp(0));
+    let id = leader.id(0);
+    let old = leader.world.state.replica(id).unwrap().clone();
+    leader.round(&[Nan]);
+    leader.world.end(id, ExitStatus::Signal(9));
+    leader.world.advance(Millis(60_000));
+    leader.world.settle();
+    assert_eq!(leader.findings(), [(NotFinite, Past)]);
+
+    let fence = leader.world.state.replica(id).unwrap().fence;
+    for (node, fence) in [(old.node, old.fence), (NodeId(99), fence)] {
+        let health = decode_report(leader.health(0, Nan).to_string().as_bytes()).unwrap();
+        leader.reports.add(&leader.world.state, node, (id, fence), health, leader.world.now);
+    }
+    assert_eq!(leader.round(&[]), 0);
+    assert_eq!(leader.reports.of_job(leader.job).count(), 0);
+}
+
+#[test]
+fn a_short_run_keeps_its_wrong_result_and_not_its_hang() {
+    let mut leader = Leader::new(&Shape::ddp(3));
+    leader.round(&[Fine, Fine, Fine, Stopped]);
+    let judged = [(1, Fine), (2, Nan), (3, Nan), (0, Fine)];
+    let judged = judged.map(|(rank, health)| leader.succeed(rank, health));
+    assert_eq!(judged, [false, false, false, true]);
+
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Succeeded));
+    leader.round(&[]);
+    assert_eq!(leader.findings(), [(RankStopped, Past), (NotFinite, Current)]);
+    assert_eq!(leader.reports.of_job(leader.job).count(), 0);
+    assert_eq!(leader.notifications()[2], ("end".to_owned(), None));
+}
+
+#[test]
+fn hang_after_restarts_a_gang_and_blames_the_stuck_rank() {
+    let mut leader = Leader::with("0.6.0", &Shape::ddp(1), Some("30s"));
+    leader.round(&[Fine, Stopped]);
+    let gang = leader.world.state.gang(leader.job).unwrap();
+    assert_eq!(gang.failure.as_ref().unwrap().rank, Rank(1));
+    assert_eq!(gang.stop_grace, Some(Millis(1000)));
+
+    leader.world.settle();
+    assert_eq!(leader.world.state.status(leader.job).unwrap().restarts, 1);
+    assert_eq!(leader.findings(), [(RankStopped, Past)]);
+}
+
+#[test]
+fn a_script_with_its_own_hang_after_decides_itself() {
+    let mut leader = Leader::with("0.6.0", &Shape::ddp(0), Some("30s"));
+    let id = leader.id(0);
+    let replica = leader.world.state.replica(id).unwrap().clone();
+    let settings = TrainingSettings { hang_after: Some(Millis::DAY), ..Default::default() };
+    let report = TrainingReport { settings, ..Default::default() };
+    leader.world.report(replica.node, id, replica.fence, Reported::Training(Box::new(report)));
+
+    leader.rounds(5, &[Stopped]);
+    assert_eq!(leader.findings(), [(RankStopped, Current)]);
+    assert_eq!(leader.world.gang_phase(leader.job), GangPhase::Running);
+}
+
+#[test]
+fn each_index_of_an_array_is_judged_and_restarted_alone() {
+    let mut leader = Leader::with("0.6.0", &Shape::array(3, 3), Some("30s"));
+    leader.round(&[Nan, Stopped, Nan]);
+    leader.world.settle();
+
+    let indexes = leader.world.state.findings(leader.job).map(|it| it.index.unwrap());
+    assert!(indexes.eq([0, 1, 2]));
+    assert_eq!(
+        leader.findings(),
+        [(NotFinite, Current), (RankStopped, Past), (NotFinite, Current)]
+    );
+    assert_eq!(leader.world.state.status(leader.job).unwrap().restarts, 1);
+    let replicas = leader.world.state.replicas_of(leader.job);
+    assert!(replicas.map(|(_, replica)| replica.fence.generation.0).eq([1, 2, 1]));
+    assert_eq!(leader.notifications().len(), 2, "one for each kind");
+}
+
+#[test]
+fn the_findings_of_a_large_array_are_limited() {
+    let mut leader = Leader::new(&Shape::array(40, 40));
+    leader.round(&[Nan; 40]);
+    let stored = leader.findings().len();
+    assert!(stored < 40);
+    leader.round(&[Nan; 40]);
+    assert_eq!(leader.events("NotFinite") as usize, stored);
+}
+
+#[test]
+fn hang_after_warns_once_where_it_cannot_work() {
+    for (ranks, warnings) in [(&[][..], 1), (&[Fine], 0)] {
+        let mut leader = Leader::with("0.6.0", &Shape::ddp(0), Some("30s"));
+        leader.rounds(60, ranks);
+        assert_eq!(leader.events("NotObserved"), warnings);
+    }
+
+    let mut leader = Leader::with("0.5.0", &Shape::ddp(0), Some("30s"));
+    leader.rounds(60, &[Stopped]);
+    assert_eq!(leader.findings(), []);
+    assert_eq!(leader.world.gang_phase(leader.job), GangPhase::Running);
+    assert_eq!(leader.events("Manifest"), 1);
+}
