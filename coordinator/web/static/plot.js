@@ -213,16 +213,17 @@ class LineChart extends HTMLElement {
 customElements.define('line-chart', LineChart);
 
 /**
- * Draws charts side by side. Those with the same axis have the same range, and those without points
- * are left out.
+ * Draws charts side by side. Those with the same axis have the same range, except that each curve
+ * numbers its reports for itself. Those without points are left out.
  * @param {Chart[]} charts
  * @param {number} [maxWidth]
  */
 export function lineCharts(charts, maxWidth) {
   const drawn = charts.filter((chart) => chart.series.some((line) => line.points.length));
   const element = (/** @type {Chart} */ chart) => {
-    const lines = drawn.filter(({ axis }) => axis === chart.axis).flatMap(({ series }) => series);
-    const ends = lines
+    const alike = chart.axis === 'report' ? [chart] : drawn.filter((it) => it.axis === chart.axis);
+    const ends = alike
+      .flatMap(({ series }) => series)
       .map((line) => line.unsmoothed ?? line.points)
       .flatMap((points) => (points.length ? [points[0], points.at(-1)] : []));
     let [from, to] = chart.span ?? extent(ends.map(([at]) => at));

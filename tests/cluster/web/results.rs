@@ -162,6 +162,7 @@ fn training_and_validation_share_a_chart_and_a_job_without_curves_gets_a_hint() 
     let instance = Instance::up();
     let script = r#"for n in 1 2 3; do
         echo "[train] epoch $n, loss: 0.$n"; echo "[val] epoch $n, loss: 1.$n"
+        echo "few=$n"; for _ in 1 2 3 4 5; do echo "many=$n"; done
     done"#;
     for (name, script) in [("both", script), ("silent", "echo port: 80")] {
         submit(&instance, Job::shell(name, 0, script));
@@ -173,6 +174,10 @@ fn training_and_validation_share_a_chart_and_a_job_without_curves_gets_a_hint() 
     tab.wait_for_text("section .lead", "step=10 loss=0.45");
     tab.go("/PyTorchJob/default/both");
     tab.wait_for_text("line-chart .legend", "val loss");
+    tab.wait(
+        "(([few, many]) => few > 0 && Math.abs(few - many) < 20)(['few', 'many'].map(name =>
+            document.querySelector(`[aria-label='${name} over report'] .line`)?.getBBox().width))",
+    );
     tab.click("[aria-label='Enlarge loss, val loss']", "");
     tab.wait("document.querySelectorAll('dialog .line').length == 2");
 }
