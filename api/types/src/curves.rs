@@ -49,6 +49,7 @@ impl Axis {
 pub enum Source {
     #[default]
     Output,
+    /// An event file, or the logging of a framework, which a node ranks just below it.
     EventFile,
     /// A call of `muster.step`, whose steps are also those of checkpoints.
     Step,

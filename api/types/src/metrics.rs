@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::container::{PodSpec, Volume, VolumeMount, VolumeSource};
-use crate::curves::{Point, Series};
+use crate::curves::{Axis, Point, Series};
 use crate::gang::GangSpec;
 use crate::ids::Rank;
 use crate::names::Namespace;
@@ -181,13 +181,25 @@ pub struct Metric {
     pub curve: Vec<Sample>,
     /// The distance between the evenly spaced samples in `curve`.
     pub stride: u64,
+    /// The points of the job's curve of this name, if the metric is the objective of a search from
+    /// the command line. Unlike samples, they have the program's own steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<MetricSteps>,
+}
+
+/// Values at a program's own steps, in the order of these.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetricSteps {
+    pub axis: Axis,
+    pub points: Vec<Point>,
 }
 
 impl Metric {
     /// Creates a metric from its first value.
     pub fn new(name: String, at: Timestamp, value: String) -> Self {
         let latest = Sample { number: 0, at, value: String::new() };
-        let mut metric = Self { name, latest, min: None, max: None, curve: Vec::new(), stride: 1 };
+        let mut metric =
+            Self { name, latest, min: None, max: None, curve: Vec::new(), stride: 1, steps: None };
         metric.push(at, value);
         metric
     }

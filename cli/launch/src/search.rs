@@ -2,7 +2,9 @@
 
 mod parameter;
 
-use muster_model::annotations::{FOLDER, MAXIMIZE, MINIMIZE, RUN, SUBMIT_DIR, WORKSPACE};
+use muster_model::annotations::{
+    FOLDER, MAXIMIZE, MINIMIZE, RUN, STOP_BY_STEP, SUBMIT_DIR, WORKSPACE,
+};
 use serde_json::{Value, json};
 
 use self::parameter::Parameter;
@@ -147,7 +149,12 @@ impl SearchSpec {
         if self.flags.is_command {
             spec["trialTemplate"]["retain"] = true.into();
         }
+        if let Some(seed) = self.flags.search_seed {
+            spec["algorithm"]["algorithmSettings"] =
+                json!([{"name": "random_state", "value": seed.to_string()}]);
+        }
         if self.flags.stop_early {
+            annotations[STOP_BY_STEP] = "true".into();
             spec["earlyStopping"] = json!({"algorithmName": "medianstop"});
         }
 

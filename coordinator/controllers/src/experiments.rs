@@ -31,6 +31,7 @@ use muster_tuning::Search;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
+use crate::trials::metric_of;
 use error::StartError;
 pub use observation::WaitReasons;
 use status::Tally;
@@ -41,6 +42,8 @@ const COMPLETED: &str = "Completed";
 const RETRY_INTERVAL: Millis = Millis(2_000);
 /// The maximum number of trials that one step creates, so that it fits into a log entry.
 const MAX_TRIALS_PER_STEP: usize = 500;
+/// How many trials of a search from the command line may succeed before one reports the objective.
+const MAX_SILENT_TRIALS: usize = 3;
 
 /// The controller of experiments.
 #[derive(Debug, Clone, Default)]
@@ -230,8 +233,38 @@ impl Experiment<'_> {
         } else if is_used_up {
             let message = "Experiment has succeeded because max trial count has reached";
             self.finish(status, "ExperimentMaxTrialsReached", message)?;
+        } else if tally.active() == 0 && self.lacks_objective(tally) {
+            let metric = &self.spec.objective.objective_metric_name;
+            let message = format!(
+                "Experiment has failed because {} trials have succeeded without ever reporting \
+                 {metric}, so no more were started. The last: {}",
+                tally.unavailable,
+                self.last_failure()?.unwrap_or_default()
+            );
+            status.fail(&message, now);
         }
         Ok(())
+    }
+
+    /// Whether a search from the command line seems to have the wrong name for its objective. The
+    /// trials that are running may still prove otherwise.
+    fn lacks_objective(&self, tally: &Tally) -> bool {
+        let name = &self.spec.objective.objective_metric_name;
+        let has_reported = |key: &ObjectKey| {
+            let trial = self.view.state.tables().objects.get(key);
+            trial.and_then(|trial| metric_of(self.view, &trial.uid, name)).is_some()
+        };
+        let phases = [
+            TrialPhase::Succeeded,
+            TrialPhase::EarlyStopped,
+            TrialPhase::Running,
+            TrialPhase::MetricsUnavailable,
+            TrialPhase::Failed,
+            TrialPhase::Killed,
+        ];
+        tally.unavailable >= MAX_SILENT_TRIALS
+            && JobOptions::of(self.object).run.is_some()
+            && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)
     }
 
     /// Ends an experiment that has no more trials to run. It succeeds only if it has a result.
@@ -269,6 +302,7 @@ impl Experiment<'_> {
                 status.mark_running(None, now);
                 return Ok(());
             }
+            Scaling::Up(_) if self.lacks_objective(tally) => 0,
             Scaling::Up(count) => count,
         };
 

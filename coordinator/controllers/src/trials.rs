@@ -17,6 +17,7 @@ use crate::controller::{Controller, Outcome, View};
 use crate::jobs::{creation, shown_job};
 pub(crate) use muster_kinds::experiments::TRIALS;
 use stopping::Rules;
+pub(crate) use stopping::metric_of;
 
 /// The API version of experiments, trials and suggestions.
 pub(crate) const API_VERSION: &str = "kubeflow.org/v1beta1";

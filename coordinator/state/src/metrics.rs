@@ -54,6 +54,11 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, job: JobId, reported: &[Metric]
 
     let owner = draft.base.metrics_owner(draft.expect_job(job));
     let mut metrics = reported.to_vec();
+    if !draft.supports(Feature::MetricSteps) {
+        for metric in &mut metrics {
+            metric.steps = None;
+        }
+    }
     for earlier in draft.metrics(&earlier_key(&owner)).into_iter().flatten() {
         match metrics.iter_mut().find(|metric| metric.name == earlier.name) {
             Some(metric) => {

@@ -8,11 +8,14 @@ use crate::settings::Settings;
 
 /// How many reports in a row that are not finite show that a trial will not recover.
 const DIVERGED_REPORTS: u64 = 3;
+/// Katib's default for the `start_step` of `medianstop`.
+const MEDIAN_START: u64 = 4;
 
 /// A value of the objective that a trial reported.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Report {
-    /// The report's sequence number, from 1. A curve may omit some reports.
+    /// The report's sequence number, from 1, or its step for [`Stopping::should_stop_by_step`]. A
+    /// curve may omit some reports.
     pub number: u64,
     /// The reported value.
     pub value: f64,
@@ -33,7 +36,7 @@ pub struct Stopping(Rule);
 
 #[derive(Debug, Clone, PartialEq)]
 enum Rule {
-    Median { trials: usize, start: u64 },
+    Median { trials: usize, start: Option<u64> },
     Rungs { first: u64, eta: f64 },
 }
 
@@ -80,7 +83,7 @@ impl Stopping {
             "medianstop" => {
                 let message = "min_trials_required must be greater than zero (>0)";
                 let trials = settings.integer("min_trials_required", 1, message);
-                Rule::Median { trials: trials.unwrap_or(3) as usize, start: start.unwrap_or(4) }
+                Rule::Median { trials: trials.unwrap_or(3) as usize, start }
             }
             "asha" => {
                 let message = "eta must be greater or equal than two (>=2)";
@@ -97,17 +100,24 @@ impl Stopping {
         if problems.is_empty() { Ok(Self(rule)) } else { Err(problems) }
     }
 
+    /// Returns the number of the first report at which a trial is evaluated.
+    fn start(&self) -> u64 {
+        match self.0 {
+            Rule::Median { start, .. } => start.unwrap_or(MEDIAN_START),
+            Rule::Rungs { first, .. } => first,
+        }
+    }
+
     /// Returns whether to stop a trial whose report number `last` is not finite. `last_finite` is
     /// the number of the last report that was. A single overflow after good values is tolerated.
     pub fn has_diverged(&self, last: u64, last_finite: Option<u64>) -> bool {
-        let (Rule::Median { start, .. } | Rule::Rungs { first: start, .. }) = self.0;
-        last >= start && last_finite.is_none_or(|finite| last >= finite + DIVERGED_REPORTS)
+        last >= self.start() && last_finite.is_none_or(|finite| last >= finite + DIVERGED_REPORTS)
     }
 
     /// Returns the first report at which a trial is evaluated and the value that it must reach by
     /// then, if that is known yet.
     pub fn first_bound(&self, goal: Goal, others: &[Curve<'_>]) -> Option<Report> {
-        let (Rule::Median { start: number, .. } | Rule::Rungs { first: number, .. }) = self.0;
+        let number = self.start();
         let worst = Report { number, value: goal.loss(f64::MAX) };
         Some(Report { number, value: self.should_stop(goal, &[worst], others)?.bound })
     }
@@ -122,21 +132,11 @@ impl Stopping {
     ) -> Option<Reason> {
         let last = reports.last()?.number;
         match self.0 {
-            Rule::Median { trials, start } => {
-                if last < start {
-                    return None;
-                }
+            Rule::Median { .. } if last < self.start() => None,
+            Rule::Median { trials, .. } => {
                 let complete = others.iter().filter(|other| other.is_complete);
                 let means = complete.filter_map(|other| mean(until(other.reports, last)));
-                let mut means: Vec<f64> = means.collect();
-                if means.len() < trials {
-                    return None;
-                }
-                let bound = median(&mut means);
-                let best = best(goal, until(reports, last))?;
-                let reason =
-                    Reason { reports: last, best, bound, trials: means.len(), is_median: true };
-                (goal.loss(best) > goal.loss(bound)).then_some(reason)
+                worse_than_median(goal, reports, means.collect(), trials)
             }
             Rule::Rungs { first, eta } => {
                 let mut rung = first;
@@ -171,6 +171,49 @@ impl Stopping {
             }
         }
     }
+
+    /// Whether the rule is `medianstop`.
+    pub fn is_median(&self) -> bool {
+        matches!(self.0, Rule::Median { .. })
+    }
+
+    /// Like [`Self::should_stop`] with `medianstop`, but takes the values that the other trials had
+    /// at the same step, as Optuna's `MedianPruner` does. Their means include the high losses of
+    /// the start, which almost every trial beats.
+    pub fn should_stop_by_step(
+        &self,
+        goal: Goal,
+        reports: &[Report],
+        others: &[Curve<'_>],
+    ) -> Option<Reason> {
+        let Rule::Median { trials, start } = self.0 else { return None };
+        let step = reports.last()?.number;
+        if start.is_some_and(|start| step < start) {
+            return None;
+        }
+        let came_as_far = others.iter().filter(|other| {
+            other.is_complete && other.reports.last().is_some_and(|last| last.number >= step)
+        });
+        let values = came_as_far.filter_map(|other| until(other.reports, step).last());
+        worse_than_median(goal, reports, values.collect(), trials)
+    }
+}
+
+/// Compares the best of `reports` with the median of `values`, if there are at least `trials`.
+fn worse_than_median(
+    goal: Goal,
+    reports: &[Report],
+    mut values: Vec<f64>,
+    trials: usize,
+) -> Option<Reason> {
+    if values.len() < trials {
+        return None;
+    }
+    let last = reports.last()?.number;
+    let bound = median(&mut values);
+    let best = best(goal, until(reports, last))?;
+    let reason = Reason { reports: last, best, bound, trials: values.len(), is_median: true };
+    (goal.loss(best) > goal.loss(bound)).then_some(reason)
 }
 
 /// Returns the finite values of the reports up to number `last`.

@@ -25,6 +25,28 @@ fn best(run: &Outcome) -> &str {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn any_curve_can_be_the_objective_and_worse_trials_stop_at_the_same_step() {
+    let instance = Instance::up();
+    let folder = instance.data().join("project");
+    fs::create_dir(&folder).expect("room");
+    // The fourth trial has the best first report, but at a step at which the others were better.
+    let script = r#"echo >>started; n=$(wc -l <started); echo '[train] loss: 0.1'
+        [ $n = 4 ] && echo '[val] step 20, loss: 8.5' && exec sleep 1000
+        echo "[val] step 10, loss: 9.$n"; echo "[val] step 20, loss: 1.$n""#;
+    let options = "search x=1..4 --stop-early --parallel 1 --workspace shared --name s";
+    let mut arguments: Vec<&str> = options.split(' ').collect();
+    arguments.extend(["--minimize", "val loss", "--", "sh", "-c", script]);
+    let output = instance.command(&arguments).current_dir(&folder).output();
+    let run = Outcome::of(output.expect("it starts")).ok();
+
+    contains(&run.stdout, ": val loss=1.1 with x=");
+    let rows = trials(&instance, "s");
+    let stopped = rows.iter().filter(|row| row["state"] == "EarlyStopped");
+    assert_eq!(stopped.count(), 1, "{rows:?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_search_runs_a_program_and_runs_anew_when_repeated() {
     let instance = Instance::up();
     let folder = instance.data().join("project");

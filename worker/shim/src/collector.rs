@@ -277,9 +277,14 @@ impl Collector {
         }
     }
 
+    /// Whether [`Self::take`] would send the values that have changed.
+    pub(crate) fn may_report(&self, now: Instant, ended: bool) -> bool {
+        ended || now >= self.next_report
+    }
+
     /// Returns the report to send now, if any. The final report (`ended`) is not rate-limited.
     pub(crate) fn take(&mut self, now: Instant, ended: bool) -> Option<Vec<Metric>> {
-        if !ended && now < self.next_report {
+        if !self.may_report(now, ended) {
             return None;
         }
         let changed = self.metrics.take_changed()?;

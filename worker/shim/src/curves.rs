@@ -1,7 +1,9 @@
-//! Records the curves of a job from its output, its event files and its calls of `muster.step`.
+//! Records the curves of a job from its output, its framework's logging, its event files and its
+//! calls of `muster.step`.
 //!
 //! Every point goes to a file beside the log. The coordinator gets a summary of limited size.
 
+mod bar;
 mod diagnostics;
 pub(crate) mod event_files;
 mod keywords;
@@ -17,10 +19,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use muster_health::NotFiniteLoss;
-use muster_model::Timestamp;
 pub(crate) use muster_model::curves::Source;
 use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, points_per_curve};
+use muster_model::{Metric, Timestamp};
 
+use bar::Bar;
 use diagnostics::Diagnostics;
 use points::{Layout, PointWriter, Record};
 use printed::Notation;
@@ -60,6 +63,7 @@ pub(crate) struct Measurement {
 pub(crate) struct Recorder {
     tracks: BTreeMap<String, Track>,
     diagnostics: Diagnostics,
+    bar: Bar,
     /// How many names each source has introduced.
     name_counts: BTreeMap<Source, usize>,
     next_id: u16,
@@ -87,6 +91,7 @@ impl Recorder {
         Self {
             tracks: BTreeMap::new(),
             diagnostics: Diagnostics::default(),
+            bar: Bar::default(),
             name_counts: BTreeMap::new(),
             next_id: 0,
             writer: PointWriter::new(log, limit_bytes),
@@ -106,6 +111,33 @@ impl Recorder {
 
     pub(crate) fn record(&mut self, name: &str, measurement: Measurement) {
         self.record_as(name, measurement, Notation::Explicit, None);
+    }
+
+    /// Records a value from the logging of a framework.
+    pub(crate) fn record_logged(
+        &mut self,
+        name: &str,
+        step: Option<u64>,
+        at: Timestamp,
+        value: f64,
+    ) {
+        // An evaluation before the checkpoint is loaded would replace the whole earlier curve.
+        if step == Some(0) && self.continues_curves {
+            return;
+        }
+        let position = step.map(|step| (Axis::Step, step));
+        let measurement = Measurement { source: Source::Output, position, at, value };
+        self.record_as(name, measurement, Notation::Logged, None);
+    }
+
+    /// Returns a value that changes whenever the curve of this name does.
+    pub(crate) fn version(&self, name: &str) -> Option<(u16, u64)> {
+        self.tracks.get(name).map(Track::version)
+    }
+
+    /// Returns a curve as a metric of a trial.
+    pub(crate) fn metric(&self, name: &str) -> Option<Metric> {
+        self.tracks.get(name)?.metric(name)
     }
 
     fn record_as(

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Timestamp};
 
+use crate::curves::Recorder;
 pub(crate) use assignment::split_number;
 pub(crate) use events::{EventFile, Scalar};
 use last_lines::LastLines;
@@ -52,6 +53,8 @@ pub(crate) struct Metrics {
     /// The wanted names, in the order of the specification.
     names: Vec<String>,
     by_name: BTreeMap<String, (Reporter, Metric)>,
+    /// The curves with wanted names, and their versions, if [`Self::follow`] is called.
+    followed: BTreeMap<String, ((u16, u64), Metric)>,
     filters: Filters,
     /// The end of the output of a pipeline step, which is kept instead of being parsed for metrics.
     last_lines: Option<LastLines>,
@@ -77,6 +80,7 @@ impl Metrics {
         Ok(Self {
             names: spec.names.clone(),
             by_name: BTreeMap::new(),
+            followed: BTreeMap::new(),
             filters,
             last_lines,
             last_line: Vec::new(),
@@ -112,6 +116,21 @@ impl Metrics {
         self.changed = true;
     }
 
+    /// Lets the job's curves stand in for metrics that are not found otherwise. They are copied
+    /// only if a report `is_due`.
+    pub(crate) fn follow(&mut self, curves: &Recorder, is_due: bool) {
+        for name in &self.names {
+            let Some(version) = curves.version(name) else { continue };
+            if self.followed.get(name).is_some_and(|(known, _)| *known == version) {
+                continue;
+            }
+            self.changed = true;
+            if is_due && let Some(metric) = curves.metric(name) {
+                self.followed.insert(name.clone(), (version, metric));
+            }
+        }
+    }
+
     /// Forgets the values that were read from the source.
     pub(crate) fn clear(&mut self) {
         self.by_name.retain(|_, (reporter, _)| reporter.origin == Origin::Step);
@@ -145,7 +164,8 @@ impl Metrics {
     }
 
     fn missing_objective(&self) -> Option<&String> {
-        self.names.first().filter(|name| !name.is_empty() && !self.by_name.contains_key(*name))
+        let is_found = |name| self.by_name.contains_key(name) || self.followed.contains_key(name);
+        self.names.first().filter(|name| !name.is_empty() && !is_found(*name))
     }
 
     fn note_near_miss(&mut self, line: &[u8]) {
@@ -222,7 +242,14 @@ impl Metrics {
 
     /// Returns all metrics in the order of the specification.
     pub(crate) fn all(&self) -> Vec<Metric> {
-        self.names.iter().filter_map(|name| Some(self.by_name.get(name)?.1.clone())).collect()
+        let metric = |(index, name): (usize, &String)| {
+            let curve = self.followed.get(name).map(|(_, curve)| curve);
+            let metric = self.by_name.get(name).map(|(_, metric)| metric).or(curve)?;
+            // Only the objective is compared between trials.
+            let steps = if index == 0 { curve.and_then(|curve| curve.steps.clone()) } else { None };
+            Some(Metric { steps, ..metric.clone() })
+        };
+        self.names.iter().enumerate().filter_map(metric).collect()
     }
 }
 

@@ -217,7 +217,7 @@ impl Source {
             metrics.line_of_rank(self.local_rank, wall_clock(), &lines.finish());
         }
         if let (Some(lines), Some(curves)) = (&mut self.recorded, curves) {
-            curves.line(wall_clock(), &lines.finish());
+            curves.last_line(wall_clock(), &lines.finish());
         }
     }
 }

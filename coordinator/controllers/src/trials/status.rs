@@ -5,10 +5,10 @@ use muster_kinds::experiments::{
     UNAVAILABLE,
 };
 use muster_kinds::rfc3339;
-use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
+use muster_model::{JobOrigin, Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
 use muster_state::{Notice, Step};
 
-use super::{job_of, metrics};
+use super::{job_of, metric_of, metrics};
 use crate::controller::View;
 
 /// Returns the step that stores a status, with an event for the phase that the trial enters.
@@ -118,7 +118,7 @@ pub(super) fn succeeded(
 
 /// Returns a metric that the trial has reported.
 pub(super) fn measured<'v>(view: &View<'v>, name: &str) -> Option<&'v Metric> {
-    view.state.tables().metrics.get(&view.object.uid)?.iter().find(|metric| metric.name == name)
+    metric_of(view, &view.object.uid, name)
 }
 
 /// Says why a trial whose job succeeded has no result.
@@ -136,7 +136,20 @@ fn explain_missing(spec: &TrialSpec, view: &View<'_>) -> String {
         }
     };
     let closest = closest().map(|line| format!("; the closest line is {line:?}"));
-    format!("expected {}{}", metrics::describe_source(spec), closest.unwrap_or_default())
+    let expected = describe_curves(spec, view).unwrap_or_else(|| metrics::describe_source(spec));
+    format!("expected {expected}{}", closest.unwrap_or_default())
+}
+
+/// Names the curves of a trial from the command line, any of which can be the objective.
+fn describe_curves(spec: &TrialSpec, view: &View<'_>) -> Option<String> {
+    let job = view.state.job(job_of(view)?)?;
+    if job.gang.roles.first()?.pod.options().origin() != JobOrigin::CommandLine {
+        return None;
+    }
+    let curves = view.state.curves(job.id)?;
+    let names: Vec<String> = curves.iter().map(|(name, _)| format!("{name:?}")).collect();
+    let objective = &spec.objective.objective_metric_name;
+    Some(format!("the curve {objective:?}, but the trial has {}", names.join(", ")))
 }
 
 fn with_reason(reason: &str, job: &Match) -> String {

@@ -3,10 +3,12 @@
 use muster_kinds::experiments::{
     Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialPhase, TrialSpec, settings,
 };
-use muster_model::{Sample, Uid};
+use muster_model::annotations::ExperimentOptions;
+use muster_model::curves::{Axis, Point};
+use muster_model::{Metric, Sample, Uid};
 use muster_state::{Index, Object, Owned};
 use muster_tuning::Goal;
-use muster_tuning::stopping::{Curve, Report, Stopping};
+use muster_tuning::stopping::{Curve, Reason, Report, Stopping};
 use serde_json::Value;
 
 use super::{TRIALS, status};
@@ -56,7 +58,7 @@ pub(super) fn reason_by_rules(
     let explain_if_met = |rule: &StoppingRule| {
         let bound: f64 = rule.value.trim().parse().ok()?;
         let mut best = None;
-        reports(view, &view.object.uid, &rule.name)?.into_iter().find_map(
+        reports(status::measured(view, &rule.name)?).into_iter().find_map(
             |Report { number, value }| {
                 let is_objective = rule.name == objective.objective_metric_name;
                 let better = best.filter(|best| is_objective && objective.is_better(*best, value));
@@ -86,20 +88,27 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let metric = &spec.objective.objective_metric_name;
     let experiment =
         experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
-    let own_reports = reports(view, &view.object.uid, metric)?;
-    let experiment_spec: Value = experiment.spec(&experiment.uid).ok()?;
-    let config = &experiment_spec["earlyStopping"];
-    let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let measured = status::measured(view, metric)?;
+    let manifest: Value = serde_json::from_str(&experiment.json).ok()?;
+    let config = &manifest["spec"]["earlyStopping"];
+    let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let Sample { number, value, .. } = &measured.latest;
 
     // The curve has only every `stride`-th report, so those up to the next one may be numbers.
-    let last_finite = own_reports.last().map(|report| report.number + measured.stride - 1);
+    let last_finite = measured.points().last().map(|sample| sample.number + measured.stride - 1);
     if value.trim().parse().is_ok_and(|value: f64| !value.is_finite())
         && stopping.has_diverged(*number, last_finite)
     {
         return Some(format!("its {metric} after {number} reports is {value}"));
     }
+
+    let is_by_step = stopping.is_median() && ExperimentOptions::of(&manifest).stop_by_step;
+    let own_steps = if is_by_step { measured.steps.as_ref() } else { None };
+    let axis = own_steps.map(|steps| steps.axis);
+    let comparable = |metric: &Metric| match axis {
+        Some(axis) => reports_on(axis, metric),
+        None => Some(reports(metric)),
+    };
 
     let owned = view.state.owned_index(&experiment.uid)?;
     let mut others = Vec::new();
@@ -109,7 +118,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
             let uid = view.state.tables().objects.get(key).map(|trial| &trial.uid);
             // A trial that has continued from a checkpoint looks better than it was at that count.
             let uid = uid.filter(|uid| !view.state.has_earlier_metrics(uid));
-            let reports = uid.and_then(|uid| reports(view, uid, metric));
+            let reports = uid.and_then(|uid| comparable(metric_of(view, uid, metric)?));
             others.extend(reports.map(|reports| (reports, phase == TrialPhase::Succeeded)));
         }
     }
@@ -120,8 +129,18 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
         ObjectiveType::Minimize => Goal::Minimize,
         ObjectiveType::Maximize => Goal::Maximize,
     };
-    let reason = stopping.should_stop(goal, &own_reports, &curves.collect::<Vec<_>>())?;
-    Some(reason.to_string())
+    let curves: Vec<_> = curves.collect();
+    let own = comparable(measured)?;
+    if !is_by_step {
+        return Some(stopping.should_stop(goal, &own, &curves)?.to_string());
+    }
+    let Reason { reports: step, best, bound, trials, .. } =
+        stopping.should_stop_by_step(goal, &own, &curves)?;
+    Some(format!(
+        "its best value until {} {step} is {best}; the median of {trials} other trials there is \
+         {bound}",
+        axis.unwrap_or(Axis::Report).as_str()
+    ))
 }
 
 pub(super) fn experiment<'v>(view: &View<'v>) -> Option<&'v Object> {
@@ -130,11 +149,20 @@ pub(super) fn experiment<'v>(view: &View<'v>) -> Option<&'v Object> {
     view.state.tables().objects.get(keys.find(|key| key.resource == EXPERIMENTS)?)
 }
 
-/// Returns a trial's numeric reports of a metric.
-fn reports(view: &View<'_>, trial: &Uid, name: &str) -> Option<Vec<Report>> {
-    let metrics = view.state.tables().metrics.get(trial)?;
-    let metric = metrics.iter().find(|metric| metric.name == name)?;
+pub(crate) fn metric_of<'v>(view: &View<'v>, trial: &Uid, name: &str) -> Option<&'v Metric> {
+    view.state.tables().metrics.get(trial)?.iter().find(|metric| metric.name == name)
+}
+
+/// Returns the values of a metric by their steps, if these are on `axis`.
+fn reports_on(axis: Axis, metric: &Metric) -> Option<Vec<Report>> {
+    let steps = metric.steps.as_ref().filter(|steps| steps.axis == axis)?;
+    let report = |point: &Point| Report { number: point.step, value: point.value() };
+    Some(steps.points.iter().map(report).collect())
+}
+
+/// Returns the numeric reports of a metric.
+fn reports(metric: &Metric) -> Vec<Report> {
     let report =
         |sample: &Sample| Some(Report { number: sample.number, value: sample.as_number()? });
-    Some(metric.points().filter_map(report).collect())
+    metric.points().filter_map(report).collect()
 }

@@ -609,3 +609,25 @@ fn a_stored_experiment_over_the_limit_of_all_trials_fails_for_good_and_keeps_its
     assert_eq!(world.trials().len(), 470);
     assert_eq!(world.status()["currentOptimalTrial"], best);
 }
+
+#[test]
+fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_objective() {
+    let silent: Program = |_| (None, 0);
+    let diverging: Program = |_| (Some("nan".into()), 0);
+    let failing: Program = |_| (None, 1);
+    let of_command = json!({"muster.dev/run": "train"});
+    for (annotations, program, trials) in [
+        (&of_command, silent, 3),
+        (&of_command, diverging, 12),
+        (&of_command, failing, 12),
+        (&json!({}), silent, 12),
+    ] {
+        let mut manifest = experiment();
+        manifest["metadata"]["annotations"] = annotations.clone();
+        manifest["spec"]["maxFailedTrialCount"] = Value::Null;
+        let mut world = World::new(&manifest);
+        world.finish(program);
+        assert_eq!(world.last_condition().0, "ExperimentFailed");
+        assert_eq!(world.status()["trials"], trials);
+    }
+}

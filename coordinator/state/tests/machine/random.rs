@@ -2,11 +2,12 @@
 //! nodes keeps all invariants, and every job finishes once the faults stop. Each history runs at
 //! the level of one version, which must be able to read everything that is written.
 
-use muster_model::curves::{CurveReport, Point, ReportedCurve, Series};
+use muster_model::curves::{Axis, CurveReport, Point, ReportedCurve, Series};
 use muster_model::{
-    Ack, ArrayPolicy, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId,
-    ObjectKey, Progress, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards,
-    TaintEffect, Tolerated, Toleration, Topology, TrainingReport, TrainingStep, Uid,
+    Ack, ArrayPolicy, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, MetricSteps,
+    Millis, NodeId, ObjectKey, Progress, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy,
+    Sample, Shards, TaintEffect, Tolerated, Toleration, Topology, TrainingReport, TrainingStep,
+    Uid,
 };
 use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
@@ -290,7 +291,9 @@ fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
     let Some(replica) = world.state.replica(id).cloned() else { return };
     let latest = Sample { number: step.0, at: world.now, value: "0.5".into() };
     let curve = vec![latest.clone()];
-    let loss = Metric { name: "loss".into(), latest, min: None, max: None, curve, stride: 1 };
+    let steps = Some(MetricSteps { axis: Axis::Step, points: vec![Point::new(step.0, 0.5)] });
+    let loss =
+        Metric { name: "loss".into(), latest, min: None, max: None, curve, stride: 1, steps };
     let checkpoint = CheckpointId::new(replica.fence.generation, step);
     let saved = Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) });
     let training = TrainingReport { step: Some(step), saved, ..TrainingReport::default() };

@@ -36,6 +36,22 @@ fn the_median_rule_compares_with_running_averages() {
 }
 
 #[test]
+fn by_step_the_median_rule_compares_with_the_values_at_that_step() {
+    let rule = Stopping::new("medianstop", &[]).unwrap();
+    let at = |number, value| Report { number, value };
+    let others = [1.0, 2.0, 3.0].map(|last| vec![at(0, 90.0), at(50, 9.0), at(100, last)]);
+    let others = curves(&others);
+    let bound =
+        |own: &[Report]| Some(rule.should_stop_by_step(Goal::Minimize, own, &others)?.bound);
+    assert_eq!(bound(&[at(0, 91.0)]), Some(90.0));
+    assert_eq!(bound(&[at(70, 8.0)]), None);
+    assert_eq!(bound(&[at(100, 2.5)]), Some(2.0));
+    assert_eq!(bound(&[at(90, 1.5), at(100, 2.5)]), None, "its best value counts");
+    assert_eq!(bound(&[at(101, 2.5)]), None, "nobody else came as far");
+    assert_eq!(rule.should_stop(Goal::Minimize, &[at(100, 2.5)], &others), None);
+}
+
+#[test]
 fn rungs_let_the_best_of_each_go_on() {
     let rule = Stopping::new("asha", &[Setting::new("eta", "2"), Setting::new("start_step", "2")]);
     let rule = rule.unwrap();

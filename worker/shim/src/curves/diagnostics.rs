@@ -1,4 +1,5 @@
-//! Recognizes the warnings and errors of libraries, whose numbers are no measurements.
+//! Recognizes the warnings and errors of libraries, and printed models. Their numbers are no
+//! measurements.
 
 use crate::metrics::without_colours;
 
@@ -11,8 +12,8 @@ const SEVERE_PREFIXES: [&str; 2] = ["[WARNING|", "[ERROR|"];
 const PACKAGE_FOLDERS: [&str; 2] = ["/site-packages/", "/dist-packages/"];
 /// A traceback indents source code by four spaces, of which one may go with the label of a rank.
 const SOURCE_INDENT: &str = "   ";
-/// The first line of each kind has a colon, a quote, a bar, or the C of NCCL.
-const MARKS: &[u8] = b":\"|C";
+/// The first line of each kind has a colon, a quote, a bar, a bracket, or the C of NCCL.
+const MARKS: &[u8] = b":\"|(C";
 
 /// What the previous line was, because Python quotes source code on the lines that follow.
 #[derive(Debug, Default, Clone, Copy)]
@@ -51,7 +52,7 @@ impl Diagnostics {
             }
             Self::InTraceback if is_exception(line) => true,
             Self::AfterWarning if is_indented => true,
-            _ => is_library_message(line),
+            _ => is_library_message(line) || is_layer(line),
         }
     }
 }
@@ -101,7 +102,15 @@ fn is_library_message(line: &str) -> bool {
     words.clone().zip(words.skip(1)).any(|(level, next)| is_severe_prefix(level, next))
 }
 
-/// Matches `W1230 02:00:00.123` and `W socket.cpp:464]`, with or without an opening bracket.
+/// Matches how torch prints a layer, as in `  (fc): Linear(in_features=50, out_features=10)`.
+fn is_layer(line: &str) -> bool {
+    let named = line.strip_prefix("  ").and_then(|line| line.trim_start().strip_prefix('('));
+    let class = named.and_then(|line| line.split_once("): ")?.1.split_once('('));
+    class.is_some_and(|(class, _)| !class.contains('=')) || line.contains("Linear(in_features=")
+}
+
+/// Matches `W1230 02:00:00.123` and `W socket.cpp:464]`, with or without an opening bracket. Before
+/// October, torch writes the month with one digit.
 fn is_severe_prefix(level: &str, next: &str) -> bool {
     let Some(date) = level.trim_start_matches('[').strip_prefix(SEVERE_LEVELS) else {
         return false;
@@ -110,7 +119,7 @@ fn is_severe_prefix(level: &str, next: &str) -> bool {
         return next.strip_suffix(']').is_some_and(ends_in_line_number);
     }
     let is_time = matches!(next.as_bytes(), [b'0'..=b'9', _, b':', _, _, b':', ..]);
-    matches!(date.len(), 4 | 8) && is_digits(date) && is_time
+    matches!(date.len(), 3 | 4 | 8) && is_digits(date) && is_time
 }
 
 fn ends_in_line_number(place: &str) -> bool {
@@ -136,7 +145,10 @@ mod tests {
         for line in [
             "[W1230 02:00:00.123456789 socket.cpp:200] [c10d] No hostname. err=-3",
             "[rank1]:[E1230 02:00:00.1 ProcessGroupNCCL.cpp:616] WorkNCCL(SeqNum=7)",
+            "[W102 02:00:00.123456789 socket.cpp:200] [c10d] No hostname. err=-3",
             "[W socket.cpp:464] [c10d] err=-3",
+            "Linear(in_features=50, out_features=10, bias=True)",
+            "    (0-3): 4 x Dropout(p=0.1, inplace=False)",
             "W1230 02:00:00.123000 77 torch/distributed/run.py:793] nproc=2",
             "\x1b[31mF20261230 02:00:00.123456 77 main.cc:9] code=3",
             "2026-12-30 02:00:00.123456: W tensorflow/core/allocator.cc:83] freed_by_count=0",
@@ -163,6 +175,8 @@ mod tests {
             "[rank0]: 2026-12-30 02:00:00,123 - INFO - err=0.03",
             "E0001 loss=0.5",
             "[E 3] loss=0.5",
+            "  (val): loss=0.5 (best)",
+            "Result(loss=0.5)",
             "ValidationError: mae=0.3",
             "  eval_loss = 2.15",
         ] {

@@ -6,6 +6,8 @@ use super::printed::vocabulary::METRICS;
 
 /// These begin diagnostics whose later lines may look like values.
 const DIAGNOSTICS: [&str; 2] = ["File \"", "Warning: "];
+/// These show that a progress bar has moved on, even without values.
+const PROGRESS: [&str; 3] = ["%|", "it [", "Epoch "];
 
 /// Whether a keyword may begin with two bytes. One look-up rules out most positions.
 static BEGINNINGS: LazyLock<[bool; 1024]> = LazyLock::new(|| {
@@ -17,7 +19,7 @@ static BEGINNINGS: LazyLock<[bool; 1024]> = LazyLock::new(|| {
 });
 
 fn keywords() -> impl Iterator<Item = &'static [u8]> {
-    METRICS.iter().chain(&DIAGNOSTICS).map(|keyword| keyword.as_bytes())
+    METRICS.iter().chain(&DIAGNOSTICS).chain(&PROGRESS).map(|keyword| keyword.as_bytes())
 }
 
 /// The low five bits of a letter are the same in both cases.

@@ -1,11 +1,15 @@
 //! Adds the values in the output of a program to their curves.
 
+use std::borrow::Cow;
+
 use muster_model::Timestamp;
 
+use super::bar::{Drawing, Shown};
 use super::diagnostics::Diagnostics;
 use super::printed::{self, Printed};
 use super::{Measurement, Recorder, Source, keywords};
 use crate::collector::Lines;
+use crate::metrics::without_colours;
 
 impl Recorder {
     /// Records the values in the next chunk of a stream.
@@ -28,8 +32,38 @@ impl Recorder {
 
     /// Records the values in a line of output.
     pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
-        if !self.diagnostics.includes(line) && keywords::occur_in(line) {
-            printed::parse(line, |printed| self.record_printed(at, printed));
+        if self.diagnostics.includes(line) || !keywords::occur_in(line) {
+            return;
+        }
+        let line = without_colours(line);
+        let line =
+            std::str::from_utf8(&line).map_or_else(|_| String::from_utf8_lossy(&line), Cow::from);
+
+        if let Some(drawing) = Drawing::of(&line) {
+            let mut values = Vec::new();
+            printed::parse(&line, |printed| values.push(Shown::new(at, printed)));
+            for shown in self.bar.draw(drawing, values) {
+                self.record_printed(shown.at, shown.printed());
+            }
+            return;
+        }
+
+        self.bar.note_line(&line);
+        printed::parse(&line, |printed| {
+            self.record_bar();
+            self.record_printed(at, printed);
+        });
+    }
+
+    /// Records the end of a stream, which may lack a newline.
+    pub(crate) fn last_line(&mut self, at: Timestamp, line: &[u8]) {
+        self.line(at, line);
+        self.record_bar();
+    }
+
+    fn record_bar(&mut self) {
+        for shown in self.bar.take() {
+            self.record_printed(shown.at, shown.printed());
         }
     }
 

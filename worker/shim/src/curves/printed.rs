@@ -6,13 +6,10 @@ mod tests;
 pub(super) mod vocabulary;
 mod words;
 
-use std::borrow::Cow;
-
 use muster_model::curves::Axis;
 use muster_model::names_a_secret;
 
 use self::words::{Number, Separator, Word};
-use crate::metrics::without_colours;
 
 /// How clearly a program has marked a number as a value. The clearest is the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +18,8 @@ pub(super) enum Notation {
     Informal,
     /// `loss=0.5`, or any source other than the output.
     Explicit,
+    /// Taken from the logging of a framework, before that prints it.
+    Logged,
 }
 
 /// A value in a line of output.
@@ -41,13 +40,9 @@ struct Pair<'l> {
     evaluation: Option<&'static str>,
 }
 
-/// Passes each value of the line to `found`.
-pub(super) fn parse(line: &[u8], mut found: impl FnMut(Printed<'_>)) {
-    let line = without_colours(line);
-    let line =
-        std::str::from_utf8(&line).map_or_else(|_| String::from_utf8_lossy(&line), Cow::from);
-
-    let mut pairs = pairs(&line);
+/// Passes each value of a line without colours to `found`.
+pub(super) fn parse(line: &str, mut found: impl FnMut(Printed<'_>)) {
+    let mut pairs = pairs(line);
     let assigned_position = take_position(&mut pairs, Notation::Explicit);
     let position = match (assigned_position, take_position(&mut pairs, Notation::Informal)) {
         (Some((Axis::Epoch, _)), step @ Some((Axis::Step, _))) => step,
@@ -58,12 +53,10 @@ pub(super) fn parse(line: &[u8], mut found: impl FnMut(Printed<'_>)) {
 
     for pair in &pairs {
         let notation = pair.notation();
-        let (name, position) = match notation {
-            Notation::Explicit => (Some(pair.word.with_qualifier()), assigned_position),
-            Notation::Informal if is_metric(pair) || (has_metric && pair.may_join_metric()) => {
-                (pair.word.phrase(), position)
-            }
-            Notation::Informal => continue,
+        let name = match notation {
+            Notation::Explicit => Some(pair.word.with_qualifier()),
+            _ if is_metric(pair) || (has_metric && pair.may_join_metric()) => pair.word.phrase(),
+            _ => None,
         };
         let Some(name) = name else { continue };
         let evaluation = match pair.evaluation {
@@ -147,10 +140,10 @@ impl Pair<'_> {
     }
 
     fn is_count(&self) -> bool {
-        let Number { value, is_integer, .. } = self.number;
+        let Number { value, is_integer, is_percentage, .. } = self.number;
         // Transformers prints fractions of epochs, of which only some are whole, as `2.0`.
         let may_count = is_integer || self.notation() == Notation::Explicit;
-        may_count && value >= 0.0 && value.fract() == 0.0
+        may_count && !is_percentage && value >= 0.0 && value.fract() == 0.0
     }
 }
 

@@ -67,7 +67,7 @@ fn curves_of(output: &str) -> String {
         for chunk in output.as_bytes().chunks(size) {
             lab.recorder.read(NOW, &mut lines, chunk);
         }
-        lab.recorder.line(NOW, &lines.finish());
+        lab.recorder.last_line(NOW, &lines.finish());
 
         let mut curves = Vec::new();
         for (name, curve) in lab.summary().iter() {
@@ -98,6 +98,61 @@ fn a_name_gets_its_qualifier_only_if_curves_would_be_mixed() {
 fn messages_leave_a_curve_of_assigned_values_alone() {
     let output = "start, loss: 9.0\nstep=1 loss=2\nsaved (loss 2.0)\nstep=2 loss=1";
     assert_eq!(curves_of(output), "loss [2.0, 1.0] by step");
+}
+
+#[test]
+fn a_bar_of_tqdm_gives_one_point_for_each_count_and_one_for_each_validation() {
+    let drawings = [
+        (0, ""),
+        (1, ", loss=9"),
+        (1, ", loss=4"),
+        (2, ", loss=4"),
+        (2, ", loss=4, val_loss=7"),
+        (1, ", loss=3, val_loss=7"),
+        (2, ", loss=2, val_loss=7"),
+        (2, ", loss=2, val_loss=6"),
+    ];
+    let output = drawings.map(|(count, values)| {
+        format!("\rEpoch:  50%|#  | {count}/2 [00:01{values}]\rTest: 0%| | 0/5 [00:00]")
+    });
+    assert_eq!(
+        curves_of(&output.concat()),
+        "loss [4.0, 4.0, 3.0, 2.0] by report; val_loss [7.0, 6.0] by report"
+    );
+}
+
+#[test]
+fn values_that_only_end_a_bar_or_follow_it_are_all_kept_in_order() {
+    let bar = |loss| format!("\r0it [00:00]\r9it [00:01, loss={loss}]\n");
+    let output = [bar(3), bar(3), bar(2), "loss=1\n".into()].concat();
+    assert_eq!(curves_of(&output), "loss [3.0, 3.0, 2.0, 1.0] by report");
+}
+
+#[test]
+fn an_evaluation_of_keras_does_not_join_the_training() {
+    let output = "Epoch 1/2\n\r1/1 ━━ 1s - loss: 4.0\r1/1 ━━ 1s - loss: 4.0 - val_loss: 5.0\n\
+        Epoch 2/2\n\r1/1 ━━ 1s - loss: 2.0\r1/1 ━━ 1s - loss: 2.0 - val_loss: 5.0\n\
+        4/4 [====] - 0s - loss: 9.0\n";
+    assert_eq!(
+        curves_of(output),
+        "loss [4.0, 2.0] by report; test loss [9.0] by report; val_loss [5.0, 5.0] by report"
+    );
+}
+
+#[test]
+fn logged_values_rank_above_printed_ones_and_below_event_files() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    for step in [10, 20] {
+        lab.recorder.line(NOW, b"loss=0.1 acc=0.2");
+        for name in ["loss", "acc"] {
+            lab.recorder.record_logged(name, Some(step), NOW, 0.123);
+        }
+        let position = Some((Axis::Step, step - 1));
+        let written = Measurement { source: Source::EventFile, position, at: NOW, value: 0.5 };
+        lab.recorder.record("acc", written);
+    }
+    assert_eq!(lab.read(whole("loss")), [(10, 0.123), (20, 0.123)]);
+    assert_eq!(lab.read(whole("acc")), [(9, 0.5), (19, 0.5)]);
 }
 
 #[test]

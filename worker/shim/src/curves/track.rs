@@ -1,7 +1,7 @@
 //! The summary of one curve, and the steps that the program has repeated.
 
-use muster_model::Timestamp;
 use muster_model::curves::{Axis, MAX_SUMMARY_POINTS, Point, ReportedCurve, Series};
+use muster_model::{Metric, MetricSteps, Sample, Timestamp};
 
 use super::points::{CurveLayout, Rewind};
 use super::printed::Notation;
@@ -9,6 +9,8 @@ use super::{Measurement, Source};
 
 /// A curve that goes back more often than this has no meaningful steps.
 const MAX_REWINDS: usize = 256;
+/// Limit for the points of a trial's metric, which is committed every second.
+const MAX_METRIC_POINTS: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Track {
@@ -107,13 +109,56 @@ impl Track {
         true
     }
 
+    /// Returns the source as the coordinator knows it. After a restart, printed values must not
+    /// replace those that a framework has logged.
+    fn reported_source(&self) -> Source {
+        if self.notation == Notation::Logged { Source::EventFile } else { self.source }
+    }
+
     pub(super) fn layout(&self) -> CurveLayout {
         let axis = self.stepped.as_ref().map(|(axis, _)| *axis);
-        CurveLayout { id: self.id, source: self.source, axis, rewinds: self.rewinds.clone() }
+        CurveLayout {
+            id: self.id,
+            source: self.reported_source(),
+            axis,
+            rewinds: self.rewinds.clone(),
+        }
     }
 
     pub(super) fn summary(&self, limit: usize) -> ReportedCurve {
-        summarize(self.source, self.numbered.clone(), self.stepped.clone(), limit)
+        summarize(self.reported_source(), self.numbered.clone(), self.stepped.clone(), limit)
+    }
+
+    /// Changes with every value.
+    pub(super) fn version(&self) -> (u16, u64) {
+        (self.id, self.count)
+    }
+
+    /// Returns the curve as a metric of a trial.
+    pub(super) fn metric(&self, name: &str) -> Option<Metric> {
+        let ReportedCurve { source, numbered, stepped } = self.summary(MAX_METRIC_POINTS);
+        let sample = |point: &Point| Sample {
+            number: point.step,
+            at: self.last_at,
+            value: point.value().to_string(),
+        };
+        let finite = || numbered.points.iter().filter(|point| point.value().is_finite());
+        let by_value = |a: &&Point, b: &&Point| a.value().total_cmp(&b.value());
+        let (axis, series) = match &stepped {
+            Some((axis, series)) if source != Source::EventFile => (*axis, series),
+            // Frameworks log at regular intervals. If trials differ in their batch size, the same
+            // count is the same epoch, and the same step is not.
+            _ => (Axis::Report, &numbered),
+        };
+        Some(Metric {
+            name: name.to_owned(),
+            latest: sample(numbered.points.last()?),
+            min: finite().min_by(by_value).map(sample),
+            max: finite().max_by(by_value).map(sample),
+            curve: numbered.points.iter().map(sample).collect(),
+            stride: 1,
+            steps: Some(MetricSteps { axis, points: series.points.clone() }),
+        })
     }
 }
 

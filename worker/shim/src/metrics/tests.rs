@@ -28,6 +28,26 @@ fn read(names: &[&str], filters: &[&str], lines: &[&str]) -> Vec<String> {
 }
 
 #[test]
+fn a_curve_stands_in_for_a_metric_that_is_not_assigned() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut recorder = Recorder::new(&folder.path().join("log"), 1 << 20);
+    let mut metrics = metrics(&["loss", "val loss", "eval_loss", "absent"], &[]);
+    for line in ["[train] step 7: loss=1", "[val] step 7: loss=2", "{'eval_loss': 0.25}"] {
+        recorder.line(NOW, line.as_bytes());
+        metrics.line(NOW, line.as_bytes());
+    }
+    metrics.follow(&recorder, true);
+
+    let all = metrics.take_changed().unwrap();
+    let values: Vec<_> = all.iter().map(|metric| &*metric.latest.value).collect();
+    // The curve `loss` ends with 1, but the last assignment still counts.
+    assert_eq!(values, ["2", "2", "0.25"]);
+    assert_eq!(all[0].steps.as_ref().unwrap().points[0].step, 7);
+    metrics.follow(&recorder, true);
+    assert!(!metrics.has_changed());
+}
+
+#[test]
 fn numbers_behind_names_are_found_as_katib_finds_them() {
     for (line, value) in [
         ("loss=0.5", "0.5"),

@@ -71,6 +71,17 @@ impl Supervisor {
         }
     }
 
+    pub(super) fn record_logged_values(&mut self) {
+        let values = std::mem::take(&mut self.training.observers.logged);
+        let Some(recorder) = &mut self.output.curves else { return };
+        for logged in values {
+            if let Ok(value) = logged.value.parse() {
+                let name = sanitize_text(&logged.name);
+                recorder.record_logged(&name, logged.step, wall_clock(), value);
+            }
+        }
+    }
+
     pub(super) fn curves_deadline(&self) -> Option<Instant> {
         let files_at = match &self.event_files {
             EventFiles::Ignored => None,
@@ -107,8 +118,8 @@ impl Supervisor {
         self.send_curves(report);
     }
 
-    /// Sends and returns the final report, which precedes the exit report.
-    pub(super) fn finish_curves(&mut self) -> Option<CurveReport> {
+    /// Reads the event files to their end.
+    pub(super) fn finish_event_files(&mut self) {
         if let EventFiles::Awaited { started, .. } = self.event_files
             && self.launch.spec.role.pod.options().event_files().is_some()
         {
@@ -117,6 +128,10 @@ impl Supervisor {
         if let EventFiles::Watched { watcher, .. } = std::mem::take(&mut self.event_files) {
             watcher.finish(|finding| self.handle_finding(finding));
         }
+    }
+
+    /// Sends and returns the final report, which precedes the exit report.
+    pub(super) fn finish_curves(&mut self) -> Option<CurveReport> {
         let report = self.output.curves.as_mut()?.finish();
         self.send_curves(report.clone());
         report

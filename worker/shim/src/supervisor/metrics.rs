@@ -4,7 +4,9 @@ use std::fmt::Display;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use muster_model::{ExitStatus, HostPathKind, Metric, MetricsSource, StepOutputs, VolumeSource};
+use muster_model::{
+    ExitStatus, HostPathKind, JobOrigin, Metric, MetricsSource, StepOutputs, VolumeSource,
+};
 
 use super::{Phase, Supervisor};
 use crate::collector::{Collector, wall_clock};
@@ -77,8 +79,9 @@ impl Supervisor {
         pod.init_containers.len() + pod.main
     }
 
-    /// Records the values that the program has given to `muster.step`.
+    /// Records the values that the program has given to `muster.step`, or its framework has logged.
     fn record_steps(&mut self) {
+        self.record_logged_values();
         for step in std::mem::take(&mut self.training.step_values) {
             self.record_step(&step);
             if let Some(collector) = &mut self.metrics {
@@ -93,11 +96,24 @@ impl Supervisor {
         }
     }
 
+    /// In a search from the command line, any curve can be a metric. A manifest keeps to the source
+    /// that it names.
+    fn follow_curves(&mut self, now: Instant, ended: bool) {
+        if let (Some(collector), Some(recorder)) = (&mut self.metrics, &self.output.curves)
+            && !collector.reads_at_end()
+            && self.launch.spec.role.pod.options().origin() == JobOrigin::CommandLine
+        {
+            let is_due = collector.may_report(now, ended);
+            collector.metrics.follow(recorder, is_due);
+        }
+    }
+
     /// Polls and reports metrics when they are due.
     pub(super) fn poll_metrics(&mut self) {
         self.record_steps();
         let main = self.main_index();
         let now = Instant::now();
+        self.follow_curves(now, false);
         let is_running = self.phase == Phase::Running;
         let Some(collector) = &mut self.metrics else { return };
         if is_running && collector.is_due(now) {
@@ -153,6 +169,8 @@ impl Supervisor {
     /// Sends the final metrics report, which precedes the exit report. Returns all metrics.
     pub(super) fn finish_metrics(&mut self) -> Vec<Metric> {
         self.record_steps();
+        self.finish_event_files();
+        self.follow_curves(Instant::now(), true);
         let main = self.main_index();
         let Some(collector) = &mut self.metrics else { return Vec::new() };
         if collector.reads_files() {

@@ -94,11 +94,15 @@ const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
     "channel.py",
     "collectives.py",
     "hooks.py",
+    "keras.py",
+    "lightning.py",
+    "logged.py",
     "place.py",
     "replicas.py",
     "reporter.py",
     "samples.py",
     "snapshots.py",
+    "trainer.py",
     "waiting.py"
 ];
 

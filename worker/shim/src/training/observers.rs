@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use muster_agent_core::training::sanitize_text;
 use muster_disk::ProcessStat;
 use muster_health::{ProcessHealth, ProcessState, Signals};
-use muster_model::Millis;
+use muster_model::{Millis, ProcessRank};
 use serde::Deserialize;
 
 use crate::machine::activity::{Activity, RunTime};
@@ -28,6 +28,15 @@ const WORK_WINDOW: Duration = Duration::from_secs(9);
 enum Message {
     Signals(Box<Signals>),
     Failure(String),
+    Logged(Vec<LoggedValue>),
+}
+
+/// A number that a framework has logged. It is sent as a list.
+#[derive(Debug, Deserialize)]
+pub(crate) struct LoggedValue {
+    pub(crate) step: Option<u64>,
+    pub(crate) name: String,
+    pub(crate) value: String,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +49,8 @@ pub(crate) struct Observers {
     has_failed: bool,
     /// The first failure, until it is taken.
     pub(crate) failure: Option<String>,
+    /// The values for the curves, until they are taken.
+    pub(crate) logged: Vec<LoggedValue>,
 }
 
 #[derive(Debug)]
@@ -75,6 +86,7 @@ impl Observers {
     pub(super) fn receive(&mut self, connection: u64, pid: Option<i32>, line: &[u8]) {
         let signals = match serde_json::from_slice(line) {
             Ok(Message::Signals(signals)) => bounded(*signals),
+            Ok(Message::Logged(values)) => return self.logged.extend(values),
             Ok(Message::Failure(text)) => return self.fail(&text),
             Err(error) => return self.fail(&format!("an observer's report is invalid: {error}")),
         };
@@ -138,11 +150,19 @@ impl Observers {
         self.processes.is_empty()
     }
 
-    /// Returns the pid and the latest signals of each living process of the program.
-    pub(crate) fn living(&self) -> impl Iterator<Item = (i32, &Signals)> {
-        let living = self.processes.values().filter(|process| !process.has_ended);
-        let living = living.filter(|process| process.is_program == Some(true));
-        living.filter_map(|process| Some((process.pid?, &process.signals)))
+    fn living(&self) -> impl Iterator<Item = &Observed> {
+        self.processes.values().filter(|it| !it.has_ended && it.is_program == Some(true))
+    }
+
+    /// Returns the pid and the rank of each living process of the program.
+    pub(crate) fn pids(&self) -> impl Iterator<Item = (i32, ProcessRank)> {
+        self.living().filter_map(|process| Some((process.pid?, process.signals.rank)))
+    }
+
+    /// Returns the signals of a process, unless it has fallen silent.
+    pub(crate) fn current_signals(&self, pid: i32) -> Option<&Signals> {
+        let process = self.living().find(|process| process.pid == Some(pid))?;
+        (process.received.elapsed() <= SILENT_AFTER).then_some(&process.signals)
     }
 
     pub(crate) fn report(&mut self, now: Instant) -> Vec<ProcessHealth> {

@@ -203,6 +203,13 @@ pub(super) async fn follow_all(
             print_message(format!("{} was stopped", experiment.name));
         }
 
+        let without_result = status.counts.trials_failed + status.counts.trial_metrics_unavailable;
+        if without_result > 0 && status.best_trial().is_some() {
+            let trials = status.counts.trials;
+            let name = &experiment.name;
+            print_message(format!("{name}: no result from {without_result} of {trials} trials"));
+        }
+
         let best_job = match status.best_trial() {
             Some(trial) => job_of(client, experiment, trial).await,
             None => None,

@@ -8,7 +8,8 @@ fn describe(Printed { name, evaluation, position, value, .. }: Printed<'_>) -> S
 
 fn values(line: &[u8]) -> String {
     let mut found = Vec::new();
-    parse(line, |printed| found.push(describe(printed)));
+    let line = crate::metrics::without_colours(line);
+    parse(&String::from_utf8_lossy(&line), |printed| found.push(describe(printed)));
     found.join("; ")
 }
 
@@ -40,6 +41,9 @@ fn only_clear_names_and_numbers_are_values() {
         ("`Trainer.fit` stopped: `max_epochs=3` reached.", ""),
         ("step=1 `fit(a=1, b=2)` loss=2", "loss: 2 at step 1"),
         ("it`s done, loss=2", "loss: 2"),
+        ("step 100: loss=0.4", "loss: 0.4 at step 100"),
+        ("epoch 3 loss=0.4", "loss: 0.4 at epoch 3"),
+        ("Epoch:  50%|#  | 5/10 [00:01<00:01, loss=0.4]", "loss: 0.4"),
         ("train step=1 loss=2", "loss: 2 at step 1"),
         ("5it [00:01, \x1b[31mloss\x1b[0m=tensor(0.5), tokens=1,024]", "loss: 0.5; tokens: 1024"),
         ("--lr=0.1 v=1.2.3 at=12:30 id=3fa2 t=5ms day=2026-01-02 x==1 /a?b=1&c=2 d=info", ""),

@@ -62,6 +62,10 @@ pub(super) fn has_qualifier(name: &str) -> bool {
     name.split([' ', '_', '/', '-', '.']).any(is_qualifier)
 }
 
+pub(crate) fn names_an_evaluation(name: &str) -> bool {
+    name.split([' ', '_', '/', '-', '.']).any(|word| evaluation(word).is_some())
+}
+
 /// Returns a qualifier in lower case, unless it stands for the training.
 pub(super) fn evaluation(word: &str) -> Option<&'static str> {
     let qualifier = QUALIFIERS.into_iter().find(|known| known.eq_ignore_ascii_case(word))?;

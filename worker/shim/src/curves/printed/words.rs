@@ -45,6 +45,7 @@ pub(super) struct Number {
     pub(super) is_long_integer: bool,
     /// Whether it is part of `3/10`, or the percentage of a progress bar.
     pub(super) is_progress: bool,
+    pub(super) is_percentage: bool,
 }
 
 /// Leaves out options such as `--lr`, paths, and the queries of URLs.
@@ -184,6 +185,7 @@ impl Number {
             is_integer: number.trim_end_matches('.').bytes().all(is_in_integer),
             is_long_integer: digits >= MIN_SECRET_DIGITS && !has_fraction,
             is_progress: rest.starts_with('/') || rest.starts_with("%|"),
+            is_percentage: rest.starts_with('%'),
         })
     }
 }
