@@ -72,7 +72,7 @@ impl Leader {
 
     /// Prints the cost of a period in which each rank repeats one report.
     fn measure(&mut self, title: &str, job: JobId, reports: &[Vec<u8>]) {
-        let seconds = if is_measurement() { 300 } else { 6 };
+        let seconds = if is_measurement() { 60 } else { 6 };
         let nodes = self.state.tables().nodes.iter().map(|(id, _)| *id).collect();
         self.writes = 0;
         let before = cpu_time(std::process::id());
