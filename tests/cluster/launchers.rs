@@ -390,6 +390,7 @@ fn after_a_failure_only_a_rank_that_cannot_run_its_handler_loses_its_grace_perio
     for (run, is_stuck) in [
         (start("sibling", "--nproc-per-node", "native"), true),
         (start("peer", "--nodes", "native"), true),
+        (start("device", "--nproc-per-node", "device"), true),
         (start("handler", "--nproc-per-node", "handler"), false),
         (start("flag", "--nproc-per-node", "flag"), false),
     ] {

@@ -1,8 +1,10 @@
 """Rank 1 is killed while rank 0, which has a handler for SIGTERM, waits as the argument says."""
 
 import ctypes
+import json
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -10,6 +12,7 @@ from pathlib import Path
 
 # Longer than the shim needs to recognize a stuck rank.
 SAVE_SECONDS = 8
+PR_SET_NAME = 15
 
 
 def save(*_: object) -> None:
@@ -18,13 +21,31 @@ def save(*_: object) -> None:
     os._exit(0)
 
 
+def report_collective() -> None:
+    """Stands in for the observer of a rank that waits for NCCL, which needs GPUs."""
+    libc.prctl(PR_SET_NAME, b"muster-observer")
+    collective = {"sequence": 1, "operation": "all_reduce", "is_on_device": True}
+    signals = {"still_for": 60_000, "groups": [{"name": "0", "unfinished": collective}]}
+    folder, name = os.path.split(os.environ["MUSTER_SOCKET"])
+    with socket.socket(socket.AF_UNIX) as shim:
+        shim.connect(f"/proc/self/fd/{os.open(folder, os.O_PATH)}/{name}")
+        shim.sendall(b'{"observe":{}}\n')
+        while True:
+            shim.sendall(json.dumps({"signals": signals}).encode() + b"\n")
+            time.sleep(1)
+
+
 if Path("killed").exists():
     sys.exit(0)
 if os.environ["RANK"] == "1":
     while not Path("waiting").exists():
         time.sleep(0.01)
-    wait = Path(f"/proc/{Path('waiting').read_text()}/stat")
-    while wait.read_text().rsplit(")")[-1].split()[0] != "S":
+    # Rank 0 must have reached its wait: it sleeps, or has spun for half a second.
+    peer = Path(f"/proc/{Path('waiting').read_text()}/stat")
+    while True:
+        fields = peer.read_text().rsplit(")")[-1].split()
+        if int(fields[11]) > 50 if sys.argv[1] == "device" else fields[0] == "S":
+            break
         time.sleep(0.01)
     Path("killed").touch()
     os.kill(os.getpid(), signal.SIGKILL)
@@ -37,5 +58,10 @@ Path("pid").write_text(str(os.getpid()))
 Path("pid").rename("waiting")
 if mode == "native":
     libc.pthread_mutex_lock(mutex)
+if mode == "device":
+    threading.Thread(target=report_collective).start()
+    libc.pthread_spin_init(mutex, 0)
+    libc.pthread_spin_lock(mutex)
+    libc.pthread_spin_lock(mutex)
 threading.Event().wait(SAVE_SECONDS)
 Path("saved").touch()

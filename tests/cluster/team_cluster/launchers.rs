@@ -31,6 +31,8 @@ fn ranks_behind_a_launcher_are_restarted_after_a_kill_and_finish_their_save() {
     assert!(description.contains("rank 1 (process "), "{description}");
 
     start("stopped");
+    let stacks = cluster.muster(&["stacks", "stopped"]).ok().stdout;
+    assert!(stacks.contains(" of 2 ranks") && stacks.contains("(rank.py:"), "{stacks}");
     cluster.muster(&["suspend", "stopped"]).ok();
     cluster.wait_for_logs("stopped", "saved", 2);
 }

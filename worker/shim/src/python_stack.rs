@@ -81,7 +81,8 @@ pub(crate) fn read(pid: i32) -> Result<Vec<Frame>, Error> {
     // Python lists the newest thread first.
     let main = threads.map_err(|error| unreadable(&error))?.pop();
     let frames = main.into_iter().flat_map(|thread| thread.frames).map(|frame| Frame {
-        function: sanitize_text(&frame.name),
+        // Without its class, as in the module's answers.
+        function: sanitize_text(frame.name.rsplit('.').next().unwrap_or_default()),
         path: sanitize_text(&frame.filename),
         line: frame.line,
     });

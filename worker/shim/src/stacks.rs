@@ -100,7 +100,12 @@ fn pythons(all: &[Process], known: &BTreeMap<i32, ProcessRank>) -> Vec<Python> {
             pythons.push(Python { process: *process, lineage, is_training, is_launcher: false });
             lineage = Lineage { python: Some(pythons.len() - 1), position: None, ..lineage };
         }
-        inherited.insert(pid, (process, lineage));
+        // The variables of a fork are those of its client, but `/proc` shows the server's.
+        let source = match parent {
+            Some((client, _)) if processes::is_warm_fork(process) => *client,
+            _ => process,
+        };
+        inherited.insert(pid, (source, lineage));
     }
     pythons
 }

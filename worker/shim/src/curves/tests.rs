@@ -55,6 +55,18 @@ impl Lab {
     }
 }
 
+#[test]
+fn a_loss_is_not_finite_only_while_it_stays_so() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    let values = [f64::NAN, 1.0, f64::NAN, f64::INFINITY, f64::NAN, 1.0];
+    for (step, value) in (1..).zip(values) {
+        lab.step("glossary", step, f64::NAN);
+        lab.step("train/Loss", step, value);
+        let expected = (step == 5).then(|| NotFiniteLoss { curve: "train/Loss".into(), points: 3 });
+        assert_eq!(lab.recorder.not_finite_loss(), expected, "step {step}");
+    }
+}
+
 fn whole(name: &str) -> PointRange {
     PointRange { name: name.into(), to: u64::MAX, ..PointRange::default() }
 }

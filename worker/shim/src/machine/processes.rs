@@ -120,6 +120,11 @@ pub fn descendants(ancestor: i32) -> Vec<Process> {
     found
 }
 
+pub fn is_warm_fork(process: &Process) -> bool {
+    let stat = ProcessStat::read(process.pid.as_raw_pid());
+    stat.and_then(|stat| client_of(&ProcessStat::read(stat.parent)?)).is_some()
+}
+
 /// Returns what a fork server has started for any of `clients`, as if those were the parents.
 pub fn warm_forks(clients: &[Process]) -> Vec<Process> {
     let mut found = Vec::new();

@@ -1,6 +1,5 @@
 //! Reports the health of the training, and the stacks of its processes.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use muster_health::{REPORT_INTERVAL, ReplicaHealth};
@@ -91,8 +90,7 @@ impl Supervisor {
             all.extend(contained);
         }
 
-        let observed = self.training.observers.living().map(|(pid, signals)| (pid, signals.rank));
-        let known: BTreeMap<i32, ProcessRank> = observed.chain(self.training.pids()).collect();
+        let known = self.training.observers.pids().chain(self.training.pids()).collect();
         stacks::programs(&all, &known)
     }
 

@@ -98,8 +98,8 @@ impl Supervisor {
         let mut are_stuck = !trainers.is_saving_in_background();
         for suspect in &mut ranks.suspects {
             let pid = suspect.process.pid.as_raw_pid();
-            let signals = self.training.observers.living().find(|(other, _)| *other == pid);
-            are_stuck &= suspect.is_stuck(signals.map(|(_, it)| it), ranks.since.elapsed());
+            let signals = self.training.observers.current_signals(pid);
+            are_stuck &= suspect.is_stuck(signals, ranks.since.elapsed());
         }
         if !are_stuck {
             self.stuck_ranks = Some(StuckRanks { next_check: Instant::now() + WINDOW, ..ranks });
