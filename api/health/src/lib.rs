@@ -2,8 +2,8 @@
 //!
 //! The observer in each training process sends [`Signals`] to its shim. The shim adds what the
 //! kernel says about the process, and sends a [`ReplicaHealth`] to the leader, which compares the
-//! replicas (`muster-diagnosis`). Reports describe the current state and are never stored. Durations
-//! are measured on the replica's own node, so clocks need not agree.
+//! replicas (`muster-diagnosis`). Reports describe the current state and are never stored.
+//! Durations are measured on the replica's own node, so clocks need not agree.
 
 use muster_model::{Millis, ProcessRank};
 use serde::{Deserialize, Serialize};

@@ -28,6 +28,8 @@ pub struct Gang<'a> {
     /// The replicas that have reported, including those that have exited. The report of a running
     /// replica must be recent.
     pub replicas: Vec<Replica<'a>>,
+    /// Whether its kind of job sets the ranks up to train one model together.
+    pub has_rendezvous: bool,
     /// Whether the job has a terminal, from which its user may have paused it.
     pub has_terminal: bool,
     /// After how long a stuck gang is restarted.
@@ -64,7 +66,7 @@ pub fn judge(gang: &Gang<'_>) -> Verdict {
         weights::not_finite(gang, &ranks),
         weights::diverged(&ranks),
         weights::same_data(&ranks),
-        setup::smaller_group(&ranks),
+        setup::smaller_group(gang, &ranks),
         setup::separate_folders(&ranks),
     ];
     Verdict { findings: findings.into_iter().flatten().collect(), must_restart }

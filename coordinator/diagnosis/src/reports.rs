@@ -6,7 +6,7 @@ use muster_health::ReplicaHealth;
 use muster_model::finding::FindingKind;
 use muster_model::run_summary::PLACEHOLDER_COMMAND;
 use muster_model::{Fence, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId, Timestamp};
-use muster_state::{Body, Feature, Judgement, State, Survivor};
+use muster_state::{Body, Feature, Job, Judgement, State, Survivor};
 
 use crate::{Gang, Replica, judge};
 
@@ -183,6 +183,12 @@ fn replicas(
     state.tables().replicas.range(first..=last)
 }
 
+/// The pods of other kinds, such as a plain Job's, may each run a training of their own.
+fn has_rendezvous(job: &Job) -> bool {
+    let mut variables = job.gang.roles.iter().flat_map(|role| &role.env);
+    job.key.kind.0 == "MPIJob" || variables.any(|variable| variable.name == "PET_NNODES")
+}
+
 impl GangReports {
     /// Without `connected`, a replica that has not reported is assumed to be cut off.
     fn judge(
@@ -221,6 +227,7 @@ impl GangReports {
         let mut verdict = judge(&Gang {
             name: record.key.name.as_str(),
             replicas: reported,
+            has_rendezvous: has_rendezvous(record),
             has_terminal: commands.any(|command| *command == PLACEHOLDER_COMMAND),
             hang_after: state.hang_after(job),
         });

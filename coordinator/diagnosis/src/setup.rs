@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use muster_health::Membership;
 use muster_model::finding::{Finding, FindingKind};
 
+use crate::Gang;
 use crate::evidence::{self, Fact};
 use crate::ranks::{Process, Ranks};
 
@@ -12,7 +13,7 @@ use crate::ranks::{Process, Ranks};
 const MIN_STEPS: u64 = 3;
 
 /// Each group has one rank 0, and so has each process without a group.
-pub(crate) fn smaller_group(ranks: &Ranks<'_>) -> Option<Finding> {
+pub(crate) fn smaller_group(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     let leads = |process: &&Process<'_>| {
         let signals = process.signals;
         signals.steps >= MIN_STEPS
@@ -25,7 +26,7 @@ pub(crate) fn smaller_group(ranks: &Ranks<'_>) -> Option<Finding> {
     let leaders: Vec<Process<'_>> = ranks.all.iter().filter(leads).copied().collect();
     // The processes that one rank starts for itself, as for a search, share its variable `RANK`.
     let trainings: BTreeSet<_> = leaders.iter().map(|it| (it.replica, it.signals.rank)).collect();
-    if trainings.len() < 2 {
+    if !gang.has_rendezvous || trainings.len() < 2 {
         return None;
     }
 

@@ -18,7 +18,7 @@ pub(crate) fn find(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     // The stages of a pipeline rightly have different work.
     let has_equal_work = ranks.all.iter().all(|process| process.signals.is_sharded)
         || weights::are_replicas_of_one_model(ranks);
-    if !ranks.is_one_training || !has_equal_work || ranks.all.iter().any(Process::has_ended) {
+    if !ranks.is_one_training || !has_equal_work {
         return None;
     }
 

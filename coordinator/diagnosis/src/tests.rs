@@ -60,8 +60,13 @@ fn verdict(processes: &[ProcessHealth], change: impl FnOnce(&mut Gang<'_>)) -> V
     let reports: Vec<_> = processes.iter().map(report).collect();
     let replicas = reports.iter().zip(0..);
     let replicas = replicas.map(|(health, rank)| Replica { rank: Rank(rank), node: "n", health });
-    let mut gang =
-        Gang { name: "job", replicas: replicas.collect(), has_terminal: false, hang_after: None };
+    let mut gang = Gang {
+        name: "job",
+        replicas: replicas.collect(),
+        has_rendezvous: true,
+        has_terminal: false,
+        hang_after: None,
+    };
     change(&mut gang);
     judge(&gang)
 }
@@ -217,7 +222,9 @@ fn separate_groups_are_reported_and_not_compared() {
     for sample in other.iter_mut().flat_map(|rank| &mut rank.signals.samples) {
         sample.weights = Some(5_000_000);
     }
-    assert_eq!(found(&[training(2), other].concat()), [(SmallerGroup, None)]);
+    let both = [training(2), other].concat();
+    assert_eq!(found(&both), [(SmallerGroup, None)]);
+    assert_eq!(verdict(&both, |gang| gang.has_rendezvous = false), Verdict::default());
 
     for (membership, count) in [(Membership::Alone, 1), (Membership::Unknown, 0)] {
         let mut ranks = training(2);
