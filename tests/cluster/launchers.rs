@@ -376,6 +376,7 @@ fn stacks_show_ranks_and_their_workers_without_launchers_and_helpers() {
         let expected = [("hold_lock", 1), ("train", 2), ("load", 1), ("load", 2)];
         (found == expected.map(|(name, count)| (name.to_owned(), count))).then(|| groups.clone())
     });
+    instance.muster(&["delete", "waits"]).ok();
     assert_eq!(groups[0]["ranks"][0]["rank"], 1);
     assert_eq!(groups[1]["workers"][0]["ranks"], serde_json::json!([0, 2]));
 }
