@@ -42,9 +42,7 @@ pub use admit::{Admission, Rejection};
 pub use cluster::retention;
 pub use jobs::job_set::ReplicatedJob;
 pub use jobs::kinds::{api_version_of, replica_labels};
-pub use jobs::launcher::{
-    LOOPBACK_RENDEZVOUS_WARNING, MPI_LAUNCHERS, is_launcher, meets_on_loopback,
-};
+pub use jobs::launcher::{MPI_LAUNCHERS, SingleNodeLaunch, is_launcher, single_node_launch};
 pub use jobs::ray::group::{RAY_PACKAGES, packages_of_ray_image};
 pub use jobs::replica::selector;
 pub use jobs::status::{JobView, RoleCounts};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_kinds::{LOOPBACK_RENDEZVOUS_WARNING, MPI_LAUNCHERS, meets_on_loopback};
+use muster_kinds::{MPI_LAUNCHERS, single_node_launch};
 
 use crate::hints;
 use crate::options::Program;
@@ -27,8 +27,10 @@ pub(crate) fn announce(
     }
 
     // The coordinator warns about the command itself, but cannot read its scripts.
-    if size.nodes > 1 && scripts(command, directory).any(|script| meets_on_loopback(&script)) {
-        notify(&format!("warning: {LOOPBACK_RENDEZVOUS_WARNING}"));
+    if size.nodes > 1
+        && let Some(cause) = scripts(command, directory).find_map(|it| single_node_launch(&it))
+    {
+        notify(&format!("warning: {cause}"));
     }
 }
 

@@ -71,8 +71,8 @@ fn the_commands_of_the_guide_form_one_group_on_two_nodes() {
     cluster.write("trainer.txt", "");
     let apart = run("lightning", "muster run --nodes 2 -- python train.py");
     assert_eq!(apart.stdout.matches("1 ranks on 1 nodes").count(), 2, "{apart:#?}");
-    let standalone = run("torch", "muster run --nodes 2 -- torchrun --standalone train.py");
-    for done in [apart, standalone] {
-        assert!(done.stderr.contains("warning"), "{done:#?}");
-    }
+    assert!(apart.stderr.contains("warning"), "{apart:#?}");
+
+    let standalone = run("torch", "muster run -d --nodes 2 -- torchrun --standalone train.py");
+    assert_eq!(standalone.stderr.matches("remove that option").count(), 1, "{standalone:#?}");
 }

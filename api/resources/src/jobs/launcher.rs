@@ -37,9 +37,26 @@ impl Launcher {
     }
 }
 
-/// The ranks of such a command never start, so no finding can report them.
-pub const LOOPBACK_RENDEZVOUS_WARNING: &str = "torchrun's --rdzv-endpoint is a loopback address, at \
-    which different machines cannot meet; remove that option, because Muster sets the rendezvous";
+/// Why a command that runs in several replicas does not join them into one group. Its ranks may
+/// never start, so no finding can report this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SingleNodeLaunch {
+    /// torchrun has this option.
+    #[error("torchrun {0} does not connect the job's nodes; remove that option")]
+    Torchrun(&'static str),
+    /// torchrun looks for the other nodes on its own.
+    #[error(
+        "torchrun's --rdzv-endpoint is a loopback address, at which different machines cannot meet; \
+         remove that option, because Muster sets the rendezvous"
+    )]
+    LoopbackRendezvous,
+    /// `accelerate launch` is not told its node's rank.
+    #[error(
+        "accelerate launch has no --machine_rank that differs between the job's nodes; run the \
+         script with python instead, or add the options in docs/guides/launchers.md"
+    )]
+    Accelerate,
+}
 
 /// Programs that start processes, and need none of torchrun's variables to do so.
 pub const MPI_LAUNCHERS: [&str; 4] = ["horovodrun", "mpiexec", "mpirun", "prterun"];
@@ -71,9 +88,9 @@ pub(crate) struct Inspection {
     pub(crate) own_rendezvous: bool,
     /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
-    /// Whether all of its launches wait for other nodes at a loopback address. A script may choose
-    /// between several. `None` without a launch.
-    meets_on_loopback: Option<bool>,
+    pub(crate) single_node: Option<SingleNodeLaunch>,
+    /// Whether any of its launches can span nodes. A script may choose between several.
+    pub(crate) can_span_nodes: bool,
     node_count: Option<NodeCount>,
 }
 
@@ -131,9 +148,10 @@ pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }
 
-/// Whether a command waits for its other nodes at a loopback address.
-pub fn meets_on_loopback(command: &[String]) -> bool {
-    inspect(command).meets_on_loopback == Some(true)
+/// Returns why a command cannot span several nodes, if its words show that.
+pub fn single_node_launch(command: &[String]) -> Option<SingleNodeLaunch> {
+    let found = inspect(command);
+    if found.can_span_nodes { None } else { found.single_node }
 }
 
 /// Whether a command is known to span nodes only if [`NODE_COUNT_VARIABLE`] is set.
@@ -147,20 +165,23 @@ pub(crate) fn gang_needs_node_count(replica_specs: &[ReplicaSpec<'_>]) -> bool {
         && replica_specs.iter().any(|role| needs_node_count(&main_command(role)))
 }
 
-/// Warns if several replicas would each wait for the others at a loopback address.
-pub(crate) fn warn_about_loopback(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+/// Warns about a gang of several replicas whose command would not connect them.
+pub(crate) fn warn_about_single_node(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
     // Under torchft, each replica is a group of its own.
     let has_lighthouse =
         |role: &ReplicaSpec<'_>| matches!(role.pod.options().lighthouse(), Ok(Some(_)));
-    if findings.is_on_kubernetes() || replica_specs.iter().any(has_lighthouse) {
+    if findings.is_on_kubernetes()
+        || roles::total(replica_specs) < 2
+        || replica_specs.iter().any(has_lighthouse)
+    {
         return;
     }
 
     for role in replica_specs {
         let command = main_command(role);
         let peers = replica_specs.iter().filter(|other| main_command(other) == command);
-        if meets_on_loopback(&command) && peers.map(ReplicaSpec::count).sum::<u32>() > 1 {
-            return findings.note(role.node.path(), LOOPBACK_RENDEZVOUS_WARNING);
+        if let Some(cause) = unconnected_launch(&command, peers.map(ReplicaSpec::count).sum()) {
+            return findings.note(role.node.path(), cause.to_string());
         }
     }
 }
@@ -168,6 +189,14 @@ pub(crate) fn warn_about_loopback(replica_specs: &[ReplicaSpec<'_>], findings: &
 pub(crate) fn main_command(role: &ReplicaSpec<'_>) -> Vec<String> {
     let main = role.pod.containers.get(role.pod.main);
     main.map(|main| [&main.command[..], &main.args[..]].concat()).unwrap_or_default()
+}
+
+/// Returns why a command does not connect a gang in which this many replicas run it.
+fn unconnected_launch(command: &[String], replicas: u32) -> Option<SingleNodeLaunch> {
+    let cause = single_node_launch(command)?;
+    // One replica may host the rendezvous, or read its rank from the role's file.
+    let minimum = if matches!(cause, SingleNodeLaunch::Torchrun(_)) { 1 } else { 2 };
+    (replicas >= minimum).then_some(cause)
 }
 
 /// Whether the program of a command is the Python interpreter.
@@ -316,14 +345,37 @@ impl Inspection {
             || backends.iter().any(|backend| *backend != "c10d");
 
         // With these options, a launcher would wait for nodes that cannot reach it.
-        let has_loopback = values("--rdzv-endpoint").into_iter().any(is_loopback);
-        let is_local = has("--standalone") || has_loopback;
+        let is_local =
+            has("--standalone") || values("--rdzv-endpoint").into_iter().any(is_loopback);
         if !is_local && values("--nnodes").into_iter().any(expands_node_count) {
             self.need_node_count();
         }
 
-        let awaits_others = !has("--standalone") && values("--nnodes") != ["1"];
-        *self.meets_on_loopback.get_or_insert(true) &= has_loopback && awaits_others;
+        // A variable may hold the options that seem to be missing.
+        let is_literal = !launcher_args.iter().any(|word| word.starts_with('$'));
+        let varies = |name: &str| values(name).iter().any(|value| value.parse::<u32>().is_err());
+        let cause = match launcher {
+            Launcher::Torchrun if has("--standalone") => SingleNodeLaunch::Torchrun("--standalone"),
+            Launcher::Torchrun if values("--nnodes") == ["1"] => {
+                SingleNodeLaunch::Torchrun("--nnodes 1")
+            }
+            Launcher::Torchrun if values("--rdzv-endpoint").into_iter().any(is_loopback) => {
+                SingleNodeLaunch::LoopbackRendezvous
+            }
+            Launcher::Accelerate
+                if (has("--config-file") || has("--num-machines") || has("--machine-rank"))
+                    && is_literal
+                    && !varies("--machine-rank")
+                    && backends != ["c10d"] =>
+            {
+                SingleNodeLaunch::Accelerate
+            }
+            _ => {
+                self.can_span_nodes = true;
+                return;
+            }
+        };
+        self.single_node.get_or_insert(cause);
     }
 
     fn assignments(&mut self, words: &[&str]) {

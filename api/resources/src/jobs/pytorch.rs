@@ -84,7 +84,7 @@ impl Kind for PyTorchJob {
         let launch = launch::decide(job, &nproc, &replica_specs, findings);
         let total = roles::total(&replica_specs);
         launch::warn_about_missing_processes(job, &nproc, launch, total, findings);
-        launcher::warn_about_loopback(&replica_specs, findings);
+        launcher::warn_about_single_node(&replica_specs, findings);
 
         let has_store = match findings.platform() {
             Platform::Muster => true,

@@ -43,7 +43,7 @@ pub use self::runtimes::Runtimes;
 use crate::jobs::injection::Injection;
 use crate::jobs::kind::{Job, Kind};
 use crate::jobs::kind_info::KindInfo;
-use crate::jobs::launcher::{inspect, warn_about_loopback};
+use crate::jobs::launcher::{inspect, warn_about_single_node};
 use crate::jobs::mpi;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
@@ -317,7 +317,7 @@ fn warn_about_missing_processes(
     findings: &mut Findings,
 ) {
     if matches!(policy, Policy::Torch { .. }) {
-        warn_about_loopback(replica_specs, findings);
+        warn_about_single_node(replica_specs, findings);
     }
 
     let field = trainer.field("numProcPerNode");

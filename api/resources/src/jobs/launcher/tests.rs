@@ -155,22 +155,40 @@ fn hostile_commands_end_quickly() {
 }
 
 #[test]
-fn only_a_rendezvous_that_no_other_node_can_reach_is_recognized() {
+fn commands_that_cannot_span_nodes_are_recognized() {
+    use SingleNodeLaunch::{Accelerate, LoopbackRendezvous, Torchrun};
+
     for (script, expected) in [
-        ("torchrun --rdzv_endpoint=\"localhost:0\" -m train", true),
-        ("torchrun --rdzv-endpoint 127.0.0.1 x.py", true),
-        ("torchrun --rdzv-endpoint [::1]:29400 x.py", true),
-        ("torchrun --rdzv-endpoint ${HOST:-localhost}:29400 x.py", false),
-        ("torchrun --nnodes=1 --rdzv-endpoint localhost:0 x.py", false),
-        ("torchrun --standalone x.py", false),
-        ("python x.py", false),
-        (
-            "if [ $N = 1 ]; then torchrun --rdzv-endpoint localhost x.py; else torchrun x.py; fi",
-            false,
-        ),
+        ("torchrun --standalone x.py", Some(Torchrun("--standalone"))),
+        ("torchrun --nnodes=1 x.py", Some(Torchrun("--nnodes 1"))),
+        ("torchrun --nnodes 1:4 x.py --standalone", None),
+        ("torchrun --rdzv_endpoint=\"localhost:0\" -m train", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint 127.0.0.1 x.py", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint [::1]:29400 x.py", Some(LoopbackRendezvous)),
+        ("torchrun --rdzv-endpoint ${HOST:-localhost}:29400 x.py", None),
+        ("accelerate launch --config_file two.yaml x.py", Some(Accelerate)),
+        ("accelerate launch --machine_rank=$RANK x.py", None),
+        ("accelerate launch --rdzv_backend c10d x.py", None),
+        ("accelerate launch --machine_rank 0 x.py", Some(Accelerate)),
+        ("accelerate launch $OPTIONS x.py", None),
+        ("accelerate launch x.py", None),
+        ("deepspeed x.py", None),
+        ("if [ $N = 1 ]; then torchrun --standalone x.py; else torchrun x.py; fi", None),
     ] {
         let command = ["sh", "-c", script].map(str::to_owned);
-        assert_eq!(meets_on_loopback(&command), expected, "{script}");
+        assert_eq!(unconnected_launch(&command, 2), expected, "{script}");
+    }
+}
+
+#[test]
+fn only_torchrun_is_wrong_in_a_single_replica_of_a_gang() {
+    for (script, is_wrong) in [
+        ("torchrun --standalone x.py", true),
+        ("torchrun --rdzv-endpoint localhost:29400 x.py", false),
+        ("accelerate launch --config_file master.yaml x.py", false),
+    ] {
+        let command = ["sh", "-c", script].map(str::to_owned);
+        assert_eq!(unconnected_launch(&command, 1).is_some(), is_wrong, "{script}");
     }
 }
 
