@@ -8,6 +8,11 @@ from __future__ import annotations
 
 import sys
 
+# The program may replace these later, as gevent does.
+from _thread import allocate_lock, get_ident, start_new_thread
+
+__all__ = ["allocate_lock", "get_ident", "load", "report_failure", "start", "start_new_thread"]
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any

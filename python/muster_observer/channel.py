@@ -28,8 +28,8 @@ class Channel:
 
 
 def connect(opening: dict[str, Any]) -> Channel:
-    """Raises `OSError` if the shim cannot be reached, and `KeyError` outside a replica."""
-    folder, name = os.path.split(os.environ["MUSTER_SOCKET"])
+    """Raises `OSError` if the shim cannot be reached."""
+    folder, name = os.path.split(os.environ.get("MUSTER_SOCKET", ""))
     # A socket address is limited to about 100 bytes, so connect through /proc.
     descriptor = os.open(folder, os.O_PATH)
     connection = _socket.socket(_socket.AF_UNIX)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import _thread
+import _signal  # type: ignore[import-not-found]
 import os
 import sys
 import weakref
 from time import monotonic
 
-from . import load, report_failure
+from . import get_ident, load, report_failure
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Progress:
     """The steps of this process. The hooks write it, and the reporter's thread reads it."""
 
     def __init__(self) -> None:
-        self.thread = _thread.get_ident()
+        self.thread = get_ident()
         self.steps = 0
         # When step N began, at index N modulo `KEPT_STEPS`.
         self.times = [monotonic()] * KEPT_STEPS
@@ -81,7 +81,7 @@ class Observer:
             try:
                 function(*arguments)
             except Exception as error:
-                if not is_own(error):
+                if is_from_signal_handler(error):
                     raise
                 self.is_off = True
                 report_failure("torch", error)
@@ -136,7 +136,7 @@ class Observer:
         step = progress.steps + 1
         progress.times[step % KEPT_STEPS] = monotonic()
         progress.steps = step
-        progress.thread = _thread.get_ident()
+        progress.thread = get_ident()
         if self.sampler is None:
             self.sampler = load("samples").Sampler(self)
         next_visit = self.sampler.visit(optimizer, step, has_closure)
@@ -169,15 +169,17 @@ def is_nested(optimizer: Any) -> bool:
     return wrappers > 1
 
 
-def is_own(error: Exception) -> bool:
-    """Whether the observation has caused an error, and not a signal handler of the program."""
+def is_from_signal_handler(error: Exception) -> bool:
+    """Any other error is the observation's, even if an object of the program has raised it."""
+    handlers = [getattr(_signal.getsignal(it), "__code__", None) for it in _signal.valid_signals()]
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    file = trace.tb_frame.f_code.co_filename if trace else __file__
-    is_standard = file.startswith((os.path.dirname(os.__file__), "<frozen "))
-    is_standard &= "-packages/" not in file
-    return is_standard or file.startswith(os.path.dirname(__file__)) or "/torch/" in file
+        interrupted, trace = trace.tb_frame, trace.tb_next
+        # A handler that is no function, or has been replaced, is known by its argument.
+        is_given_frame = any(it is interrupted for it in trace.tb_frame.f_locals.values())
+        if is_given_frame or trace.tb_frame.f_code in handlers:
+            return True
+    return False
 
 
 def exclude_from_compiler(torch: Any, function: Callable[..., Any]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import zlib
-from collections.abc import Mapping
+from collections import UserDict
 
 from .hooks import exclude_from_compiler
 from .snapshots import Snapshot
@@ -35,7 +35,8 @@ class ReplicaSample:
         self._input_count = 0
         self._gradients: dict[int, Snapshot] = {}
         self._handles: list[Any] = []
-        self._original_forward: Any = None
+        # The method that watches the inputs, and the one that it has replaced.
+        self._forwards: tuple[Any, Any] | None = None
 
         parameters = [it for it in model._module_parameters if it.requires_grad]
         hooks = [getattr(hook, "__module__", "") for hook, _ in getattr(model, "_comm_hooks", [])]
@@ -66,7 +67,7 @@ class ReplicaSample:
     def _watch_inputs(self) -> None:
         # A forward hook would become part of the model, which the program may copy or save.
         parallel = self._observer.torch.nn.parallel.DistributedDataParallel
-        original = self._original_forward = parallel._pre_forward
+        original = parallel._pre_forward
         record = self._observer.guarded(self._record_input)
 
         def before_forward(model: Any, /, *inputs: Any, **keywords: Any) -> Any:
@@ -74,6 +75,7 @@ class ReplicaSample:
             return original(model, *inputs, **keywords)
 
         exclude_from_compiler(self._observer.torch, before_forward)
+        self._forwards = (before_forward, original)
         parallel._pre_forward = before_forward
 
     def _record_input(self, value: Any) -> None:
@@ -89,17 +91,21 @@ class ReplicaSample:
         elif type(value) in (tuple, list):
             for item in value[:MAX_INPUTS]:
                 self._record_input(item)
-        elif isinstance(value, Mapping) and isinstance(getattr(value, "data", value), dict):
-            self._record_input(list(value.values()))
+        elif isinstance(value, dict):
+            # The methods of a subclass may compute, create or refuse entries.
+            self._record_input(list(dict.values(value)))
+        elif isinstance(value, UserDict):
+            self._record_input(vars(value).get("data"))
         else:
             self._inputs.is_whole = False
 
     def stop_watching(self) -> None:
         while self._handles:
             self._handles.pop().remove()
-        if self._original_forward is not None:
-            parallel = self._observer.torch.nn.parallel.DistributedDataParallel
-            parallel._pre_forward, self._original_forward = self._original_forward, None
+        parallel = self._observer.torch.nn.parallel.DistributedDataParallel
+        # The program may have replaced the method since.
+        if self._forwards is not None and parallel._pre_forward is self._forwards[0]:
+            parallel._pre_forward = self._forwards[1]
 
     def is_ready(self) -> bool:
         snapshots = [self._weights, self._inputs, *self._gradients.values()]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]
-import _thread
 import atexit
+import gc
 import os
 import sys
 from time import monotonic, thread_time
 
-from . import channel, hooks, place, report_failure
+from . import allocate_lock, channel, hooks, place, report_failure, start_new_thread
 from .collectives import Counters, FlightRecorder
 from .waiting import WaitingTime
 
@@ -39,6 +39,7 @@ class Reporter:
         self._progress = progress
         self._pid = os.getpid()
         self._channel: channel.Channel | None = None
+        self._sent: dict[str, Any] = {}
         self._recorder: FlightRecorder | None = None
         self._waiting = WaitingTime(progress)
         self._sees_waiting = False
@@ -46,14 +47,14 @@ class Reporter:
         self._position: object = None
         self._groups: list[dict[str, Any]] | None = None
         # Each is held until the thread is to stop, and until it has.
-        self._stop = _thread.allocate_lock()
-        self._stopped = _thread.allocate_lock()
+        self._stop = allocate_lock()
+        self._stopped = allocate_lock()
 
     def start(self) -> None:
         self._stop.acquire()
         self._stopped.acquire()
         # Unlike a `threading.Thread`, it is in no list that the program might join or count.
-        _thread.start_new_thread(self._run, ())
+        start_new_thread(self._run, ())
         atexit.register(self._finish)
         # A forked `multiprocessing.Process` exits without `atexit`.
         if util := sys.modules.get("multiprocessing.util"):
@@ -74,16 +75,26 @@ class Reporter:
             _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
             name_thread()
             self._report_until_stopped()
-        except (OSError, KeyError):
+        except OSError:
             # The shim is gone, or the program has started this process with another environment.
             self._observer.is_off = True
         except Exception as error:
             self._observer.is_off = True
             report_failure("torch", error)
         finally:
-            if self._channel is not None:
-                self._channel.close()
+            self._disconnect()
             self._stopped.release()
+
+    def _disconnect(self) -> None:
+        if self._channel is None:
+            return
+        try:
+            if self._observer.is_off:
+                # The process works on, so the others must not seem to wait for one that has ended.
+                self._channel.send({"signals": {**self._sent, "membership": "unknown"}})
+        except OSError:
+            pass
+        self._channel.close()
 
     def _report_until_stopped(self) -> None:
         # This replaces the signals of the rank's previous process before the others report.
@@ -107,7 +118,7 @@ class Reporter:
                 self._send()
 
     def _frame(self) -> FrameType | None:
-        return sys._current_frames().get(self._progress.thread)
+        return current_frames().get(self._progress.thread)
 
     def _look(self) -> None:
         if self._recorder is None and self._observer.group:
@@ -132,7 +143,8 @@ class Reporter:
             self._groups = self._recorder.groups() if counters.has_unfinished else []
 
     def _send(self) -> None:
-        message = {"signals": self._signals()}
+        self._sent = self._signals()
+        message = {"signals": self._sent}
         if self._channel is not None:
             try:
                 self._channel.send(message)
@@ -172,6 +184,17 @@ class Reporter:
         variable = os.environ.get("RANK", os.environ.get("OMPI_COMM_WORLD_RANK", ""))
         rank = group[0] if group else int(variable) if variable.isdecimal() else 0
         return {"rank": rank, "membership": membership}
+
+
+def current_frames() -> dict[int, FrameType]:
+    """Python 3.11 before 3.11.9 can deadlock if it collects garbage during this call."""
+    if not ((3, 11) <= sys.version_info < (3, 11, 9) and gc.isenabled()):
+        return sys._current_frames()
+    gc.disable()
+    try:
+        return sys._current_frames()
+    finally:
+        gc.enable()
 
 
 def name_thread() -> None:

@@ -104,8 +104,11 @@ class Sampler:
         # An optimizer inside a function is gone before the process ends.
         if self._at_optimizers_end is not None:
             self._at_optimizers_end.detach()
-        check = self._observer.guarded(self._check_at_end)
-        self._at_optimizers_end = weakref.finalize(optimizer, check, optimizer.param_groups)
+        # Nothing would read a copy from a device. The finalizer could also keep its memory in use,
+        # because a hook of a parameter may refer to the optimizer.
+        if parameter.is_cpu:
+            check = self._observer.guarded(self._check_at_end)
+            self._at_optimizers_end = weakref.finalize(optimizer, check, optimizer.param_groups)
 
         mesh = getattr(parameter, "device_mesh", None)
         group = self._observer.group
@@ -134,8 +137,8 @@ class Sampler:
         return snapshot
 
     def _check_at_end(self, groups: list[dict[str, Any]]) -> None:
-        # Nothing would read a copy from a device. A fork has only inherited the finalizer.
-        if os.getpid() == self._pid and self._interval == CPU_INTERVAL_SECONDS:
+        # A fork has only inherited the finalizer.
+        if os.getpid() == self._pid:
             self._judge(self._observer.progress.steps, self._snapshot(trainable(groups)))
 
     def finish(self) -> None:

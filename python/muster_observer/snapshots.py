@@ -39,6 +39,9 @@ class Snapshot:
             return None
         if torch._C._functorch.is_functorch_wrapped_tensor(tensor) or is_capturing(torch):
             return None
+        if torch._C._len_torch_dispatch_stack() or torch._C._is_tracing():
+            # The operations would become part of a graph, or of what a mode counts or replays.
+            return None
         if not tensor.untyped_storage().nbytes():
             # FSDP frees the storage of a parameter, and keeps its shape.
             return None

@@ -1,10 +1,20 @@
-"""The observer's handling of GPUs and NCCL, against stand-ins that refuse what CUDA forbids."""
+"""The observer without torch. The stand-ins for GPUs and NCCL refuse what CUDA forbids."""
 
 import json
+import signal
+import socket
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+from textwrap import dedent
 from types import SimpleNamespace
 
+import pytest
+
+import muster_observer
 from muster_observer.collectives import FlightRecorder
-from muster_observer.hooks import KEPT_STEPS, Progress
+from muster_observer.hooks import KEPT_STEPS, Observer, Progress
 from muster_observer.snapshots import Snapshot
 from muster_observer.waiting import WaitingTime
 
@@ -70,7 +80,9 @@ class Tensor:
 def test_a_gpu_is_never_waited_for_or_touched_during_a_capture():
     gpu = Gpu()
     native = SimpleNamespace(
-        _functorch=SimpleNamespace(is_functorch_wrapped_tensor=lambda _: False)
+        _functorch=SimpleNamespace(is_functorch_wrapped_tensor=lambda _: False),
+        _len_torch_dispatch_stack=int,
+        _is_tracing=bool,
     )
     modules = SimpleNamespace(Parameter=Tensor)
     torch = SimpleNamespace(Tensor=Tensor, nn=modules, strided="strided", cuda=gpu, _C=native)
@@ -141,3 +153,77 @@ def test_waiting_counts_only_in_ordinary_steps_of_the_last_minute():
     assert 60_000 <= summary["period"] <= 62_000
     assert 9 * summary["steps"] <= summary["waited"] <= 10 * summary["steps"]
     assert abs(waiting.longest_step - 2.0) < 1e-6
+
+
+def stand_in_observer():
+    native = SimpleNamespace(_dynamo=SimpleNamespace(eval_frame=None))
+    return Observer(SimpleNamespace(compiler=SimpleNamespace(is_compiling=bool), _C=native))
+
+
+def test_only_the_errors_of_signal_handlers_reach_the_program(monkeypatch):
+    def refuse(_number=None, _frame=None):
+        raise TimeoutError
+
+    def refuse_without_arguments(*_arguments):
+        raise TimeoutError
+
+    monkeypatch.delenv("MUSTER_SOCKET", raising=False)
+    observer = stand_in_observer()
+    earlier = signal.getsignal(signal.SIGUSR1)
+    try:
+        for handler in (partial(refuse), refuse_without_arguments):
+            signal.signal(signal.SIGUSR1, handler)
+            with pytest.raises(TimeoutError):
+                observer.guarded(lambda: signal.raise_signal(signal.SIGUSR1))()
+    finally:
+        signal.signal(signal.SIGUSR1, earlier)
+    assert not observer.is_off
+
+    observer.guarded(refuse)()
+    assert observer.is_off
+
+
+def test_a_process_that_is_no_longer_observed_leaves_its_group(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MUSTER_SOCKET", str(tmp_path / "shim"))
+    observer = stand_in_observer()
+    with socket.socket(socket.AF_UNIX) as shim:
+        shim.bind("shim")
+        shim.listen()
+        # Its thread fails, because the stand-in has no Flight Recorder.
+        observer.join_group(SimpleNamespace(rank=lambda: 1, size=lambda: 2))
+        with shim.accept()[0] as connection, connection.makefile() as lines:
+            signals = [json.loads(line)["signals"] for line in list(lines)[1:]]
+    assert [(it["rank"], it["membership"]) for it in signals] == [(1, {"group": 2}), (1, "unknown")]
+
+
+def run(program):
+    folder = Path(muster_observer.__file__).parents[1]
+    subprocess.run([sys.executable, "-c", dedent(program)], cwd=folder, check=True, timeout=60)
+
+
+def test_the_reporter_is_a_real_thread_after_a_library_has_replaced_threads():
+    run("""
+        import _thread, muster_observer
+        _thread.start_new_thread = None
+        from muster_observer import hooks, reporter
+        reporter.Reporter(hooks.Observer(None), hooks.Progress()).start()
+    """)
+
+
+def test_reading_the_frames_does_not_deadlock_with_the_garbage_collector():
+    run("""
+        import gc, threading
+        from muster_observer.reporter import current_frames
+        class Node: pass
+        for allocations in range(-2, 4):
+            gc.set_threshold(700)
+            gc.collect()
+            garbage = Node()
+            garbage.cycle, garbage.local = garbage, threading.local()
+            del garbage
+            kept = [Node(), Node(), Node(), Node()]
+            gc.set_threshold(gc.get_count()[0] + allocations)
+            current_frames()
+        assert gc.isenabled()
+    """)

@@ -66,6 +66,21 @@ def saving_whole_models():
 
 
 @training
+def batches_with_attributes():
+    class Batch(dict):
+        def __getattr__(self, name):
+            return self.setdefault(name, torch.rand(1))
+
+    class Model(nn.Linear):
+        def forward(self, batch):
+            return super().forward(batch.x)
+
+    model = DDP(Model(8, 1))
+    train(lambda batch: model(Batch(x=batch)), sgd(model))
+    return model
+
+
+@training
 def gan_with_one_seed():
     generator, critic = DDP(network(8)), DDP(network())
     optimizers = sgd(generator), sgd(critic)
@@ -178,6 +193,17 @@ def compiled():
     step = torch.compile(optimizer.step, backend=backend)
     train(torch.compile(model, backend=backend), optimizer, step=step)
     print(f"result of rank {RANK}: graphs {graphs}\n", end="", flush=True)
+    return model
+
+
+@training
+def traced():
+    from torch.fx.experimental.proxy_tensor import make_fx
+
+    model = network()
+    optimizer = sgd(model)
+    graph = make_fx(lambda data: train(model, optimizer, data) and None)(batches(3)).graph
+    print(f"result of rank {RANK}: nodes {len(graph.nodes)}\n", end="", flush=True)
     return model
 
 
