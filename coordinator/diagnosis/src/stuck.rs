@@ -116,8 +116,8 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     }
 
     let since_step = ranks.running().map(|process| process.signals.since_step).min()?;
-    let resting = ranks.running().map(rest_time).min()?;
-    if since_step < stall_limit(gang, ranks) || resting < limit(gang, MIN_STALL) {
+    let resting = |delay| ranks.running().map(|process| rest_time(process, delay)).min();
+    if since_step < stall_limit(gang, ranks) || resting(IDLE_DELAY)? < limit(gang, MIN_STALL) {
         return None;
     }
 
@@ -148,17 +148,18 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         advice: with_stacks(gang, advice),
         replica: suspect.map(|process| process.replica),
     };
-    Some(Stuck { finding, duration: since_step.min(resting) })
+    // A restart needs proof, and a rank may have worked until it was first seen to be idle.
+    Some(Stuck { finding, duration: since_step.min(resting(Millis(0))?) })
 }
 
-/// Returns for how long a process has done no work.
-fn rest_time(process: &Process<'_>) -> Millis {
+/// Returns for how long a process has done no work, if its shim has noticed that `delay` later.
+fn rest_time(process: &Process<'_>, delay: Millis) -> Millis {
     if process.unfinished().any(|(_, collective)| collective.is_on_device) {
         return process.signals.still_for;
     }
     match process.health.idle_for {
         Millis(0) => Millis(0),
-        Millis(idle) => Millis(idle.saturating_add(IDLE_DELAY.0)),
+        Millis(idle) => Millis(idle.saturating_add(delay.0)),
     }
 }
 

@@ -153,12 +153,13 @@ fn only_hang_after_restarts_and_only_after_its_time() {
     let restarts = |ranks: &[ProcessHealth], seconds: Option<u64>| {
         verdict(ranks, |gang| gang.hang_after = seconds.map(Millis::from_secs)).must_restart
     };
-    assert!(!restarts(&ranks, None) && !restarts(&ranks, Some(101)));
-    assert!(restarts(&ranks, Some(100)) && restarts(&idle(2, 30), Some(30)));
+    // The ranks are known to have been idle for 85 s.
+    assert!(!restarts(&ranks, None) && !restarts(&ranks, Some(86)));
+    assert!(restarts(&ranks, Some(85)) && restarts(&idle(2, 45), Some(30)));
 
     // It has evaluated for most of that time.
     ranks[0].idle_for = Millis(50_000);
-    assert!(!restarts(&ranks, Some(100)));
+    assert!(!restarts(&ranks, Some(85)));
     ranks[1].state = ProcessState::Stopped(Millis(100_000));
     assert!(restarts(&ranks, Some(100)));
     assert_eq!(found(&ranks), [(RankStopped, Some(1))]);
