@@ -99,6 +99,10 @@ class Observer:
         if group is not None:
             self.group = (group.rank(), group.size())
             self._start_reporting()
+            # Samples from an earlier group cannot be compared with those of its new members.
+            if self.sampler is not None:
+                self.sampler.finish()
+            self.sampler, self.model, self.next_visit = None, nothing, 0
 
     def add_module(self, parent: Any, _name: str, _module: Any) -> None:
         if isinstance(parent, self.torch.nn.parallel.DistributedDataParallel):

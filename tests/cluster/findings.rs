@@ -21,10 +21,11 @@ fn start() -> Instance {
 }
 
 /// Returns a job with two ranks, which has the name of its fault.
-fn faulty(launcher: &[&str], fault: &str) -> Job {
+fn faulty(launcher: &str, fault: &str) -> Job {
     let script = script_path("faulty_trainings.py");
-    let command = [launcher, &[&script, fault]].concat();
-    Job::new(fault, 1, &command).image(IMAGE).with("/spec/nprocPerNode", "1".into())
+    Job::new(fault, 1, &[launcher, &script, fault])
+        .image(IMAGE)
+        .with("/spec/nprocPerNode", "1".into())
 }
 
 fn findings(instance: &Instance, job: &str) -> Vec<Value> {
@@ -55,8 +56,8 @@ fn assert_place(finding: &Value, fault: &str) {
 #[ignore = "verify: needs torch"]
 fn a_deadlock_is_explained_and_a_job_that_succeeds_says_that_its_weights_are_nan() {
     let instance = start();
-    instance.submit(faulty(&["python"], "barrier")).ok();
-    let manifest = faulty(&["python"], "nan").write(instance.data());
+    instance.submit(faulty("python", "barrier")).ok();
+    let manifest = faulty("python", "nan").write(instance.data());
     let run = instance.muster(&["run", &manifest.to_string_lossy()]).ok();
     assert!(run.stderr.contains("NaN"), "{}", run.stderr);
     expect(&instance, "nan", "NotFinite");
@@ -76,7 +77,7 @@ fn hangs_are_explained_with_their_rank_and_line() {
         ("python", "loader", "Stalled"),
     ];
     for (launcher, fault, _) in hangs {
-        instance.submit(faulty(&[launcher], fault)).ok();
+        instance.submit(faulty(launcher, fault)).ok();
     }
     for (_, fault, kind) in hangs {
         assert_place(&expect(&instance, fault, kind), fault);
@@ -94,7 +95,7 @@ fn hangs_are_explained_with_their_rank_and_line() {
 #[ignore = "long: findings about hangs, which take a minute"]
 fn hang_after_restarts_a_stuck_job_and_its_next_generation_is_observed_too() {
     let instance = start();
-    let job = faulty(&["python"], "loader").each_template(|template| {
+    let job = faulty("python", "loader").each_template(|template| {
         template["metadata"]["annotations"] = json!({"muster.dev/hang-after": "20s"});
     });
     instance.submit(job.with("/spec/runPolicy/backoffLimit", 1.into())).ok();
@@ -108,19 +109,18 @@ fn hang_after_restarts_a_stuck_job_and_its_next_generation_is_observed_too() {
 #[ignore = "long: findings about results and speed"]
 fn wrong_results_of_short_runs_and_a_slow_rank_are_found() {
     let instance = start();
-    let python: &[&str] = &["python"];
-    for (launcher, fault, kind) in [
-        (python, "diverged", "ReplicasDiverged"),
-        (python, "same-data", "SameData"),
-        (python, "no-group", "SmallerGroup"),
-        (&["torchrun", "--standalone", "--nnodes=1", "--node-rank=0"], "none", "SmallerGroup"),
+    for (fault, kind) in [
+        ("diverged", "ReplicasDiverged"),
+        ("same-data", "SameData"),
+        ("no-group", "SmallerGroup"),
+        ("own-group", "SmallerGroup"),
     ] {
-        instance.submit(faulty(launcher, fault)).ok();
+        instance.submit(faulty("python", fault)).ok();
         instance.wait_for_phase(fault, "Succeeded");
         expect(&instance, fault, kind);
     }
 
-    instance.submit(faulty(python, "slow")).ok();
+    instance.submit(faulty("python", "slow")).ok();
     assert_eq!(expect(&instance, "slow", "SlowRank")["replica"], 1);
 }
 

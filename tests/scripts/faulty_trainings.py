@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader
 
 FAULT = sys.argv[1]
 FAULTY_STEP = 30
-ENDS = FAULT in ("nan", "diverged", "same-data", "no-group", "none")
+ENDS = FAULT in ("nan", "diverged", "same-data", "no-group", "own-group")
 
 
 class Samples:
@@ -29,7 +29,9 @@ class Samples:
 
 def train():
     model = network = torch.nn.Sequential(torch.nn.Linear(8, 8), torch.nn.Linear(8, 1))
-    if FAULT != "no-group":
+    if FAULT == "own-group":
+        dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    elif FAULT != "no-group":
         dist.init_process_group("gloo")
         metrics = dist.new_group()
         model = DistributedDataParallel(network)

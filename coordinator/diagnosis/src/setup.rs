@@ -16,7 +16,7 @@ const MIN_STEPS: u64 = 3;
 pub(crate) fn smaller_group(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     let leads = |process: &&Process<'_>| {
         let signals = process.signals;
-        signals.steps >= MIN_STEPS
+        signals.steps >= if process.has_ended() { 1 } else { MIN_STEPS }
             && match signals.membership {
                 Membership::Group(_) => signals.rank.0 == 0,
                 Membership::Alone => true,
@@ -41,8 +41,8 @@ pub(crate) fn smaller_group(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Findin
         (*process, Fact::new(text))
     });
     let advice = if has_group {
-        "The launcher ignores the other replicas. Remove its own settings for the nodes, such as \
-         `--standalone`, or let Muster start the script itself."
+        "The program or its launcher ignores the other replicas. Give it the number of nodes as in \
+         docs/guides/launchers.md, or let Muster start the script itself."
     } else {
         "No gradients are exchanged. Call `init_process_group` and wrap the model in \
          DistributedDataParallel, or use one process, or an array for independent runs."

@@ -24,7 +24,7 @@ else:
         from lightning.pytorch.demos.boring_classes import BoringModel
 
         options = eval(f"dict({Path('trainer.txt').read_text()})")
-        Trainer(fast_dev_run=5, enable_progress_bar=False, **options).fit(BoringModel())
+        Trainer(fast_dev_run=True, enable_progress_bar=False, **options).fit(BoringModel())
     else:
         dist.init_process_group("gloo")
 

@@ -71,7 +71,7 @@ fn the_commands_of_the_guide_form_one_group_on_two_nodes() {
     cluster.write("trainer.txt", "");
     let apart = run("lightning", "muster run --nodes 2 -- python train.py");
     assert_eq!(apart.stdout.matches("1 ranks on 1 nodes").count(), 2, "{apart:#?}");
-    assert!(apart.stderr.contains("warning"), "{apart:#?}");
+    assert!(apart.stderr.lines().last().unwrap().contains("2 separate trainings"), "{apart:#?}");
 
     let standalone = run("torch", "muster run -d --nodes 2 -- torchrun --standalone train.py");
     assert_eq!(standalone.stderr.matches("remove that option").count(), 1, "{standalone:#?}");
