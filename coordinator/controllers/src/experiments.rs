@@ -17,13 +17,13 @@ mod warm_start;
 
 use std::sync::Arc;
 
-use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{
     EXPERIMENTS, ExperimentSpec, ExperimentStatus, ResumePolicy, TRIALS, TrialPhase, description,
 };
 use muster_kinds::template_copies::{
     MAX_ACTIVE_BYTES, MAX_COMMAND_BYTES, MAX_TOTAL_BYTES, describe_limit, max_copies,
 };
+use muster_kinds::{UnreadableStatus, nearest};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{JobId, Millis, ObjectKey};
 use muster_state::{Owned, State, Step};
@@ -262,9 +262,26 @@ impl Experiment<'_> {
             TrialPhase::Failed,
             TrialPhase::Killed,
         ];
+        let silent = self.trials_in(TrialPhase::MetricsUnavailable);
         tally.unavailable >= MAX_SILENT_TRIALS
             && JobOptions::of(self.object).run.is_some()
             && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)
+            && silent.filter(|key| self.has_measured_instead(key, name)).count()
+                >= MAX_SILENT_TRIALS
+    }
+
+    /// Whether a trial has a curve of several points, or a value with a name like `objective`. A
+    /// program that skips an invalid combination has neither, and rightly reports nothing.
+    fn has_measured_instead(&self, trial: &ObjectKey, objective: &str) -> bool {
+        let state = self.view.state;
+        let curves = state.tables().objects.get(trial).and_then(|trial| {
+            let Owned::Job(id) = state.owned(&trial.uid).next()? else { return None };
+            state.curves(id)
+        });
+        curves.is_some_and(|curves| {
+            curves.iter().any(|(_, curve)| curve.points.len() > 1)
+                || nearest(objective, curves.iter().map(|(name, _)| name)).is_some()
+        })
     }
 
     /// Ends an experiment that has no more trials to run. It succeeds only if it has a result.

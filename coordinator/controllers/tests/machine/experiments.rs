@@ -616,18 +616,25 @@ fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_obje
     let diverging: Program = |_| (Some("nan".into()), 0);
     let failing: Program = |_| (None, 1);
     let of_command = json!({"muster.dev/run": "train"});
-    for (annotations, program, trials) in [
-        (&of_command, silent, 3),
-        (&of_command, diverging, 12),
-        (&of_command, failing, 12),
-        (&json!({}), silent, 12),
+    let training = Some(("error", 2));
+    for (annotations, program, curve, trials) in [
+        (&of_command, silent, training, 3),
+        (&of_command, silent, Some(("Loss", 1)), 3),
+        // These may have skipped an invalid combination.
+        (&of_command, silent, Some(("epochs", 1)), 12),
+        (&of_command, silent, None, 12),
+        (&of_command, diverging, training, 12),
+        (&of_command, failing, training, 12),
+        (&json!({}), silent, training, 12),
     ] {
         let mut manifest = experiment();
         manifest["metadata"]["annotations"] = annotations.clone();
         manifest["spec"]["maxFailedTrialCount"] = Value::Null;
         let mut world = World::new(&manifest);
+        world.member.upgrade();
+        world.node.curve = curve;
         world.finish(program);
         assert_eq!(world.last_condition().0, "ExperimentFailed");
-        assert_eq!(world.status()["trials"], trials);
+        assert_eq!(world.status()["trials"], trials, "{curve:?}");
     }
 }

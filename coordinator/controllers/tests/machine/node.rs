@@ -1,5 +1,6 @@
 //! A node whose programs are played by the test.
 
+use muster_model::curves::{CurveReport, Point, ReportedCurve, Series};
 use muster_model::{
     Action, Admission, Exit, ExitStatus, Metric, NodeId, NodeName, Placement, ReplicaPhase,
     Resources,
@@ -24,6 +25,8 @@ pub(crate) struct Node {
     id: NodeId,
     /// The names of the jobs whose programs have exited by themselves, in order.
     pub(crate) ran: Vec<String>,
+    /// A curve that every program reports: its name and the number of its points.
+    pub(crate) curve: Option<(&'static str, u64)>,
 }
 
 impl Node {
@@ -47,7 +50,7 @@ impl Node {
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();
         let Ok(Accepted::Registered(id)) = registered else { panic!("{registered:?}") };
-        Self { id, ran: Vec::new() }
+        Self { id, ran: Vec::new(), curve: None }
     }
 
     /// Places the waiting gangs and advances each replica by one phase. Returns whether there was
@@ -86,6 +89,13 @@ impl Node {
                         .map(|(name, value)| Metric::new(name, member.now(), value));
                     report(Reported::Running);
                     report(Reported::Metrics(metrics.collect()));
+                    if let Some((name, count)) = self.curve {
+                        let points = (1..=count).map(|step| Point::new(step, 0.5)).collect();
+                        let numbered = Series { points, is_thinned: false };
+                        let curve = ReportedCurve { numbered, ..ReportedCurve::default() };
+                        let curves = [(name.to_owned(), curve)].into();
+                        report(Reported::Curves(CurveReport { curves, ..CurveReport::default() }));
+                    }
                     if let Some(code) = exit_code {
                         let status = ExitStatus::Code(code);
                         report(Reported::Exited(Exit { status, after_stop: false, message: None }));
