@@ -10,6 +10,7 @@ import threading
 import time
 
 from . import channel, report_failure
+from .hooks import is_from_signal_handler
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,6 +50,8 @@ class Logger:
                 try:
                     observe(result, *arguments, **options)
                 except Exception as error:
+                    if is_from_signal_handler(error):
+                        raise
                     self._fail(error)
             return result
 

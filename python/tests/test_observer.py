@@ -15,6 +15,7 @@ import pytest
 import muster_observer
 from muster_observer.collectives import FlightRecorder
 from muster_observer.hooks import KEPT_STEPS, Observer, Progress
+from muster_observer.logged import Logger
 from muster_observer.snapshots import Snapshot
 from muster_observer.waiting import WaitingTime
 
@@ -169,12 +170,16 @@ def test_only_the_errors_of_signal_handlers_reach_the_program(monkeypatch):
 
     monkeypatch.delenv("MUSTER_SOCKET", raising=False)
     observer = stand_in_observer()
+    framework = SimpleNamespace(log=lambda: None)
+    Logger("framework").after(framework, "log", lambda _: signal.raise_signal(signal.SIGUSR1))
     earlier = signal.getsignal(signal.SIGUSR1)
     try:
         for handler in (partial(refuse), refuse_without_arguments):
             signal.signal(signal.SIGUSR1, handler)
             with pytest.raises(TimeoutError):
                 observer.guarded(lambda: signal.raise_signal(signal.SIGUSR1))()
+            with pytest.raises(TimeoutError):
+                framework.log()
     finally:
         signal.signal(signal.SIGUSR1, earlier)
     assert not observer.is_off
