@@ -6,12 +6,29 @@ The shim installs this file beside any of `_muster_observer`, `_muster_opened_fi
 
 import sys
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import FrameType
+
+
+def _running_folders() -> "list[str]":
+    """Returns the folder of each `sitecustomize` that is running, beginning with this one."""
+    system = sys.modules["os"]
+    folders = []
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        folder, _, name = frame.f_code.co_filename.rpartition("/sitecustomize")
+        if frame.f_code.co_name == "<module>" and name in (".py", "/__init__.py"):
+            folders.append(system.path.abspath(folder))
+        frame = frame.f_back
+    return folders
+
 
 def _run_hidden_module() -> bool:
     """Runs the `sitecustomize` that this file hides, and returns whether there is one."""
     finder = sys.modules["_frozen_importlib_external"].PathFinder
-    own_folder = __file__.rpartition("/")[0]
-    spec = finder.find_spec(__name__, [folder for folder in sys.path if folder != own_folder])
+    running = _running_folders()
+    spec = finder.find_spec(__name__, [folder for folder in sys.path if folder not in running])
     if spec is None:
         return False
 
@@ -33,6 +50,12 @@ def _start_observer(name: str, *arguments: str) -> None:
 
 
 def _start() -> None:
+    own_folder, *callers = _running_folders()
+    if own_folder in callers:
+        # The hidden module looks for the one that it hides, and has found this file.
+        _run_hidden_module()
+        return
+
     _start_observer("_muster_opened_files", f"{__file__.rpartition('/')[0]}/opened")
     _start_observer("_muster_observer")
     has_hidden_module = False
