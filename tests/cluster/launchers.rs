@@ -394,6 +394,8 @@ fn after_a_failure_only_a_rank_that_cannot_run_its_handler_loses_its_grace_perio
         (start("device", "--nproc-per-node", "device"), true),
         (start("handler", "--nproc-per-node", "handler"), false),
         (start("flag", "--nproc-per-node", "flag"), false),
+        (start("timeout", "--nproc-per-node", "timeout"), false),
+        (start("device-handler", "--nproc-per-node", "device-handler"), false),
     ] {
         let description = run.expect("Succeeded", 1);
         assert_eq!(description.contains("killed early"), is_stuck, "{description}");

@@ -51,17 +51,25 @@ if os.environ["RANK"] == "1":
     os.kill(os.getpid(), signal.SIGKILL)
 
 mode = sys.argv[1]
-signal.signal(signal.SIGTERM, (lambda *_: None) if mode == "flag" else save)
+signal.signal(signal.SIGTERM, (lambda *_: None) if mode in ("flag", "timeout") else save)
 libc, mutex = ctypes.CDLL(None), ctypes.create_string_buffer(64)
 libc.pthread_mutex_lock(mutex)
 Path("pid").write_text(str(os.getpid()))
 Path("pid").rename("waiting")
 if mode == "native":
     libc.pthread_mutex_lock(mutex)
-if mode == "device":
+if mode in ("device", "device-handler"):
     threading.Thread(target=report_collective).start()
+if mode == "device":
     libc.pthread_spin_init(mutex, 0)
     libc.pthread_spin_lock(mutex)
     libc.pthread_spin_lock(mutex)
-threading.Event().wait(SAVE_SECONDS)
+if mode == "timeout":
+    lock = threading.Lock()
+    lock.acquire()
+    lock.acquire(timeout=SAVE_SECONDS)
+else:
+    timer = threading.Timer(SAVE_SECONDS, lambda: None)
+    timer.start()
+    timer.join()
 Path("saved").touch()

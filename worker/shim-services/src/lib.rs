@@ -1,7 +1,7 @@
-//! L2: the services of a shim and its child processes that need an async runtime.
+//! L2: the services of a shim and its child processes that need an async runtime or a large crate.
 //!
-//! These are the endpoints for progress, pushed metrics and torchft, the probes, and the container
-//! monitors. Like the shim, they outlive the agent.
+//! These are the endpoints for progress, pushed metrics and torchft, the probes, the container
+//! monitors, and the reader of Python stacks. Like the shim, they outlive the agent.
 
 mod command_probe;
 mod grpc_probe;
@@ -10,6 +10,7 @@ mod monitor;
 mod network;
 mod progress;
 mod pushed_metrics;
+mod python_stack;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -20,5 +21,9 @@ use std::process::ExitCode;
 /// Call this at the start of `main`, before any thread is started: the shim forks on its main
 /// thread, and its startup time delays every rank.
 pub fn run(path: &Path) -> ExitCode {
-    if path.is_file() { monitor::run(path) } else { muster_shim::run(path, &network::Clients) }
+    if path.is_file() {
+        monitor::run(path)
+    } else {
+        muster_shim::run(path, &network::Clients, python_stack::read)
+    }
 }

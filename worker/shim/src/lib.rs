@@ -72,6 +72,7 @@ pub use mounts::{
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use program::is_python;
+pub use python_stack::{Frame, StackReader};
 pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};
 pub use shim::{log_error, run};
 pub use signals::{Received, Signals};

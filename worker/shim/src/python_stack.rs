@@ -3,15 +3,15 @@
 
 use std::path::Path;
 use std::thread::{self, JoinHandle};
-use std::{fmt, io};
+use std::{fmt, io, panic};
 
 use muster_agent_core::training::sanitize_text;
 use muster_health::Place;
-use py_spy::config::LockingStrategy;
-use py_spy::{Config, PythonSpy};
 
-/// A read fails if the stack changes meanwhile.
-const ATTEMPTS: usize = 5;
+/// Returns the frames of a process's main thread, innermost first. The shim binary supplies it, so
+/// that this crate stays small. It runs in the shim's own process, because Yama lets only the
+/// ancestors of a process read its memory.
+pub type StackReader = fn(pid: i32) -> Result<Vec<Frame>, Box<dyn std::error::Error>>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -21,14 +21,20 @@ pub(crate) enum Error {
     Unreadable(String),
 }
 
+/// A call in the stack of a Python.
 #[derive(Debug, Clone)]
-pub(crate) struct Frame {
+pub struct Frame {
     pub(crate) function: String,
     path: String,
     line: i32,
 }
 
 impl Frame {
+    /// Makes the texts safe to show.
+    pub fn new(function: &str, path: &str, line: i32) -> Self {
+        Self { function: sanitize_text(function), path: sanitize_text(path), line }
+    }
+
     /// Folders are left out, because they differ between nodes.
     pub(crate) fn file(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
@@ -57,36 +63,17 @@ impl fmt::Display for Frame {
 }
 
 /// Returns the frames, innermost first. It can block for as long as the process's file system does.
-pub(crate) fn read(pid: i32) -> Result<Vec<Frame>, Error> {
+pub(crate) fn read(reader: StackReader, pid: i32) -> Result<Vec<Frame>, Error> {
     // This needs the same permission as reading does.
     let memory = std::fs::File::open(Path::new("/proc").join(pid.to_string()).join("mem"));
     if memory.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return Err(Error::Refused);
     }
 
-    let config = Config {
-        blocking: LockingStrategy::NonBlocking,
-        full_filenames: true,
-        collect_thread_names: false,
-        ..Config::default()
-    };
-    let unreadable =
-        |error: &dyn fmt::Display| Error::Unreadable(sanitize_text(&error.to_string()));
-    let mut spy = PythonSpy::new(pid, &config).map_err(|error| unreadable(&error))?;
-    let mut threads = spy.get_stack_traces();
-    for _ in 1..ATTEMPTS {
-        threads = threads.or_else(|_| spy.get_stack_traces());
-    }
-
-    // Python lists the newest thread first.
-    let main = threads.map_err(|error| unreadable(&error))?.pop();
-    let frames = main.into_iter().flat_map(|thread| thread.frames).map(|frame| Frame {
-        // Without its class, as in the module's answers.
-        function: sanitize_text(frame.name.rsplit('.').next().unwrap_or_default()),
-        path: sanitize_text(&frame.filename),
-        line: frame.line,
-    });
-    Ok(frames.collect())
+    // One process with unexpected memory must not keep the others from being read.
+    let frames = panic::catch_unwind(|| reader(pid));
+    let frames = frames.unwrap_or_else(|_| Err("its memory has an unknown layout".into()));
+    frames.map_err(|error| Error::Unreadable(sanitize_text(&error.to_string())))
 }
 
 /// A [`read`] in another thread.
@@ -94,8 +81,8 @@ pub(crate) fn read(pid: i32) -> Result<Vec<Frame>, Error> {
 pub(crate) struct Reading(Option<JoinHandle<Result<Vec<Frame>, Error>>>);
 
 impl Reading {
-    pub(crate) fn start(pid: i32) -> Self {
-        Self(thread::Builder::new().spawn(move || read(pid)).ok())
+    pub(crate) fn start(reader: StackReader, pid: i32) -> Self {
+        Self(thread::Builder::new().spawn(move || read(reader, pid)).ok())
     }
 
     /// Returns the frames once, when they have been read.
@@ -114,4 +101,15 @@ pub(crate) fn place(frames: &[Frame]) -> Option<Place> {
         call: frames[..index].last().map(|called| called.function.clone()),
         is_loading: frames.iter().any(|frame| frame.path.ends_with("/utils/data/dataloader.py")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_of_the_reader_is_an_error() {
+        let result = read(|_| panic!("out of bounds"), std::process::id().cast_signed());
+        assert!(matches!(result, Err(Error::Unreadable(_))), "{result:?}");
+    }
 }

@@ -20,6 +20,7 @@ use crate::log_file::LogFile;
 use crate::machine::{limits, processes, socket};
 use crate::network::Network;
 use crate::output::Output;
+use crate::python_stack::StackReader;
 use crate::record::{
     self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, PORTS_SOCKET, SHIM_FILE, ShimProcess,
     WORK_DIR,
@@ -34,8 +35,8 @@ const STANDBY_LOG: &str = "standby.log";
 ///
 /// Call this at the start of `main`, before any thread is started: the shim forks on its main
 /// thread, and its startup time delays every rank.
-pub fn run(directory: &Path, network: &'static dyn Network) -> ExitCode {
-    match serve(directory, network) {
+pub fn run(directory: &Path, network: &'static dyn Network, read_stack: StackReader) -> ExitCode {
+    match serve(directory, network, read_stack) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log_error(format_args!("muster shim {}: {error}", directory.display()));
@@ -50,7 +51,11 @@ pub fn log_error(message: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 
-fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
+fn serve(
+    directory: &Path,
+    network: &'static dyn Network,
+    read_stack: StackReader,
+) -> io::Result<()> {
     spawn::close_inherited();
     // Leaves the agent's terminal and process group. Fails in a session leader, such as a shim that
     // was started by hand.
@@ -108,6 +113,7 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
         port_requests,
         keeper,
         network,
+        read_stack,
     })
     .run()
 }

@@ -10,7 +10,7 @@ use muster_model::{ProcessRank, RankStacks, Stack, WorkerStack};
 
 use crate::machine::inspection::{self, StartVariables};
 use crate::machine::processes::{self, Process};
-use crate::python_stack::{self, Error, Frame};
+use crate::python_stack::{self, Error, Frame, StackReader};
 use crate::ranks::{self, Position};
 
 /// Together with the wait for the module's answers, this is less than the agent's timeout.
@@ -113,13 +113,14 @@ fn pythons(all: &[Process], known: &BTreeMap<i32, ProcessRank>) -> Vec<Python> {
 /// Returns the stacks of `programs`, and blocks for a limited time. A rank's own answer in
 /// `answers` is preferred, because it is from the thread that trains.
 pub(crate) fn read(
+    reader: StackReader,
     programs: &[Program],
     mut answers: Vec<Stack>,
     default_rank: ProcessRank,
 ) -> Vec<RankStacks> {
     let pid = |program: &Program| program.process.pid.as_raw_pid();
     let workers = programs.iter().flat_map(|program| program.workers.iter().copied());
-    let mut found = read_all(programs.iter().map(pid).chain(workers).collect());
+    let mut found = read_all(reader, programs.iter().map(pid).chain(workers).collect());
 
     let mut stacks = Vec::new();
     for program in programs {
@@ -153,10 +154,11 @@ pub(crate) fn read(
 }
 
 /// Reads processes in order, until [`READ_TIMEOUT`] has passed.
-fn read_all(pids: Vec<i32>) -> BTreeMap<i32, Result<Vec<Frame>, Error>> {
+fn read_all(reader: StackReader, pids: Vec<i32>) -> BTreeMap<i32, Result<Vec<Frame>, Error>> {
     let (sender, results) = channel();
-    let read =
-        move || pids.into_iter().try_for_each(|pid| sender.send((pid, python_stack::read(pid))));
+    let read = move || {
+        pids.into_iter().try_for_each(|pid| sender.send((pid, python_stack::read(reader, pid))))
+    };
     // If there is no thread, the channel is closed.
     let _ = thread::Builder::new().spawn(read);
     let until = Instant::now() + READ_TIMEOUT;

@@ -60,6 +60,7 @@ use crate::keeper::KeeperLink;
 use crate::lease::{LeaseAction, LeaseTimer};
 use crate::leases::CacheLeases;
 use crate::log_error;
+use crate::machine::inspection::TorchUse;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
 use crate::network::Network;
@@ -68,6 +69,7 @@ use crate::ports::FreePort;
 use crate::program::Program;
 use crate::progress::ProgressThrottle;
 use crate::protocol::Order;
+use crate::python_stack::StackReader;
 use crate::record::Launch;
 use crate::signals::{Received, Signals};
 use crate::standby::Interpreters;
@@ -143,6 +145,7 @@ pub(super) struct Supervisor {
     /// The socket for the agent's requests about private ports, until they are served.
     port_requests: Option<UnixListener>,
     network: &'static dyn Network,
+    read_stack: StackReader,
     /// Addresses and ports of the generation, once it is open.
     opened: Option<GenerationContext>,
     children: Children,
@@ -198,6 +201,7 @@ pub(super) struct SupervisorParts {
     pub(super) port_requests: Option<UnixListener>,
     pub(super) keeper: Option<KeeperLink>,
     pub(super) network: &'static dyn Network,
+    pub(super) read_stack: StackReader,
 }
 
 impl Supervisor {
@@ -231,6 +235,7 @@ impl Supervisor {
             mpi_host: mpi::Host::default(),
             port_requests: parts.port_requests,
             network: parts.network,
+            read_stack: parts.read_stack,
             opened: None,
             children: Children::default(),
             monitors: BTreeMap::new(),
@@ -338,6 +343,7 @@ impl Supervisor {
             self.metrics
                 .as_ref()
                 .and_then(|collector| collector.deadline(self.phase == Phase::Running)),
+            self.store.as_ref().and_then(Store::deadline),
             probing,
             execs,
             next_kill,
@@ -355,7 +361,16 @@ impl Supervisor {
         }
 
         drop(watched);
-        for notice in self.store.iter().flat_map(Store::take_notices) {
+        // Once a process is observed, the findings tell which group it is in.
+        let inspect = || {
+            if self.training.observers.is_empty() {
+                TorchUse::of(&self.children.main_processes())
+            } else {
+                TorchUse::InGroup
+            }
+        };
+        let notices = self.store.as_mut().map(|store| store.take_notices(Instant::now(), inspect));
+        for notice in notices.unwrap_or_default() {
             self.control.notice(notice);
         }
 

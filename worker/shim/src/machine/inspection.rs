@@ -39,6 +39,33 @@ pub(crate) fn is_in_torch_group(process: &Process) -> bool {
     })
 }
 
+/// How far any of a replica's processes has come with torch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TorchUse {
+    NotLoaded,
+    /// With the number of mappings of shared libraries, which grows during imports.
+    Loaded(usize),
+    InGroup,
+}
+
+impl TorchUse {
+    pub(crate) fn of(processes: &[Process]) -> Self {
+        if processes.iter().any(is_in_torch_group) {
+            return Self::InGroup;
+        }
+
+        for process in processes {
+            let path = format!("/proc/{}/maps", process.pid.as_raw_pid());
+            let Ok(maps) = fs::read(path) else { continue };
+            let maps = String::from_utf8_lossy(&maps);
+            if maps.contains("/libtorch") {
+                return Self::Loaded(maps.matches(".so").count());
+            }
+        }
+        Self::NotLoaded
+    }
+}
+
 /// Whether a process has a handler for a signal, or blocks it to receive it in another way.
 pub(crate) fn handles(process: &Process, signal: Signal) -> bool {
     is_in_mask(process, signal, &["SigCgt:", "SigBlk:"])

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use muster_health::{REPORT_INTERVAL, ReplicaHealth};
+use muster_health::{NotFiniteLoss, REPORT_INTERVAL, ReplicaHealth};
 use muster_model::ProcessRank;
 
 use super::{Phase, Supervisor};
-use crate::curves::Recorder;
 use crate::machine::processes;
 use crate::protocol::{self, Report};
 use crate::stacks::{self, Program};
@@ -41,8 +40,10 @@ impl Supervisor {
         }
 
         let now = Instant::now();
-        let has_sources = !self.training.observers.is_empty() || self.output.curves.is_some();
-        if self.phase != Phase::Running || !(has_sources || self.health.has_reported) {
+        let has_news = self.health.has_reported
+            || !self.training.observers.is_empty()
+            || self.not_finite_loss().is_some();
+        if self.phase != Phase::Running || !has_news {
             self.health.next_report = None;
         } else if self.health.next_report.is_none_or(|at| at <= now) {
             self.report_health();
@@ -57,13 +58,17 @@ impl Supervisor {
         self.report_health();
     }
 
+    fn not_finite_loss(&self) -> Option<NotFiniteLoss> {
+        self.output.curves.as_ref()?.not_finite_loss()
+    }
+
     fn report_health(&mut self) {
         if !self.launch.spec.role.pod.options().is_observed() {
             return;
         }
         let health = ReplicaHealth {
-            processes: self.training.observers.report(Instant::now()),
-            not_finite_loss: self.output.curves.as_ref().and_then(Recorder::not_finite_loss),
+            processes: self.training.observers.report(Instant::now(), self.read_stack),
+            not_finite_loss: self.not_finite_loss(),
         };
         let has_content = health != ReplicaHealth::default();
         if !std::mem::replace(&mut self.health.has_reported, has_content) && !has_content {
@@ -102,9 +107,10 @@ impl Supervisor {
 
         let programs = self.python_programs();
         let rank = ProcessRank(self.launch.spec.id.rank.0);
-        let read = move || request.answer(|answers| stacks::read(&programs, answers, rank));
+        let reader = self.read_stack;
+        let read = move || request.answer(|answers| stacks::read(reader, &programs, answers, rank));
         match std::thread::Builder::new().spawn(read) {
-            Ok(reader) => self.health.stack_readers.push(reader),
+            Ok(thread) => self.health.stack_readers.push(thread),
             Err(error) => log_error(format_args!("cannot read stacks: {error}")),
         }
     }

@@ -1,6 +1,7 @@
 //! Prepares the replica and starts its processes.
 
 use std::io;
+use std::time::Instant;
 
 use muster_agent_core::launch;
 use muster_model::{Generation, GenerationContext, GpuVendor, JobOrigin, Variable};
@@ -357,6 +358,14 @@ impl Supervisor {
         let processes = launch.spec.gang_size.saturating_mul(launch.spec.role.processes.max(1));
         let notice = |text| self.control.notice(text);
         let access = store_access::rules(launch, context, self.network, notice);
+
+        // A launcher gets a free port instead, and hosts the rendezvous itself.
+        let meets_at_store = launch.spec.role.env.iter().any(|variable| {
+            variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
+        });
+        if processes > 1 && meets_at_store {
+            store.await_ranks(Instant::now());
+        }
         store.start(processes, access).map_err(failure)
     }
 

@@ -7,6 +7,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use muster_disk::ProcessStat;
 use muster_health::Signals;
 use muster_model::Millis;
 use rustix::process::Signal;
@@ -15,7 +16,7 @@ use super::{Phase, Supervisor};
 use crate::machine::activity::Activity;
 use crate::machine::inspection::{self, StartVariables};
 use crate::machine::processes::{self, Process};
-use crate::python_stack::Reading;
+use crate::python_stack::{Reading, StackReader};
 
 /// Any other grace period is the job's own choice.
 const DEFAULT_GRACE: Millis = Millis(30_000);
@@ -99,7 +100,7 @@ impl Supervisor {
         for suspect in &mut ranks.suspects {
             let pid = suspect.process.pid.as_raw_pid();
             let signals = self.training.observers.current_signals(pid);
-            are_stuck &= suspect.is_stuck(signals, ranks.since.elapsed());
+            are_stuck &= suspect.is_stuck(signals, ranks.since.elapsed(), self.read_stack);
         }
         if !are_stuck {
             self.stuck_ranks = Some(StuckRanks { next_check: Instant::now() + WINDOW, ..ranks });
@@ -118,28 +119,36 @@ impl Supervisor {
 }
 
 impl Suspect {
-    fn is_stuck(&mut self, signals: Option<&Signals>, since_signal: Duration) -> bool {
+    fn is_stuck(
+        &mut self,
+        signals: Option<&Signals>,
+        since_signal: Duration,
+        reader: StackReader,
+    ) -> bool {
         let pid = self.process.pid.as_raw_pid();
-        if let Some(frames) = self.reading.get_or_insert_with(|| Reading::start(pid)).take() {
+        if let Some(frames) = self.reading.get_or_insert_with(|| Reading::start(reader, pid)).take()
+        {
             self.has_called_native_code =
                 frames.first().is_some_and(|it| !it.is_standard_library());
         }
         let start = std::mem::replace(&mut self.window_start, Activity::read(pid));
         let Some((start, end)) = start.zip(self.window_start.as_ref()) else { return false };
 
+        let is_in_same_wait = self.wait.is_some() && self.wait == futex_wait(&self.process);
         if signals.is_some_and(|signals| waits_for_device(signals, since_signal)) {
-            return !end.has_worked_in_background_since(&start);
+            // It spins, or awaits a backward pass that does. Any other wait may be its handler's.
+            let spins = ProcessStat::read(pid).is_some_and(|stat| stat.state == 'R');
+            return (spins || is_in_same_wait) && !end.has_worked_in_background_since(&start);
         }
         self.has_called_native_code
-            && self.wait.is_some()
-            && self.wait == futex_wait(&self.process)
+            && is_in_same_wait
             && !end.has_worked_since(&start)
             && !inspection::is_in_torch_group(&self.process)
     }
 }
 
-/// Whether a process has waited for a collective on a GPU since before the signal. Such a process
-/// spins, so the kernel cannot tell.
+/// Whether a process has been at one instruction since about the signal, while a collective on a
+/// GPU is unfinished.
 fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
     let mut unfinished = signals.groups.iter().filter_map(|group| group.unfinished.as_ref());
     // The observer notices stillness late, and reports it late.
@@ -150,8 +159,12 @@ fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
 }
 
 /// Returns the arguments and the stack pointer of the main thread's wait for a lock or a condition.
-/// They differ once it has gone on to anything else, such as a handler.
+/// They differ once it has gone on to anything else, such as a handler. A wait with a timeout
+/// does not count: it ends by itself, and the program may then save.
 fn futex_wait(process: &Process) -> Option<String> {
     let call = fs::read_to_string(format!("/proc/{}/syscall", process.pid.as_raw_pid())).ok()?;
-    (call.split(' ').next()?.parse() == Ok(nix::libc::SYS_futex)).then_some(call)
+    let mut words = call.split(' ');
+    let is_futex = words.next()?.parse() == Ok(nix::libc::SYS_futex);
+    let timeout = words.nth(3)?;
+    (is_futex && timeout == "0x0").then_some(call)
 }

@@ -10,7 +10,7 @@ use muster_model::{Millis, ProcessRank};
 use serde::Deserialize;
 
 use crate::machine::activity::{Activity, RunTime};
-use crate::python_stack::{self, Reading};
+use crate::python_stack::{self, Reading, StackReader};
 
 const MAX_PROCESSES: usize = 256;
 const MAX_GROUPS: usize = 64;
@@ -165,16 +165,21 @@ impl Observers {
         (process.received.elapsed() <= SILENT_AFTER).then_some(&process.signals)
     }
 
-    pub(crate) fn report(&mut self, now: Instant) -> Vec<ProcessHealth> {
+    pub(crate) fn report(&mut self, now: Instant, reader: StackReader) -> Vec<ProcessHealth> {
         // The wait for a new generation is no stall.
         let limit = self.adopted_at.map_or(Duration::MAX, |at| now.duration_since(at));
         let processes = self.processes.values_mut().filter(|it| it.is_program == Some(true));
-        processes.map(|process| process.health(now, limit)).collect()
+        processes.map(|process| process.health(now, limit, reader)).collect()
     }
 }
 
 impl Observed {
-    fn health(&mut self, now: Instant, max_since_step: Duration) -> ProcessHealth {
+    fn health(
+        &mut self,
+        now: Instant,
+        max_since_step: Duration,
+        reader: StackReader,
+    ) -> ProcessHealth {
         let age = now.duration_since(self.received);
         let since_step = Duration::from_millis(self.signals.since_step.0).saturating_add(age);
         let since_step = Millis::from(since_step.min(max_since_step));
@@ -186,7 +191,7 @@ impl Observed {
                 self.has_ended = state == ProcessState::Ended;
                 if age > SILENT_AFTER
                     && let Some(frames) =
-                        self.reading.get_or_insert_with(|| Reading::start(pid)).take()
+                        self.reading.get_or_insert_with(|| Reading::start(reader, pid)).take()
                 {
                     self.signals.place = python_stack::place(&frames);
                 }
@@ -262,6 +267,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::Frame;
+
+    /// The real one is tested in its own crate.
+    const READER: StackReader = |_| Ok(vec![Frame::new("train", "/project/train.py", 3)]);
 
     fn send(observers: &mut Observers, pid: Option<i32>, message: &Value) -> u64 {
         let connection = observers.connect();
@@ -275,7 +284,7 @@ mod tests {
         let mut observers = Observers::default();
         let signals = |steps: u64| json!({"signals": {"rank": 3, "steps": steps}});
         let reported = |observers: &mut Observers| -> Vec<_> {
-            let report = observers.report(Instant::now());
+            let report = observers.report(Instant::now(), READER);
             report.iter().map(|process| (process.signals.steps, process.state)).collect()
         };
 
@@ -300,7 +309,7 @@ mod tests {
             send(&mut observers, None, &signals);
         }
 
-        let report = observers.report(Instant::now());
+        let report = observers.report(Instant::now(), READER);
         assert_eq!(report.len(), MAX_PROCESSES);
         assert_eq!(report[0].signals.groups.len(), MAX_GROUPS);
         assert_eq!(report[0].signals.groups[0].name, "a b");
@@ -321,12 +330,12 @@ mod tests {
         let mut now = Instant::now();
         let health = until("its place is known", || {
             now += WORK_WINDOW;
-            observers.report(now).pop().filter(|health| health.signals.place.is_some())
+            observers.report(now, READER).pop().filter(|health| health.signals.place.is_some())
         });
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(matches!(health.state, ProcessState::Stopped(Millis(9000..))), "{health:?}");
         assert!(health.idle_for > Millis(0));
-        assert_eq!(health.signals.place.unwrap().line, "<string>:3");
+        assert_eq!(health.signals.place.unwrap().line, "train.py:3");
     }
 }
