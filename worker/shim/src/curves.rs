@@ -48,6 +48,11 @@ fn description_of(source: Source) -> &'static str {
     }
 }
 
+/// Returns the name of a framework's curve, if the program prints its own values under `name`.
+fn logged_name(name: &str) -> String {
+    format!("logged {name}")
+}
+
 /// One value of a curve.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Measurement {
@@ -127,7 +132,11 @@ impl Recorder {
         }
         let position = step.map(|step| (Axis::Step, step));
         let measurement = Measurement { source: Source::Output, position, at, value };
-        self.record_as(name, measurement, Notation::Logged, None);
+        if self.tracks.get(name).is_some_and(|track| track.is_assigned) {
+            self.record_as(&logged_name(name), measurement, Notation::Logged, None);
+        } else {
+            self.record_as(name, measurement, Notation::Logged, None);
+        }
     }
 
     /// Returns a value that changes whenever the curve of this name does.

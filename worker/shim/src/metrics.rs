@@ -9,6 +9,7 @@ mod text;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use muster_model::curves::Axis;
 use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Timestamp};
 
 use crate::curves::Recorder;
@@ -244,9 +245,14 @@ impl Metrics {
     pub(crate) fn all(&self) -> Vec<Metric> {
         let metric = |(index, name): (usize, &String)| {
             let curve = self.followed.get(name).map(|(_, curve)| curve);
-            let metric = self.by_name.get(name).map(|(_, metric)| metric).or(curve)?;
-            // Only the objective is compared between trials.
-            let steps = if index == 0 { curve.and_then(|curve| curve.steps.clone()) } else { None };
+            let found = self.by_name.get(name).map(|(_, metric)| metric);
+            let metric = found.or(curve)?;
+            // Only the objective is compared between trials. A single value without a step may be
+            // a final result, which the first point of a running trial's curve need not beat.
+            let is_single = found.is_some_and(|metric| metric.latest.number == 1);
+            let steps = curve
+                .and_then(|curve| curve.steps.clone())
+                .filter(|steps| index == 0 && !(is_single && steps.axis == Axis::Report));
             Some(Metric { steps, ..metric.clone() })
         };
         self.names.iter().enumerate().filter_map(metric).collect()

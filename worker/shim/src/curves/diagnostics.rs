@@ -106,7 +106,10 @@ fn is_library_message(line: &str) -> bool {
 fn is_layer(line: &str) -> bool {
     let named = line.strip_prefix("  ").and_then(|line| line.trim_start().strip_prefix('('));
     let class = named.and_then(|line| line.split_once("): ")?.1.split_once('('));
-    class.is_some_and(|(class, _)| !class.contains('=')) || line.contains("Linear(in_features=")
+    // Repeated layers are printed as `4 x Block(`.
+    let class = class.and_then(|(class, _)| class.rsplit(" x ").next());
+    class.is_some_and(|it| it.starts_with(char::is_uppercase) && !it.contains([' ', '=', ':']))
+        || line.contains("Linear(in_features=")
 }
 
 /// Matches `W1230 02:00:00.123` and `W socket.cpp:464]`, with or without an opening bracket. Before
@@ -176,6 +179,8 @@ mod tests {
             "E0001 loss=0.5",
             "[E 3] loss=0.5",
             "  (val): loss=0.5 (best)",
+            "  (val): Loss 0.5 (0.6)",
+            "  (val): loss(mean)=0.5",
             "Result(loss=0.5)",
             "ValidationError: mae=0.3",
             "  eval_loss = 2.15",

@@ -6,8 +6,8 @@ use muster_model::Timestamp;
 
 use super::bar::{Drawing, Shown};
 use super::diagnostics::Diagnostics;
-use super::printed::{self, Printed};
-use super::{Measurement, Recorder, Source, keywords};
+use super::printed::{self, Notation, Printed};
+use super::{Measurement, Recorder, Source, keywords, logged_name};
 use crate::collector::Lines;
 use crate::metrics::without_colours;
 
@@ -51,8 +51,27 @@ impl Recorder {
         self.bar.note_line(&line);
         printed::parse(&line, |printed| {
             self.record_bar();
-            self.record_printed(at, printed);
+            if printed.notation == Notation::Explicit && printed.evaluation.is_none() {
+                self.record_assigned(at, printed);
+            } else {
+                self.record_printed(at, printed);
+            }
         });
+    }
+
+    /// A program that prints `accuracy=0.9` after a test does not mean the `accuracy` that its
+    /// framework has logged in the training, so it takes the name unless it repeats that value.
+    fn record_assigned(&mut self, at: Timestamp, printed: Printed<'_>) {
+        let name = printed.name;
+        let logged = self.tracks.get(name).filter(|track| track.notation == Notation::Logged);
+        if logged.is_some_and(|track| !track.ends_with(printed.value)) {
+            self.rename(name, logged_name(name));
+        }
+        self.record_printed(at, printed);
+        if let Some(track) = self.tracks.get_mut(name) {
+            track.is_assigned =
+                (track.source, track.notation) == (Source::Output, Notation::Explicit);
+        }
     }
 
     /// Records the end of a stream, which may lack a newline.

@@ -155,7 +155,8 @@ fn an_evaluation_of_keras_does_not_join_the_training() {
 fn logged_values_rank_above_printed_ones_and_below_event_files() {
     let mut lab = Lab::new(MAX_POINT_BYTES);
     for step in [10, 20] {
-        lab.recorder.line(NOW, b"loss=0.1 acc=0.2");
+        lab.recorder.line(NOW, b"loss: 0.1 acc: 0.2");
+        lab.recorder.line(NOW, format!("{step}it [00:01, loss=0.1]").as_bytes());
         for name in ["loss", "acc"] {
             lab.recorder.record_logged(name, Some(step), NOW, 0.123);
         }
@@ -165,6 +166,31 @@ fn logged_values_rank_above_printed_ones_and_below_event_files() {
     }
     assert_eq!(lab.read(whole("loss")), [(10, 0.123), (20, 0.123)]);
     assert_eq!(lab.read(whole("acc")), [(9, 0.5), (19, 0.5)]);
+}
+
+#[test]
+fn a_name_that_the_program_assigns_other_values_stays_its_own() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    for step in [10, 20] {
+        for name in ["loss", "acc"] {
+            lab.recorder.record_logged(name, Some(step), NOW, 0.987_654);
+        }
+        lab.recorder.line(NOW, format!("step={step} loss=0.9877 acc=0.5").as_bytes());
+    }
+    let logged = [(10, 0.987_654), (20, 0.987_654)];
+    assert_eq!(lab.read(whole("acc")), [(10, 0.5), (20, 0.5)]);
+    assert_eq!(lab.read(whole("logged acc")), logged);
+    assert_eq!(lab.read(whole("loss")), logged);
+}
+
+#[test]
+fn a_metric_from_a_long_curve_shows_that_only_its_last_value_overflowed() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    for value in [0.5; 1000].into_iter().chain([f64::NAN]) {
+        lab.recorder.record_logged("loss", None, NOW, value);
+    }
+    let metric = lab.recorder.metric("loss").unwrap();
+    assert_eq!((metric.points().last().unwrap().number, metric.latest.number), (1000, 1001));
 }
 
 #[test]

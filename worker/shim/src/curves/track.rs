@@ -21,11 +21,15 @@ pub(super) struct Track {
     pub(super) evaluation: Option<&'static str>,
     /// Whether a later training has taken over its name.
     pub(super) is_set_aside: bool,
+    /// Whether the program has printed a value with `=` outside a progress bar.
+    pub(super) is_assigned: bool,
     /// When the latest value was measured.
     last_at: Timestamp,
     count: u64,
     /// How many of the latest values in a row were NaN or infinite.
     pub(super) not_finite_count: u64,
+    /// The latest finite value, at its number.
+    last_finite: Option<Point>,
     numbered: Series,
     /// `None` once the program's steps have proved unusable.
     stepped: Option<(Axis, Series)>,
@@ -40,9 +44,11 @@ impl Track {
             notation: Notation::Explicit,
             evaluation: None,
             is_set_aside: false,
+            is_assigned: false,
             last_at: Timestamp(0),
             count: 0,
             not_finite_count: 0,
+            last_finite: None,
             numbered: Series::default(),
             stepped: axis.map(|axis| (axis, Series::default())),
             rewinds: Vec::new(),
@@ -56,6 +62,12 @@ impl Track {
     /// Whether it has only one value, which may be part of a message.
     pub(super) fn is_mention(&self) -> bool {
         self.notation == Notation::Informal && !self.is_line()
+    }
+
+    /// Whether `printed` is the latest value, perhaps rounded to four digits or decimals.
+    pub(super) fn ends_with(&self, printed: f64) -> bool {
+        let last = self.numbered.points.last().map(|point| point.value());
+        last.is_some_and(|last| (last - printed).abs() <= (5e-4 * last.abs()).max(5e-5))
     }
 
     /// Whether a value of the same source is the first since `time`, and repeats a step.
@@ -80,7 +92,9 @@ impl Track {
         let Measurement { position, at, value, .. } = measurement;
         self.count += 1;
         self.not_finite_count = if value.is_finite() { 0 } else { self.not_finite_count + 1 };
-        self.numbered.push(Point::new(self.count, value), MAX_SUMMARY_POINTS);
+        let point = Point::new(self.count, value);
+        self.last_finite = value.is_finite().then_some(point).or(self.last_finite);
+        self.numbered.push(point, MAX_SUMMARY_POINTS);
 
         let is_resuming = restarted_at.is_some_and(|time| self.is_first_since(time, at));
         self.last_at = at;
@@ -136,7 +150,13 @@ impl Track {
 
     /// Returns the curve as a metric of a trial.
     pub(super) fn metric(&self, name: &str) -> Option<Metric> {
-        let ReportedCurve { source, numbered, stepped } = self.summary(MAX_METRIC_POINTS);
+        let ReportedCurve { source, mut numbered, stepped } = self.summary(MAX_METRIC_POINTS);
+        // Without this point, early stopping would take a single overflow for a divergence.
+        if let Some(point) = self.last_finite
+            && let Err(index) = numbered.points.binary_search_by_key(&point.step, |it| it.step)
+        {
+            numbered.points.insert(index, point);
+        }
         let sample = |point: &Point| Sample {
             number: point.step,
             at: self.last_at,

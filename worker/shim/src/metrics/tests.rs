@@ -48,6 +48,19 @@ fn a_curve_stands_in_for_a_metric_that_is_not_assigned() {
 }
 
 #[test]
+fn a_final_result_is_not_compared_with_the_curve_that_stood_in_for_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut recorder = Recorder::new(&folder.path().join("log"), 1 << 20);
+    let mut metrics = metrics(&["loss"], &[]);
+    for (line, has_steps) in [("loss: 2.5", true), ("loss=0.5", false)] {
+        recorder.line(NOW, line.as_bytes());
+        metrics.line(NOW, line.as_bytes());
+        metrics.follow(&recorder, true);
+        assert_eq!(metrics.all()[0].steps.is_some(), has_steps, "{line}");
+    }
+}
+
+#[test]
 fn numbers_behind_names_are_found_as_katib_finds_them() {
     for (line, value) in [
         ("loss=0.5", "0.5"),
