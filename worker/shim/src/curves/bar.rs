@@ -19,7 +19,8 @@ pub(super) struct Drawing {
 impl Drawing {
     /// Reads tqdm's `50%|## | 5/10 [` and `5it [`, and Keras's `5/10 ━━` and `5/10 [==`.
     pub(super) fn of(line: &str) -> Option<Self> {
-        if let Some((_, bar)) = line.split_once("%|") {
+        // Without a total, Lightning draws `Epoch 0: |  | 5/? [`.
+        if let Some((_, bar)) = line.split_once("%|").or_else(|| line.split_once(": |")) {
             let (counts, _) = bar.split_once("| ")?.1.split_once(" [")?;
             let (count, total) = counts.split_once('/')?;
             return Some(Self { count: count.parse().ok()?, total: total.parse().ok(), ..TQDM });

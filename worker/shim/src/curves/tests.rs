@@ -157,6 +157,7 @@ fn logged_values_rank_above_printed_ones_and_below_event_files() {
     for step in [10, 20] {
         lab.recorder.line(NOW, b"loss: 0.1 acc: 0.2");
         lab.recorder.line(NOW, format!("{step}it [00:01, loss=0.1]").as_bytes());
+        lab.recorder.line(NOW, b"Epoch 0: |          | 5/? [00:01<00:00, loss=0.1]");
         for name in ["loss", "acc"] {
             lab.recorder.record_logged(name, Some(step), NOW, 0.123);
         }
