@@ -67,7 +67,7 @@ class Observer:
         self._followers: dict[int, int] = {}
         # Until this step, the leader's calls need only be counted.
         self.next_visit = 0
-        # The DistributedDataParallel model whose weights the leader updates.
+        # The first DistributedDataParallel model whose weights the leader updates.
         self.model: Callable[[], Any] = nothing
 
     def guarded(self, function: Callable[..., None]) -> Callable[..., None]:

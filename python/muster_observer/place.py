@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 MUSTER_FOLDER = os.path.dirname(os.path.dirname(__file__))
 SYSTEM_PREFIXES = (f"{os.path.dirname(os.__file__)}/", f"{MUSTER_FOLDER}/", "<frozen ")
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/", "/torchinductor_", "<eval_with_key>")
-DECORATORS = ("wrapper", "wrapped", "inner", "decorate_context", "compile_wrapper")
+DECORATORS = ("wrapper", "wrapped", "wrapped_func", "inner", "decorate_context", "compile_wrapper")
 # The files from which a thread waits for a collective.
 WAITING_FILES = ("/torch/distributed/", "/torch/autograd/", "/torch/nn/parallel/")
 

@@ -26,10 +26,12 @@ AVERAGING_HOOKS = (".default_hooks", ".powerSGD_hook")
 class ReplicaSample:
     """The weights before one step, and the inputs and gradients from there to the next step."""
 
-    def __init__(self, observer: Observer, model: Any, step: int, is_synchronized: bool) -> None:
+    def __init__(
+        self, observer: Observer, models: list[Any], step: int, is_synchronized: bool
+    ) -> None:
         self._observer = observer
         self._step = step
-        self._collectives = model.process_group._get_sequence_number_for_group()
+        self._collectives = models[0].process_group._get_sequence_number_for_group()
         self._weights = Snapshot(observer.torch)
         self._inputs = Snapshot(observer.torch)
         self._input_count = 0
@@ -38,16 +40,14 @@ class ReplicaSample:
         # The method that watches the inputs, and the one that it has replaced.
         self._forwards: tuple[Any, Any] | None = None
 
-        parameters = [it for it in model._module_parameters if it.requires_grad]
-        hooks = [getattr(hook, "__module__", "") for hook, _ in getattr(model, "_comm_hooks", [])]
-        if is_synchronized and all(module.endswith(AVERAGING_HOOKS) for module in hooks):
-            for parameter in evenly_chosen(parameters, SAMPLED_WEIGHTS):
+        for model in filter(averages_gradients, models if is_synchronized else []):
+            for parameter in evenly_chosen(replicated(model), SAMPLED_WEIGHTS):
                 self._weights.add(parameter)
 
         # One of several models, such as a GAN's generator, may rightly see no data.
         if len(observer.parallel_models) == 1 and not uses_compiled_autograd():
             # The gradient of a bias often does not depend on the data.
-            matrices = [parameter for parameter in parameters if parameter.dim() > 1]
+            matrices = [parameter for parameter in replicated(models[0]) if parameter.dim() > 1]
             for index, parameter in enumerate(evenly_chosen(matrices, SAMPLED_GRADIENTS)):
                 self._watch_gradient(index, parameter)
         if not has_compiled():
@@ -121,6 +121,15 @@ class ReplicaSample:
             "input": checksum(self._inputs.parts()) if self._inputs.is_whole else None,
             "gradient": checksum(gradients),
         }
+
+
+def replicated(model: Any) -> list[Any]:
+    return [parameter for parameter in model._module_parameters if parameter.requires_grad]
+
+
+def averages_gradients(model: Any) -> bool:
+    hooks = [getattr(hook, "__module__", "") for hook, _ in getattr(model, "_comm_hooks", [])]
+    return all(module.endswith(AVERAGING_HOOKS) for module in hooks)
 
 
 def evenly_chosen(items: list[Any], count: int) -> list[Any]:

@@ -25,6 +25,7 @@ DEVICE_INTERVAL_SECONDS = 60.0
 KEPT_SAMPLES = 8
 # A program may create an optimizer for each step.
 MAX_TRAININGS = 32
+MAX_MODELS = 4
 
 
 class Sampler:
@@ -41,8 +42,9 @@ class Sampler:
         # Snapshots that are not read yet.
         self._checks: deque[tuple[int, Snapshot]] = deque()
         self._replica_samples: deque[ReplicaSample] = deque()
-        # The optimizer that was sampled last.
+        # The optimizer that was sampled last, and the DDP models that it updates.
         self._optimizer: Any = nothing
+        self._models: list[weakref.ref[Any]] = []
         self._at_optimizers_end: weakref.finalize[Any, Any] | None = None
         self._is_synchronized = True
         # Some models fix weights at minus infinity. None before the first sample of an optimizer.
@@ -70,18 +72,19 @@ class Sampler:
         is_due = self._is_due(step, steps_in_interval)
         parameters = trainable(optimizer.param_groups) if is_due else []
         if parameters and optimizer is not self._optimizer():
-            self._follow(optimizer, parameters[0])
+            self._follow(optimizer, parameters)
 
-        model = self._observer.model() if optimizer is self._optimizer() else None
+        references = self._models if optimizer is self._optimizer() else []
+        models = [model for model in (it() for it in references) if model is not None]
         # A step after a forward pass under `no_sync` is local on purpose.
-        if model is not None and not model.require_forward_param_sync and not has_closure:
+        if not has_closure and not all(model.require_forward_param_sync for model in models):
             self._is_synchronized = False
 
         if parameters:
             self._last = (step, now)
             self._checks.append((step - 1, self._snapshot(parameters)))
-            if model is not None:
-                sample = ReplicaSample(self._observer, model, step, self._is_synchronized)
+            if models:
+                sample = ReplicaSample(self._observer, models, step, self._is_synchronized)
                 self._replica_samples.append(sample)
 
         own = step - self._earlier_steps
@@ -97,7 +100,8 @@ class Sampler:
             return True
         return power >= steps_in_interval
 
-    def _follow(self, optimizer: Any, parameter: Any) -> None:
+    def _follow(self, optimizer: Any, parameters: list[Any]) -> None:
+        parameter = parameters[0]
         self._optimizer = weakref.ref(optimizer)
         self._has_infinities = None
         self._interval = DEVICE_INTERVAL_SECONDS if parameter.is_cuda else CPU_INTERVAL_SECONDS
@@ -116,18 +120,15 @@ class Sampler:
         is_flat = hasattr(parameter, "_is_flat_param") or hasattr(parameter, "_fsdp_flattened")
         self._signals["is_sharded"] = spans_group or is_flat
 
-        owners = [
-            model
-            for model in list(self._observer.parallel_models)
-            if any(parameter is own for own in getattr(model, "_module_parameters", ()))
-        ]
-        if len(owners) != 1:
+        models = owners(parameters, list(self._observer.parallel_models))
+        self._models = [weakref.ref(model) for model in models]
+        if not models:
             self._observer.model = nothing
-        elif owners[0] is not self._observer.model():
-            self._observer.model = weakref.ref(owners[0])
+        elif models[0] is not self._observer.model():
+            self._observer.model = self._models[0]
             self._is_synchronized = True
             distributed = self._observer.torch.distributed
-            ranks = distributed.get_process_group_ranks(owners[0].process_group)
+            ranks = distributed.get_process_group_ranks(models[0].process_group)
             self._signals["replica_group"] = {"first": min(ranks), "size": len(ranks)}
 
     def _snapshot(self, parameters: list[Any]) -> Snapshot:
@@ -171,3 +172,19 @@ class Sampler:
 
 def trainable(groups: list[dict[str, Any]]) -> list[Any]:
     return [it for group in groups for it in group["params"] if it.requires_grad]
+
+
+def owners(parameters: list[Any], models: list[Any]) -> list[Any]:
+    """Returns the models with these parameters that share the first one's process group.
+
+    They are in the order of the parameters, which is the same on all ranks.
+    """
+    by_parameter: dict[int, Any] = {}
+    for model in models:
+        for parameter in getattr(model, "_module_parameters", ()):
+            if by_parameter.setdefault(id(parameter), model) is not model:
+                # One of the two may be garbage that only some ranks have collected.
+                return []
+    found = {id(it): it for it in map(by_parameter.get, map(id, parameters)) if it is not None}
+    ordered = list(found.values())[:MAX_MODELS]
+    return [model for model in ordered if model.process_group is ordered[0].process_group]

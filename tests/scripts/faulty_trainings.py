@@ -28,13 +28,14 @@ class Samples:
 
 
 def train():
-    model = network = torch.nn.Sequential(torch.nn.Linear(8, 8), torch.nn.Linear(8, 1))
+    body, head = torch.nn.Linear(8, 8), torch.nn.Linear(8, 1)
     if FAULT == "own-group":
         dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
     elif FAULT != "no-group":
         dist.init_process_group("gloo")
         metrics = dist.new_group()
-        model = DistributedDataParallel(network)
+        body, head = DistributedDataParallel(body), DistributedDataParallel(head)
+    model = torch.nn.Sequential(body, head.module if FAULT == "diverged" else head)
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 
     for step, batch in enumerate(DataLoader(Samples(), batch_size=None, num_workers=1)):  # loader
@@ -50,7 +51,7 @@ def train():
                 batch[0, 0] = torch.nan
         time.sleep(0.1 if FAULT == "slow" and RANK == 1 else 0.005)
         optimizer.zero_grad()
-        (network if FAULT == "diverged" else model)(batch).square().mean().backward()
+        model(batch).square().mean().backward()
         optimizer.step()
 
 

@@ -44,13 +44,19 @@ impl<'a> Ranks<'a> {
         let mut all = Vec::new();
         for replica in &gang.replicas {
             let processes = &replica.health.processes;
-            let running = processes.iter().find(|process| process.state != ProcessState::Ended);
+            // A launcher may have formed a group of its own while it parsed the program's options.
+            let processes = processes.iter().filter(|process| {
+                let signals = &process.signals;
+                let is_unused = signals.steps == 0 && signals.membership == Membership::Group(1);
+                !is_unused || replica.health.processes.len() == 1
+            });
+            let running = processes.clone().find(|process| process.state != ProcessState::Ended);
             // An earlier program of the replica may have had another group.
             let is_current = |process: &&ProcessHealth| {
                 process.state != ProcessState::Ended
                     || running.is_none_or(|it| it.signals.membership == process.signals.membership)
             };
-            all.extend(processes.iter().filter(is_current).map(|health| Process {
+            all.extend(processes.filter(is_current).map(|health| Process {
                 replica: replica.rank,
                 node: replica.node,
                 health,

@@ -121,7 +121,13 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         return None;
     }
 
-    let is_any_waiting = ranks.all.iter().any(Process::is_waiting);
+    // With a short `hang_after`, a deadlock reaches the limit a moment later.
+    let waiting: Vec<Process<'_>> = ranks.all.iter().copied().filter(Process::is_waiting).collect();
+    if deadlock::find(&waiting).is_some() {
+        return None;
+    }
+
+    let is_any_waiting = !waiting.is_empty();
     let groups = evidence::group(ranks.all.iter().map(|process| {
         let fact = Fact::of_stuck(process);
         if is_any_waiting && !fact.is_suspect && !process.is_waiting() {

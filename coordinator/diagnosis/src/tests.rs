@@ -87,6 +87,9 @@ fn different_calls_with_one_number_are_a_deadlock_with_the_odd_rank_first() {
         ranks
     };
     assert_eq!(found(&waiting_for(19)), []);
+    let mut nearly = waiting_for(21);
+    nearly[5].signals.still_for = Millis(19_000);
+    assert_eq!(verdict(&nearly, |gang| gang.hang_after = Some(Millis(20_000))), Verdict::default());
     let findings = verdict(&waiting_for(20), |_| {}).findings;
     let rows: Vec<_> = findings[0].evidence.iter().map(|row| row.ranks.as_str()).collect();
     assert_eq!(findings[0].kind, Deadlock);
@@ -234,6 +237,18 @@ fn separate_groups_are_reported_and_not_compared() {
         }
         assert_eq!(found(&ranks).len(), count);
     }
+}
+
+#[test]
+fn a_launcher_with_a_group_of_its_own_is_no_rank() {
+    let signals = Signals { membership: Membership::Group(1), ..Signals::default() };
+    let mut processes = idle(2, 61);
+    processes.insert(0, ProcessHealth { signals, ..ProcessHealth::default() });
+    let health = ReplicaHealth { processes, not_finite_loss: None };
+    let replicas = vec![Replica { rank: Rank(0), node: "n", health: &health }];
+    let gang =
+        Gang { name: "job", replicas, has_rendezvous: true, has_terminal: false, hang_after: None };
+    assert_eq!(judge(&gang).findings[0].kind, Stalled);
 }
 
 #[test]

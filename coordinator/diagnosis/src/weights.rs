@@ -15,7 +15,7 @@ const DIVERGED_SAMPLES: usize = 2;
 const SAME_DATA_SAMPLES: usize = 3;
 
 pub(crate) fn not_finite(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
-    let advice = "The result is unusable. Check the data of these steps, lower the learning rate, \
+    let advice = "The result is unusable. Check the initialization and the data, lower the learning rate, \
                   or clip the gradients. `torch.autograd.set_detect_anomaly(True)` finds the source.";
     let finding = |summary, evidence| Finding {
         kind: FindingKind::NotFinite,
