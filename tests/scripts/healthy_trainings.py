@@ -8,10 +8,10 @@ import contextlib
 import copy
 import hashlib
 import io
-import os
 import sys
 import time
 import warnings
+from pathlib import Path
 
 import torch
 import torch.distributed as dist
@@ -227,6 +227,7 @@ for name in sys.argv[2:] or TRAININGS:
     digest = hashlib.sha256(repr([weights, torch.rand(1).item()]).encode()).hexdigest()
     print(f"result of rank {RANK}: {name} {digest[:16]}\n", end="", flush=True)
     time.sleep(float(sys.argv[1]))
-print(f"torch runs in {os.path.dirname(sys.executable)}", flush=True)
+# ENVIRONMENT/lib/pythonX.Y/site-packages/torch/__init__.py
+print(f"torch runs in {Path(torch.__file__).parents[4]}/bin", flush=True)
 dist.barrier()
 dist.destroy_process_group()

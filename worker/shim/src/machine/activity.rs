@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::processes;
@@ -71,6 +72,7 @@ impl Activity {
                     name if COMMUNICATION_THREADS.iter().any(|it| name.starts_with(it)) => {
                         Role::Communication
                     }
+                    _ if polls_like_gloo(&folder) => Role::Communication,
                     _ => Role::Other,
                 };
                 threads.extend(RunTime::read(pid, id).map(|time| (id, (role, time))));
@@ -93,6 +95,9 @@ impl Activity {
         let window = self.at.duration_since(earlier.at);
         let working = self.threads.iter().filter(move |(id, (role, now))| {
             let before = earlier.threads.get(id).map(|(_, time)| *time);
+            // A thread that happens to run cannot be recognized by its wait.
+            let was_polling = earlier.threads.get(id).is_some_and(|it| it.0 == Role::Communication);
+            let role = if was_polling { Role::Communication } else { *role };
             let is_new = before.is_none();
             let before = before.unwrap_or_default();
             let share = now.cpu.saturating_sub(before.cpu).div_duration_f64(window);
@@ -111,6 +116,14 @@ impl Activity {
             .filter(|(id, (role, _))| *role == Role::Descendant && !self.threads.contains_key(id));
         working.chain(ended).map(|(_, (role, _))| *role)
     }
+}
+
+/// Older versions of torch do not name gloo's thread, which waits in `epoll` for 10 ms at a time.
+fn polls_like_gloo(thread: &Path) -> bool {
+    let read = |name| fs::read_to_string(thread.join(name)).unwrap_or_default();
+    let wait = read("wchan");
+    (wait.contains("epoll") || wait == "ep_poll")
+        && read("syscall").split(' ').nth(4) == Some("0xa")
 }
 
 #[cfg(test)]
@@ -140,6 +153,21 @@ mod tests {
             let [earlier, later] = window(role, millis, slices);
             assert_eq!(later.has_worked_since(&earlier), is_work, "{case}");
         }
+    }
+
+    #[test]
+    fn an_unnamed_thread_that_polls_like_gloo_is_recognized() {
+        let program = "import select, threading\n\
+            def poll():\n while True: select.epoll().poll(0.0095)\n\
+            threading.Thread(target=poll).start()";
+        let mut child =
+            std::process::Command::new("python3").args(["-c", program]).spawn().unwrap();
+        muster_tests::until("it polls", || {
+            let activity = Activity::read(child.id().cast_signed())?;
+            activity.threads.values().any(|(role, _)| *role == Role::Communication).then_some(())
+        });
+        child.kill().unwrap();
+        child.wait().unwrap();
     }
 
     #[test]
