@@ -26,11 +26,22 @@ def may_wait_for_collective(frame: FrameType) -> bool:
     return any(part in file for part in WAITING_FILES) or file.endswith("/torch/_ops.py")
 
 
-def describe(innermost: FrameType) -> dict[str, Any]:
-    """Returns a `muster_health::Place`."""
+def stack_of(innermost: FrameType) -> list[FrameType]:
     frames = [innermost]
     while frames[-1].f_back is not None:
         frames.append(frames[-1].f_back)
+    return frames
+
+
+def is_launching(innermost: FrameType) -> bool:
+    """Whether a thread runs torchrun's agent."""
+    files = (frame.f_code.co_filename for frame in stack_of(innermost))
+    return any("/torch/distributed/launcher/" in file for file in files)
+
+
+def describe(innermost: FrameType) -> dict[str, Any]:
+    """Returns a `muster_health::Place`."""
+    frames = stack_of(innermost)
     files = [frame.f_code.co_filename for frame in frames]
 
     own = [index for index, file in enumerate(files) if is_users(file)]

@@ -43,6 +43,7 @@ class Reporter:
         self._recorder: FlightRecorder | None = None
         self._waiting = WaitingTime(progress)
         self._sees_waiting = False
+        self._has_launched = False
         self._looked_at = self._moved_at = monotonic()
         self._position: object = None
         self._groups: list[dict[str, Any]] | None = None
@@ -158,6 +159,8 @@ class Reporter:
     def _signals(self) -> dict[str, Any]:
         progress, sampler, frame = self._progress, self._observer.sampler, self._frame()
         steps = progress.steps
+        if frame and not steps:
+            self._has_launched |= place.is_launching(frame)
         now = monotonic()
         return {
             **self._membership(),
@@ -180,6 +183,8 @@ class Reporter:
         membership: object = {"group": group[1]} if group else "alone"
         if has_rpc or any(name in sys.modules for name in libraries):
             membership = "unknown"
+        if self._has_launched and group == (0, 1) and not self._progress.steps:
+            membership = "launcher"
 
         variable = os.environ.get("RANK", os.environ.get("OMPI_COMM_WORLD_RANK", ""))
         rank = group[0] if group else int(variable) if variable.isdecimal() else 0

@@ -75,7 +75,10 @@ class Sampler:
             self._follow(optimizer, parameters)
 
         references = self._models if optimizer is self._optimizer() else []
-        models = [model for model in (it() for it in references) if model is not None]
+        models: list[Any] = [reference() for reference in references]
+        if any(model is None for model in models):
+            # Other ranks may not have collected it yet, and would sample more.
+            models = []
         # A step after a forward pass under `no_sync` is local on purpose.
         if not has_closure and not all(model.require_forward_param_sync for model in models):
             self._is_synchronized = False
@@ -88,7 +91,9 @@ class Sampler:
                 self._replica_samples.append(sample)
 
         own = step - self._earlier_steps
-        if self._checks or self._replica_samples or min(own, steps_in_interval) < VISIT_STEPS:
+        # The hook's usual path checks only the first model for local steps.
+        needs_visit = self._checks or self._replica_samples or len(models) > 1
+        if needs_visit or min(own, steps_in_interval) < VISIT_STEPS:
             return step + 1
         return step + VISIT_STEPS - own % VISIT_STEPS
 
@@ -177,7 +182,7 @@ def trainable(groups: list[dict[str, Any]]) -> list[Any]:
 def owners(parameters: list[Any], models: list[Any]) -> list[Any]:
     """Returns the models with these parameters that share the first one's process group.
 
-    They are in the order of the parameters, which is the same on all ranks.
+    They are in the order of the parameters, and not of `models`, which differs between ranks.
     """
     by_parameter: dict[int, Any] = {}
     for model in models:
@@ -186,5 +191,5 @@ def owners(parameters: list[Any], models: list[Any]) -> list[Any]:
                 # One of the two may be garbage that only some ranks have collected.
                 return []
     found = {id(it): it for it in map(by_parameter.get, map(id, parameters)) if it is not None}
-    ordered = list(found.values())[:MAX_MODELS]
+    ordered = list(found.values()) if len(found) <= MAX_MODELS else []
     return [model for model in ordered if model.process_group is ordered[0].process_group]

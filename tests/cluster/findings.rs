@@ -103,6 +103,8 @@ fn hang_after_restarts_a_stuck_job_and_its_next_generation_is_observed_too() {
         instance.job("loader").filter(|job| job["phase"] == "Failed")
     });
     assert_eq!(job["generation"], 2);
+    let found = findings(&instance, "loader");
+    assert_eq!(Vec::from_iter(found.iter().map(|it| &it["kind"])), ["Stalled"; 2], "{found:#?}");
 }
 
 #[test]
@@ -130,6 +132,10 @@ fn healthy_trainings_get_no_finding_and_the_results_that_they_have_without_muste
     let instance = start();
     let script = script_path("healthy_trainings.py");
     let job = Job::new("healthy", 1, &["python", &script, "6"]).image(IMAGE);
+    // This also lowers the time after which a pause would be reported.
+    let job = job.each_template(|template| {
+        template["metadata"]["annotations"] = json!({"muster.dev/hang-after": "15s"});
+    });
     instance.submit(job.env("OMP_NUM_THREADS", "1")).ok();
     until_within(TIMEOUT, "the job succeeds", || {
         instance.job("healthy").filter(|job| job["phase"] == "Succeeded")

@@ -81,6 +81,19 @@ def batches_with_attributes():
 
 
 @training
+def evaluation_on_rank_0():
+    model = DDP(network())
+    train(model, sgd(model))
+    end = time.monotonic() + 6 * float(sys.argv[1])
+    while RANK == 0 and time.monotonic() < end:
+        with torch.no_grad():
+            model.module(torch.zeros(4, 8))
+        time.sleep(0.05)
+    dist.barrier()
+    return model
+
+
+@training
 def gan_with_one_seed():
     generator, critic = DDP(network(8)), DDP(network())
     optimizers = sgd(generator), sgd(critic)

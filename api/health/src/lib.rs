@@ -109,6 +109,8 @@ pub enum Membership {
     Alone,
     /// Its default process group has this many ranks.
     Group(u32),
+    /// It starts the ranks, and has formed a group of its own while it parsed their options.
+    Launcher,
 }
 
 /// Where the training thread is.

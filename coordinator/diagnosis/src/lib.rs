@@ -42,6 +42,7 @@ pub struct Replica<'a> {
     pub rank: Rank,
     pub node: &'a str,
     pub health: &'a ReplicaHealth,
+    pub has_exited: bool,
 }
 
 /// The result of [`judge`].

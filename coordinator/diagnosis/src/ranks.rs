@@ -10,6 +10,7 @@ use crate::Gang;
 pub(crate) struct Process<'a> {
     pub(crate) replica: Rank,
     pub(crate) node: &'a str,
+    pub(crate) has_replica_exited: bool,
     pub(crate) health: &'a ProcessHealth,
     pub(crate) signals: &'a Signals,
 }
@@ -43,13 +44,8 @@ impl<'a> Ranks<'a> {
     pub(crate) fn of(gang: &Gang<'a>) -> Self {
         let mut all = Vec::new();
         for replica in &gang.replicas {
-            let processes = &replica.health.processes;
-            // A launcher may have formed a group of its own while it parsed the program's options.
-            let processes = processes.iter().filter(|process| {
-                let signals = &process.signals;
-                let is_unused = signals.steps == 0 && signals.membership == Membership::Group(1);
-                !is_unused || replica.health.processes.len() == 1
-            });
+            let processes = replica.health.processes.iter();
+            let processes = processes.filter(|it| it.signals.membership != Membership::Launcher);
             let running = processes.clone().find(|process| process.state != ProcessState::Ended);
             // An earlier program of the replica may have had another group.
             let is_current = |process: &&ProcessHealth| {
@@ -59,6 +55,7 @@ impl<'a> Ranks<'a> {
             all.extend(processes.filter(is_current).map(|health| Process {
                 replica: replica.rank,
                 node: replica.node,
+                has_replica_exited: replica.has_exited,
                 health,
                 signals: &health.signals,
             }));

@@ -185,8 +185,10 @@ fn replicas(
 
 /// The pods of other kinds, such as a plain Job's, may each run a training of their own.
 fn has_rendezvous(job: &Job) -> bool {
-    let mut variables = job.gang.roles.iter().flat_map(|role| &role.env);
-    job.key.kind.0 == "MPIJob" || variables.any(|variable| variable.name == "PET_NNODES")
+    job.gang.roles.iter().any(|role| {
+        role.env.iter().any(|variable| variable.name == "PET_NNODES")
+            || role.files.iter().any(|file| file.path == "/etc/mpi/hostfile")
+    })
 }
 
 impl GangReports {
@@ -208,7 +210,7 @@ impl GangReports {
             match self.latest.get(&id.rank) {
                 Some((at, health)) if has_exited || now.since(*at) <= MAX_REPORT_AGE => {
                     let node = state.node(replica.node).map_or("", |node| node.name.as_str());
-                    reported.push(Replica { rank: id.rank, node, health });
+                    reported.push(Replica { rank: id.rank, node, health, has_exited });
                 }
                 Some(_) => is_complete = false,
                 // Its last report may have gone to an earlier leader.

@@ -9,18 +9,18 @@ use crate::Gang;
 use crate::evidence::{self, Fact};
 use crate::ranks::{Process, Ranks};
 
-/// A program may try its optimizer before it joins the group.
+/// A replica may try its optimizer before it joins the group.
 const MIN_STEPS: u64 = 3;
 
 /// Each group has one rank 0, and so has each process without a group.
 pub(crate) fn smaller_group(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     let leads = |process: &&Process<'_>| {
         let signals = process.signals;
-        signals.steps >= if process.has_ended() { 1 } else { MIN_STEPS }
+        signals.steps >= if process.has_replica_exited { 1 } else { MIN_STEPS }
             && match signals.membership {
                 Membership::Group(_) => signals.rank.0 == 0,
                 Membership::Alone => true,
-                Membership::Unknown => false,
+                Membership::Unknown | Membership::Launcher => false,
             }
     };
     let leaders: Vec<Process<'_>> = ranks.all.iter().filter(leads).copied().collect();

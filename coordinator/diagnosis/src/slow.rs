@@ -18,7 +18,10 @@ pub(crate) fn find(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     // The stages of a pipeline rightly have different work.
     let has_equal_work = ranks.all.iter().all(|process| process.signals.is_sharded)
         || weights::are_replicas_of_one_model(ranks);
-    if !ranks.is_one_training || !has_equal_work {
+    // A rank that has gone on alone waits for nobody.
+    let last_step = ranks.all.iter().filter(|it| it.has_ended()).map(|it| it.signals.steps).min();
+    let is_alone = last_step.is_some_and(|last| ranks.all.iter().any(|it| it.signals.steps > last));
+    if !ranks.is_one_training || !has_equal_work || is_alone {
         return None;
     }
 

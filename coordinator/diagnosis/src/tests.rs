@@ -59,7 +59,12 @@ fn verdict(processes: &[ProcessHealth], change: impl FnOnce(&mut Gang<'_>)) -> V
     };
     let reports: Vec<_> = processes.iter().map(report).collect();
     let replicas = reports.iter().zip(0..);
-    let replicas = replicas.map(|(health, rank)| Replica { rank: Rank(rank), node: "n", health });
+    let replicas = replicas.map(|(health, rank)| Replica {
+        rank: Rank(rank),
+        node: "n",
+        health,
+        has_exited: false,
+    });
     let mut gang = Gang {
         name: "job",
         replicas: replicas.collect(),
@@ -241,11 +246,11 @@ fn separate_groups_are_reported_and_not_compared() {
 
 #[test]
 fn a_launcher_with_a_group_of_its_own_is_no_rank() {
-    let signals = Signals { membership: Membership::Group(1), ..Signals::default() };
+    let signals = Signals { membership: Membership::Launcher, ..Signals::default() };
     let mut processes = idle(2, 61);
     processes.insert(0, ProcessHealth { signals, ..ProcessHealth::default() });
     let health = ReplicaHealth { processes, not_finite_loss: None };
-    let replicas = vec![Replica { rank: Rank(0), node: "n", health: &health }];
+    let replicas = vec![Replica { rank: Rank(0), node: "n", health: &health, has_exited: false }];
     let gang =
         Gang { name: "job", replicas, has_rendezvous: true, has_terminal: false, hang_after: None };
     assert_eq!(judge(&gang).findings[0].kind, Stalled);

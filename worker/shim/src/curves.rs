@@ -132,7 +132,11 @@ impl Recorder {
         }
         let position = step.map(|step| (Axis::Step, step));
         let measurement = Measurement { source: Source::Output, position, at, value };
-        if self.tracks.get(name).is_some_and(|track| track.is_assigned) {
+        // A single value before the framework's first is a setting, such as `learning_rate=5e-05`.
+        let is_taken = |track: &Track| {
+            track.is_assigned && (track.is_line() || self.tracks.contains_key(&logged_name(name)))
+        };
+        if self.tracks.get(name).is_some_and(is_taken) {
             self.record_as(&logged_name(name), measurement, Notation::Logged, None);
         } else {
             self.record_as(name, measurement, Notation::Logged, None);

@@ -273,7 +273,7 @@ fn the_findings_of_a_large_array_are_limited() {
     let mut leader = Leader::new(&Shape::array(40, 40));
     leader.round(&[Nan; 40]);
     let stored = leader.findings().len();
-    assert!(stored < 40);
+    assert!((1..40).contains(&stored));
     leader.round(&[Nan; 40]);
     assert_eq!(leader.events("NotFinite") as usize, stored);
 }

@@ -172,6 +172,7 @@ fn logged_values_rank_above_printed_ones_and_below_event_files() {
 #[test]
 fn a_name_that_the_program_assigns_other_values_stays_its_own() {
     let mut lab = Lab::new(MAX_POINT_BYTES);
+    lab.recorder.line(NOW, b"loss=3");
     for step in [10, 20] {
         for name in ["loss", "acc"] {
             lab.recorder.record_logged(name, Some(step), NOW, 0.987_654);
