@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const FAULTY: &str = include_str!("../scripts/faulty_trainings.py");
 const IMAGE: &str = "pytorch/pytorch:latest";
 /// A stall is reported after a minute, and several jobs import torch at once.
-const TIMEOUT: Duration = Duration::from_secs(400);
+const FINDING_TIMEOUT: Duration = Duration::from_secs(400);
 
 fn start() -> Instance {
     let instance = Instance::up_with(&["--capacity", "cpu=32"]);
@@ -34,7 +34,7 @@ fn findings(instance: &Instance, job: &str) -> Vec<Value> {
 
 /// Waits for a job's first finding, and checks that it is the only one.
 fn expect(instance: &Instance, job: &str, kind: &str) -> Value {
-    let found = until_within(TIMEOUT, &format!("{job} has a finding"), || {
+    let found = until_within(FINDING_TIMEOUT, &format!("{job} has a finding"), || {
         Some(findings(instance, job)).filter(|found| !found.is_empty())
     });
     assert_eq!(Vec::from_iter(found.iter().map(|it| &it["kind"])), [kind], "{found:#?}");
@@ -99,7 +99,7 @@ fn hang_after_restarts_a_stuck_job_and_its_next_generation_is_observed_too() {
         template["metadata"]["annotations"] = json!({"muster.dev/hang-after": "20s"});
     });
     instance.submit(job.with("/spec/runPolicy/backoffLimit", 1.into())).ok();
-    let job = until_within(TIMEOUT, "the job hangs twice", || {
+    let job = until_within(FINDING_TIMEOUT, "the job hangs twice", || {
         instance.job("loader").filter(|job| job["phase"] == "Failed")
     });
     assert_eq!(job["generation"], 2);
@@ -137,7 +137,7 @@ fn healthy_trainings_get_no_finding_and_the_results_that_they_have_without_muste
         template["metadata"]["annotations"] = json!({"muster.dev/hang-after": "15s"});
     });
     instance.submit(job.env("OMP_NUM_THREADS", "1")).ok();
-    until_within(TIMEOUT, "the job succeeds", || {
+    until_within(FINDING_TIMEOUT, "the job succeeds", || {
         instance.job("healthy").filter(|job| job["phase"] == "Succeeded")
     });
     let logs = instance.wait_for_logs("healthy", "torch runs in ", 2);

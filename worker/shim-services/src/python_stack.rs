@@ -7,7 +7,7 @@ use py_spy::config::LockingStrategy;
 use py_spy::{Config, PythonSpy};
 
 /// A read fails if the stack changes meanwhile.
-const ATTEMPTS: usize = 5;
+const MAX_READ_ATTEMPTS: usize = 5;
 
 /// The implementation of [`muster_shim::StackReader`].
 pub(crate) fn read(pid: i32) -> Result<Vec<Frame>, Box<dyn Error>> {
@@ -19,7 +19,7 @@ pub(crate) fn read(pid: i32) -> Result<Vec<Frame>, Box<dyn Error>> {
     };
     let mut spy = PythonSpy::new(pid, &config)?;
     let mut threads = spy.get_stack_traces();
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_READ_ATTEMPTS {
         threads = threads.or_else(|_| spy.get_stack_traces());
     }
 

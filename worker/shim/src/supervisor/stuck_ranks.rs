@@ -23,7 +23,7 @@ const DEFAULT_GRACE: Millis = Millis(30_000);
 /// The delivery of the signal must not count as work.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// How long all ranks must have done nothing.
-const WINDOW: Duration = Duration::from_secs(3);
+const IDLE_WINDOW: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct StuckRanks {
@@ -103,7 +103,8 @@ impl Supervisor {
             are_stuck &= suspect.is_stuck(signals, ranks.since.elapsed(), self.read_stack);
         }
         if !are_stuck {
-            self.stuck_ranks = Some(StuckRanks { next_check: Instant::now() + WINDOW, ..ranks });
+            self.stuck_ranks =
+                Some(StuckRanks { next_check: Instant::now() + IDLE_WINDOW, ..ranks });
             return;
         }
 
@@ -154,7 +155,7 @@ fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
     // The observer notices stillness late, and reports it late.
     let lag = Duration::from_secs(4);
     let still_for = Duration::from_millis(signals.still_for.0);
-    still_for >= WINDOW.max(since_signal.saturating_sub(lag))
+    still_for >= IDLE_WINDOW.max(since_signal.saturating_sub(lag))
         && unfinished.any(|collective| collective.is_on_device)
 }
 
