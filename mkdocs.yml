@@ -55,6 +55,7 @@ extra:
     - model-servers.md
     - pipelines.md
     - queues.md
+    - reference/training/checkpoint-storage.md
     - serving.md
 
 # xtask/manual/repository_links.py makes the pages below repository/ from the files of that name.
@@ -112,7 +113,6 @@ nav:
           - reference/training/environments.md
           - reference/training/package-versions.md
           - reference/training/checkpoints.md
-          - reference/training/checkpoint-storage.md
           - reference/training/resuming.md
           - reference/training/restarts.md
           - reference/training/warm-starts.md
