@@ -1,5 +1,6 @@
 //! Generates `docs/reference/cli.md` from the definitions of the commands.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
@@ -10,6 +11,7 @@ use crate::{generated_pages, help};
 
 const INTRODUCTION: &str = "This page lists every command of `muster` with its options. \
     `muster COMMAND --help` prints the same in a terminal.\n\
+    An option that several commands share is described once, with the first of them.\n\
     The [quick start](../getting-started/quick-start.md) shows the main commands in use.\n";
 const EXIT_CODES: [(u8, &str); 8] = [
     (0, "Success. For `run` and `wait`, the job has succeeded or the condition is met"),
@@ -27,6 +29,9 @@ const EXIT_CODES: [(u8, &str); 8] = [
 ];
 /// A word with one of these characters is set as code, so that Markdown does not interpret it.
 const MARKUP: [char; 12] = ['_', '*', '<', '>', '[', ']', '$', '~', '&', '\\', '|', '='];
+
+/// Maps the list item of each option to the first command that has it, such as `muster run`.
+type Described = BTreeMap<String, String>;
 
 fn render() -> String {
     let root = Cli::command();
@@ -52,10 +57,11 @@ fn render() -> String {
         let _ = writeln!(page, "| {code} | {meaning} |");
     }
 
+    let mut described = Described::new();
     for (title, commands) in groups {
         let _ = writeln!(page, "\n## {title}");
         for command in commands {
-            write_command(&mut page, "muster", command);
+            write_command(&mut page, "muster", command, &mut described);
         }
     }
     page
@@ -68,7 +74,7 @@ fn link(parent: &str, command: &Command) -> String {
 }
 
 /// Writes the sections of a command and its subcommands.
-fn write_command(page: &mut String, parent: &str, command: &Command) {
+fn write_command(page: &mut String, parent: &str, command: &Command, described: &mut Described) {
     let path = format!("{parent} {}", command.get_name());
     let level = if parent == "muster" { "###" } else { "####" };
     let _ = writeln!(page, "\n{level} {path}");
@@ -92,7 +98,7 @@ fn write_command(page: &mut String, parent: &str, command: &Command) {
         let _ = writeln!(page, "\nSubcommands: {}.", links.join(", "));
     }
 
-    write_arguments(page, &built);
+    write_arguments(page, &path, &built, described);
     let examples = help::sections().find(|(name, _)| path == format!("muster {name}"));
     if let Some((_, examples)) = examples {
         let _ = writeln!(page, "\n**Examples**\n\n```sh\n{}\n```", examples.trim());
@@ -102,13 +108,13 @@ fn write_command(page: &mut String, parent: &str, command: &Command) {
     }
 
     for subcommand in subcommands {
-        write_command(page, &path, subcommand);
+        write_command(page, &path, subcommand, described);
     }
 }
 
 /// Writes the visible arguments of a built command under their headings, positional ones first.
-fn write_arguments(page: &mut String, command: &Command) {
-    let mut lists = vec![("Arguments", String::new()), ("Options", String::new())];
+fn write_arguments(page: &mut String, path: &str, command: &Command, described: &mut Described) {
+    let mut lists = vec![("Arguments", Vec::new()), ("Options", Vec::new())];
     for argument in command.get_arguments() {
         let is_built_in = matches!(argument.get_action(), ArgAction::Help | ArgAction::Version);
         if is_built_in || argument.is_hide_set() {
@@ -124,15 +130,36 @@ fn write_arguments(page: &mut String, command: &Command) {
         };
         let index = lists.iter().position(|(known, _)| *known == heading).unwrap_or(lists.len());
         if index == lists.len() {
-            lists.push((heading, String::new()));
+            lists.push((heading, Vec::new()));
         }
-        write_argument(&mut lists[index].1, argument);
+        lists[index].1.push(argument);
     }
 
-    for (heading, list) in lists {
-        if !list.is_empty() {
-            let _ = write!(page, "\n**{heading}**\n\n{list}");
+    for (heading, arguments) in lists {
+        if !arguments.is_empty() {
+            let _ = write!(page, "\n**{heading}**\n\n");
+            write_list(page, path, &arguments, described);
         }
+    }
+}
+
+/// Describes the new arguments, and links to the commands that describe the other options.
+fn write_list(page: &mut String, path: &str, arguments: &[&Arg], described: &mut Described) {
+    let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for argument in arguments {
+        let mut item = String::new();
+        write_argument(&mut item, argument);
+        let first = described.entry(item.clone()).or_insert_with(|| path.to_owned());
+        match argument.get_long() {
+            Some(long) if first != path => {
+                shared.entry(first.clone()).or_default().push(format!("`--{long}`"));
+            }
+            _ => page.push_str(&item),
+        }
+    }
+    for (first, names) in shared {
+        let anchor = first.replace(' ', "-");
+        let _ = writeln!(page, "- {}: as for [`{first}`](#{anchor}).", names.join(", "));
     }
 }
 
@@ -236,9 +263,26 @@ fn a_section_has_the_names_of_variables_and_nothing_hidden() {
         .arg(Arg::new("internal").long("internal").hide(true))
         .subcommand(Command::new("private").hide(true));
     let mut page = String::new();
-    write_command(&mut page, "muster", &command);
+    write_command(&mut page, "muster", &command, &mut Described::new());
 
     let options = "- `-p`, `--path <path>`: Where to look. Environment variable: `PATH`.\n\
                    - `--all`: Show all.\n";
     assert!(page.starts_with("\n### muster show\n") && page.ends_with(options), "{page}");
+}
+
+#[test]
+fn an_option_is_described_again_only_if_it_differs() {
+    let command = |name, help| {
+        Command::new(name)
+            .arg(Arg::new("path").long("path").help("Where to look"))
+            .arg(Arg::new("limit").long("limit").help(help))
+    };
+    let mut described = Described::new();
+    write_command(&mut String::new(), "muster", &command("show", "Lines"), &mut described);
+    let mut page = String::new();
+    write_command(&mut page, "muster", &command("find", "Files"), &mut described);
+
+    let options = "- `--limit <limit>`: Files.\n\
+                   - `--path`: as for [`muster show`](#muster-show).\n";
+    assert!(page.ends_with(options), "{page}");
 }
