@@ -48,14 +48,17 @@ not_in_nav: |
   /reference/errors/M*.md
 
 extra:
-  # Messages of release 0.3 print these paths. They are neither in the navigation nor in the search.
+  # Messages of earlier releases print these paths. They are neither in the navigation nor in the search.
   moved_pages:
     - annotations.md
     - errors/README.md
     - model-servers.md
     - pipelines.md
     - queues.md
+    - reference/run-records.md
     - reference/training/checkpoint-storage.md
+    - reference/training/package-versions.md
+    - reference/training/resuming.md
     - serving.md
 
 # xtask/manual/repository_links.py makes the pages below repository/ from the files of that name.
@@ -109,11 +112,9 @@ nav:
       - Training:
           - reference/training/running.md
           - reference/runs.md
-          - reference/run-records.md
+          - reference/training/workspaces.md
           - reference/training/environments.md
-          - reference/training/package-versions.md
           - reference/training/checkpoints.md
-          - reference/training/resuming.md
           - reference/training/restarts.md
           - reference/training/warm-starts.md
           - reference/training/curves.md
