@@ -35,7 +35,7 @@ const SECTIONS: [Section; 5] = [
             ("MUSTER_RECORD", "`0` turns off the [recording](run-records.md) of code in place"),
             (
                 "MUSTER_BUCKET_IDENTITY",
-                "Where the machine gets [credentials for buckets](security/bucket-identity.md): \
+                "Where the machine gets [credentials for buckets](security/secrets.md#a-machines-identity-for-buckets): \
                  `instance`, `web-identity` or `container`",
             ),
             ("MUSTER_BUCKET_NAMESPACES", "The namespaces that may use those credentials, or `*`"),
@@ -91,6 +91,11 @@ const SECTIONS: [Section; 5] = [
                 "In a job: the [GPUs](cluster/gpus.md#topology) that it gets if they are free, by \
                  index or UUID",
             ),
+            (
+                "MUSTER_CHECKPOINT_FOLDER",
+                "In a job: where [`--auto-resume`](training/auto-resume.md) saves",
+            ),
+            ("MUSTER_CHECKPOINT_EVERY", "In a job: the seconds between its checkpoints"),
             (
                 "MUSTER_CHECKPOINT_UPLOAD",
                 "In a job: the default of `upload` in `muster.init`; see [checkpoint \
@@ -153,6 +158,7 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_RESTORE_EPOCH",
                 "The epoch of the cluster, if the job comes from a restored backup",
             ),
+            ("MUSTER_AUTO_RESUME", "`1` in a job with `--auto-resume`"),
             ("MUSTER_RESTART_ARGS", "At every start but the first: the job's `--restart-args`"),
             (
                 "MUSTER_RESUME_FROM",
