@@ -26,6 +26,7 @@ plugins:
       separator: '[\s\-.,:=/()\[\]]+'
 
 hooks:
+  - xtask/manual/complete_index.py
   - xtask/manual/repository_links.py
 
 markdown_extensions:
@@ -55,6 +56,10 @@ extra:
     - model-servers.md
     - pipelines.md
     - queues.md
+    - reference/cluster/clocks.md
+    - reference/cluster/user-namespaces.md
+    - reference/serving/replicas.md
+    - reference/serving/versions.md
     - reference/run-records.md
     - reference/training/checkpoint-storage.md
     - reference/training/package-versions.md
@@ -133,20 +138,11 @@ nav:
       - reference/pipeline-editor.md
       - Serving:
           - reference/serving/index.md
-          - reference/serving/serve-command.md
           - reference/serving/formats.md
-          - reference/serving/tabular-models.md
           - reference/serving/language-models.md
-          - reference/serving/predictors.md
           - reference/serving/sources.md
-          - reference/serving/versions.md
           - reference/serving/inference-service.md
-          - reference/serving/rollouts.md
-          - reference/serving/autoscaling.md
-          - reference/serving/components.md
-          - reference/serving/graphs.md
           - reference/serving/gateway.md
-          - reference/serving/replicas.md
       - reference/notebooks.md
       - reference/ssh.md
       - reference/web.md
@@ -157,11 +153,9 @@ nav:
           - reference/cluster/node-checks.md
           - reference/cluster/storage.md
           - reference/cluster/limits.md
-          - reference/cluster/user-namespaces.md
           - reference/cluster/machines.md
           - reference/cluster/retention.md
           - reference/cluster/backups.md
-          - reference/cluster/clocks.md
           - reference/cluster/metrics.md
       - Security:
           - reference/security/access.md
@@ -169,7 +163,6 @@ nav:
           - reference/security/teams.md
           - reference/security/single-sign-on.md
           - reference/security/isolation.md
-          - reference/security/bucket-identity.md
           - reference/security/certificates.md
           - reference/security/secrets.md
           - reference/security/audit-log.md
